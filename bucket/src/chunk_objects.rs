@@ -1,7 +1,7 @@
 //! The codec of a chunk's objects, version 1 (docs/formats/forms.md).
 //!
-//! An object has up to eight blocks, each followed by its checksum. The checksum also covers the block's place, so an object under
-//! the wrong name is detected.
+//! An object has up to eight blocks, each followed by its checksum. The checksum also covers the block's
+//! place, so an object under the wrong name is detected.
 
 use crate::{Bucket, OBJECT_PAYLOAD};
 use bytes::Bytes;

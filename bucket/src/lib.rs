@@ -1,4 +1,5 @@
-//! The bucket of a cloud tier, for masters and chunk daemons: requests with bounded retries, and the format of a chunk's objects.
+//! The bucket of a cloud tier, for masters and chunk daemons: requests with bounded retries, and the format
+//! of a chunk's objects.
 
 pub mod chunk_objects;
 mod s3;

@@ -54,7 +54,8 @@ impl S3 {
     }
 }
 
-/// Keeps only the root cause, and of an S3 error document only its code: the rest may quote the access key, and clients see the text.
+/// Keeps only the root cause, and of an S3 error document only its code: the rest may quote the access key,
+/// and clients see the text.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: Error) -> FsError {
     let root = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source()).last();

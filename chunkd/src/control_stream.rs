@@ -1,4 +1,5 @@
-//! Control stream to the leader: registration, chunk report, heartbeats, and the commands that the leader sends.
+//! Control stream to the leader: registration, chunk report, heartbeats, and the commands that the leader
+//! sends.
 //!
 //! ```text
 //!   Searching ── hello, welcome ──► Attached ── stream ends, timeout, refusal ──► Searching
@@ -35,11 +36,13 @@ use tonic::Streaming;
 const PAUSE_MS: (u64, u64) = (50, 1_000);
 /// How many masters in a row may name another one before a pause.
 const REDIRECTS: u32 = 4;
-/// What is not sealed is reported again so often. A replica of a chunk that was given to another daemon at this address, which lost its
-/// disk, comes to be after the first report, and is needed by nobody once the chunk is sealed without it.
+/// What is not sealed is reported again so often. A replica of a chunk that was given to another daemon at
+/// this address, which lost its disk, comes to be after the first report, and is needed by nobody once the
+/// chunk is sealed without it.
 const UNSEALED_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// An order that takes longer does not count among those that are carried out at once: its disk may hang for good.
+/// An order that takes longer does not count among those that are carried out at once: its disk may hang for
+/// good.
 const SLOT_KEPT: Duration = Duration::from_secs(60);
 
 /// The identity and location that this daemon registers with.
@@ -60,7 +63,8 @@ pub struct ControlStream {
     pub copier: Arc<Copier>,
     pub access: Arc<Access>,
     pub masters: Vec<String>,
-    /// Addresses that masters have reported. They are tried in addition to `masters`, which come from the settings.
+    /// Addresses that masters have reported. They are tried in addition to `masters`, which come from the
+    /// settings.
     pub learned_masters: Arc<Mutex<Vec<String>>>,
     pub info: NodeInfo,
     pub terms: Arc<TermFence>,
@@ -143,8 +147,8 @@ impl ControlStream {
         known
     }
 
-    /// Records the masters' addresses. Only the leader's list removes addresses, because another master may itself have
-    /// been removed.
+    /// Records the masters' addresses. Only the leader's list removes addresses, because another master may
+    /// itself have been removed.
     fn learn(&self, masters: Vec<String>, leader: bool) {
         if masters.is_empty() {
             return;
@@ -306,8 +310,8 @@ impl ControlStream {
                 }
             }
             send(frames, self.heartbeat(seq, &mut meter).await).await?;
-            // What stands in a directory that has failed cannot be relied on any more. A disk that hung may go on: then
-            // the master asks for each chunk on it.
+            // What stands in a directory that has failed cannot be relied on any more. A disk that hung may
+            // go on: then the master asks for each chunk on it.
             let now = self.store.0.dirs.failures();
             if now != failures {
                 let is_back = now.iter().zip(&failures).any(|(now, then)| now.is_none() && then.is_some());
@@ -345,7 +349,8 @@ impl ControlStream {
     /// Carries out orders until the stream ends.
     async fn listen(&self, orders: &mut Streaming<v1::OrderFrame>, frames: &Frames) -> FsError {
         let slots = Arc::new(Semaphore::new(ORDERS_AT_ONCE));
-        // A master that answers heartbeats must go on doing so; on others the connection's own pings are relied on.
+        // A master that answers heartbeats must go on doing so; on others the connection's own pings are
+        // relied on.
         let mut answers_beats = false;
         let bound = Duration::from_millis(NODE_DEAD_MS);
         loop {
@@ -412,7 +417,8 @@ impl ControlStream {
         let done = match self.dispatch(order).await {
             Ok(done) => v1::OrderDone { id, ..done },
             Err(error) => {
-                // The master does not know whether anything was ever sent to a chunk of which nothing was committed.
+                // The master does not know whether anything was ever sent to a chunk of which nothing was
+                // committed.
                 if !(discards && error.code == ErrorCode::ErrorNoChunk) {
                     tracing::warn!(chunk, %error, "a command of the leader failed");
                 }

@@ -249,7 +249,8 @@ impl Daemon {
         &self.store
     }
 
-    /// Ends all streams, makes everything durable that was written, and lets go of the data directories. Bounded.
+    /// Ends all streams, makes everything durable that was written, and lets go of the data directories.
+    /// Bounded.
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         let ended = futures::future::join_all(self.tasks.iter_mut());
@@ -268,7 +269,8 @@ impl Daemon {
 /// This machine's name.
 fn hostname() -> String {
     let mut name = [0_u8; 256];
-    // SAFETY: the buffer is writable and one byte longer than the length passed, so the name ends with a zero byte.
+    // SAFETY: the buffer is writable and one byte longer than the length passed, so the name ends with a zero
+    // byte.
     let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
     if result != 0 {
         tracing::warn!(

@@ -33,7 +33,8 @@ struct Options {
     /// Check the settings and the key or credential that they name, then exit
     #[arg(long, conflicts_with = "erase")]
     check_config: bool,
-    /// Delete all chunks and the identity of this stopped daemon, then exit; its next start joins a cluster as a new daemon
+    /// Delete all chunks and the identity of this stopped daemon, then exit; its next start joins a cluster
+    /// as a new daemon
     #[arg(long, value_name = "NODE", value_parser = node_number)]
     erase: Option<u64>,
 }
@@ -85,7 +86,8 @@ fn run(options: &Options) -> Result<(), StartError> {
     let runtime = dfs_env::runtime::build("dfs-chunkd")
         .map_err(|error| StartError::Failed(format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(serve(env, config));
-    // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not waited for.
+    // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not
+    // waited for.
     runtime.shutdown_background();
     result
 }
@@ -100,7 +102,8 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
     let daemon = loop {
         tokio::select! {
             started = &mut starting => break started?,
-            // With millions of chunks a start takes longer than systemd waits: it would end the daemon again and again.
+            // With millions of chunks a start takes longer than systemd waits: it would end the daemon again
+            // and again.
             _ = progress_timer.tick() => notify_systemd(&[
                 NotifyState::ExtendTimeoutUsec(STARTING_MORE_USEC),
                 NotifyState::Status("scanning the chunk files"),

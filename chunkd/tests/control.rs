@@ -213,7 +213,8 @@ async fn a_daemon_whose_disks_take_nothing_follows_a_new_leader_and_is_read() {
     let mut client = Client::connect(&daemon).await;
     assert!(client.read(7, 0, 100).await.expect("reads go on") == payload(0, 100));
     assert_eq!(attached.order(2, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
-    // After a restart it may not know that the first leader was replaced: nothing is done on the order of the second.
+    // After a restart it may not know that the first leader was replaced: nothing is done on the order of the
+    // second.
     let deleted = attached.order(2, Op::Delete(v1::DeleteOrder { chunk: 7 })).await;
     assert_eq!(refused(deleted), ErrorCode::ErrorIo);
     assert_eq!(chunk_files(&dir.path().join("d0")).len(), 1);

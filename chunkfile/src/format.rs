@@ -1,8 +1,8 @@
-//! Chunk file codec: header, records and footer. No other module knows the byte layout; `docs/formats/chunk.md` has the
-//! map.
+//! Chunk file codec: header, records and footer. No other module knows the byte layout;
+//! `docs/formats/chunk.md` has the map.
 //!
-//! All numbers are little endian. Each record holds its own position in the file. So neither a misdirected write nor a
-//! chunk file stored as data *inside* a chunk can be mistaken for a record of this file.
+//! All numbers are little endian. Each record holds its own position in the file. So neither a misdirected
+//! write nor a chunk file stored as data *inside* a chunk can be mistaken for a record of this file.
 
 use dfs_proto::checksum::{crc32c, crc32c_append};
 use dfs_proto::limits::{CHECKSUM_UNIT, RECORD_MAX};
@@ -85,7 +85,8 @@ pub struct Record {
     pub offset: ByteOffset,
     /// The payload's length.
     pub length: u32,
-    /// Payload bytes below this were fdatasync'ed here before this record was written: damage there is no torn write.
+    /// Payload bytes below this were fdatasync'ed here before this record was written: damage there is no
+    /// torn write.
     pub synced: ByteOffset,
     pub ino: InodeNo,
     pub file_offset: ByteOffset,
@@ -239,7 +240,8 @@ impl Record {
         for sum in &self.checksums {
             out.extend(sum.to_le_bytes());
         }
-        // The header's own checksum stands last but is part of the fixed length: it covers everything before it.
+        // The header's own checksum stands last but is part of the fixed length: it covers everything before
+        // it.
         let sum = crc32c(&out);
         out.extend(sum.to_le_bytes());
         out
@@ -307,8 +309,8 @@ impl Record {
     }
 }
 
-/// A checksum of what a chunk holds, independent of where records stand in the file: replicas that hold the same
-/// records have the same digest. `digest` is the one of the records before, 0 for none.
+/// A checksum of what a chunk holds, independent of where records stand in the file: replicas that hold the
+/// same records have the same digest. `digest` is the one of the records before, 0 for none.
 #[must_use]
 pub fn digest(digest: u32, offset: ByteOffset, length: u32, checksums: &[u32]) -> u32 {
     let mut sum = crc32c_append(digest, &offset.get().to_le_bytes());

@@ -1,8 +1,8 @@
 //! Hot chunk detection: picks the chunk files that are worth prefetching whole into the page cache. No I/O.
 //!
-//! A disk delivers one contiguous megabyte in the time of a few short random reads. A chunk that gets one short
-//! read for each of its megabytes within two seconds is therefore prefetched. Later reads then need neither the disk
-//! nor a thread that waits for it.
+//! A disk delivers one contiguous megabyte in the time of a few short random reads. A chunk that gets one
+//! short read for each of its megabytes within two seconds is therefore prefetched. Later reads then need
+//! neither the disk nor a thread that waits for it.
 
 use lru::LruCache;
 use std::hash::Hash;
@@ -16,10 +16,11 @@ pub const SHORT: usize = 64 << 10;
 const BYTES_A_READ: u64 = 1 << 20;
 /// The minimum number of reads that makes a chunk hot.
 const READS_MIN: u64 = 16;
-/// The period in which reads are counted. It is short, so that random reads over more data than fits in memory make no
-/// chunk hot.
+/// The period in which reads are counted. It is short, so that random reads over more data than fits in
+/// memory make no chunk hot.
 const WITHIN: Duration = Duration::from_secs(2);
-/// A file is not prefetched again for this long, even if the page cache has evicted it. The pause grows fourfold each time.
+/// A file is not prefetched again for this long, even if the page cache has evicted it. The pause grows
+/// fourfold each time.
 const AGAIN: Duration = Duration::from_secs(5);
 const AGAIN_MAX: Duration = Duration::from_secs(600);
 /// Number of files tracked.
@@ -49,7 +50,8 @@ impl<K: Hash + Eq> HotChunks<K> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to prefetch the file.
+    /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to
+    /// prefetch the file.
     pub fn waited(&self, file: K, length: u64, now: Duration) -> bool {
         let mut files = self.lock();
         let heat = files.get_or_insert_mut(file, Heat::default);

@@ -1,5 +1,5 @@
-//! The chunk file format and its reader. Chunk daemons write and read chunk files; clients on the same machine read
-//! sealed ones directly (short-circuit reads).
+//! The chunk file format and its reader. Chunk daemons write and read chunk files; clients on the same
+//! machine read sealed ones directly (short-circuit reads).
 
 pub mod format;
 pub mod hot_chunks;

@@ -1,7 +1,8 @@
-//! Verified reads from a chunk file: the whole checksum units that cover a range, with their stored checksums.
+//! Verified reads from a chunk file: the whole checksum units that cover a range, with their stored
+//! checksums.
 //!
-//! The reader verifies every unit, so corruption is detected at the replica that has it. The receiver of a daemon's
-//! response verifies it again, end to end, which detects corruption in transit.
+//! The reader verifies every unit, so corruption is detected at the replica that has it. The receiver of a
+//! daemon's response verifies it again, end to end, which detects corruption in transit.
 
 use crate::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, FormatError, RECORD_HEADER_MAX, Record, RecordKind,
@@ -16,7 +17,8 @@ use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use std::io;
 use std::ops::Range;
 
-/// From how many records on one long read (headers and payloads together) is cheaper than two for each record.
+/// From how many records on one long read (headers and payloads together) is cheaper than two for each
+/// record.
 const SPAN_RECORDS: usize = 8;
 
 /// Bytes of a chunk.
@@ -201,7 +203,8 @@ impl ChunkFile<'_> {
     }
 }
 
-/// The same bytes in fewer units. A megabyte that was written byte by byte has more checksums than a message may carry.
+/// The same bytes in fewer units. A megabyte that was written byte by byte has more checksums than a message
+/// may carry.
 fn join(units: &[v1::Unit], data: &[u8]) -> Vec<v1::Unit> {
     let mut joined: Vec<v1::Unit> = Vec::new();
     let mut at = 0;
@@ -226,8 +229,8 @@ pub fn corrupt(chunk: ChunkId, offset: u64, cause: impl std::fmt::Display) -> Fs
     FsError::new(ErrorCode::ErrorCorrupt, text)
 }
 
-/// A file that ends inside what the index promises is damaged, and so is one that the medium does not give back, or that is gone;
-/// other errors are the system's.
+/// A file that ends inside what the index promises is damaged, and so is one that the medium does not give
+/// back, or that is gone; other errors are the system's.
 #[must_use]
 pub fn unreadable(chunk: ChunkId, offset: u64, error: &io::Error) -> FsError {
     if error.kind() == io::ErrorKind::UnexpectedEof {

@@ -1,4 +1,5 @@
-//! Cluster access for file commands: a connected client with the invoking user's credentials, and path resolution.
+//! Cluster access for file commands: a connected client with the invoking user's credentials, and path
+//! resolution.
 
 use crate::Result;
 use crate::current_dir::CurrentDir;
@@ -178,7 +179,8 @@ impl Remote {
         if place.attr.is_none() && path.ends_with(b"/") { Err(missing(path)) } else { Ok(place) }
     }
 
-    /// Where something named `name` goes when the user says `target`: into it if it is a directory, else there.
+    /// Where something named `name` goes when the user says `target`: into it if it is a directory, else
+    /// there.
     pub async fn destination(&self, target: &[u8], name: &[u8]) -> Result<Place> {
         let place = self.file_place(target).await?;
         if place.is_dir() { self.walk(&join(target, name), Last::Follow).await } else { Ok(place) }
@@ -246,7 +248,8 @@ pub fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
 
 fn process_cred() -> Cred {
     let mut groups: Vec<libc::gid_t> = vec![0; limits::GROUPS_MAX];
-    // SAFETY: `groups` holds as many entries as the length passed; the calls cannot fail otherwise and keep nothing.
+    // SAFETY: `groups` holds as many entries as the length passed; the calls cannot fail otherwise and keep
+    // nothing.
     let (uid, gid, count) = unsafe {
         let capacity = libc::c_int::try_from(groups.len()).unwrap_or(libc::c_int::MAX);
         (libc::geteuid(), libc::getegid(), libc::getgroups(capacity, groups.as_mut_ptr()))
@@ -256,8 +259,8 @@ fn process_cred() -> Cred {
 }
 
 fn process_umask() -> u32 {
-    // SAFETY: umask cannot fail. It can only be read by setting it; no file is made by another thread in between,
-    // because this runs before any transfer starts.
+    // SAFETY: umask cannot fail. It can only be read by setting it; no file is made by another thread in
+    // between, because this runs before any transfer starts.
     unsafe {
         let mask = libc::umask(0o077);
         libc::umask(mask);

@@ -3,8 +3,8 @@
 use dfs_client::v1::{Attr, Kind, Timestamp};
 use serde_json::{Value, json};
 
-/// A name or path for people: bytes that are not UTF-8 and control characters are escaped, so that no name can move
-/// the cursor.
+/// A name or path for people: bytes that are not UTF-8 and control characters are escaped, so that no name
+/// can move the cursor.
 pub fn name(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for part in bytes.utf8_chunks() {
@@ -111,8 +111,8 @@ fn zone_offset_s(seconds: i64) -> i64 {
     unsafe { parts.assume_init() }.tm_gmtoff
 }
 
-/// Date and time of day of seconds since 1970 in the proleptic Gregorian calendar (Howard Hinnant, "chrono-Compatible
-/// Low-Level Date Algorithms", `civil_from_days`).
+/// Date and time of day of seconds since 1970 in the proleptic Gregorian calendar (Howard Hinnant,
+/// "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`).
 fn civil(seconds: i64) -> (String, String) {
     let days = seconds.div_euclid(86_400);
     let second = seconds.rem_euclid(86_400);

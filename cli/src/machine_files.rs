@@ -1,4 +1,5 @@
-//! The settings, keys and credentials that `dfs cluster init` and `join` write. Existing files are never overwritten.
+//! The settings, keys and credentials that `dfs cluster init` and `join` write. Existing files are never
+//! overwritten.
 
 use crate::Result;
 use crate::error::{About, CliError};
@@ -23,7 +24,8 @@ operation_timeout_s = 0
 
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// The address at which other machines reach this server (default: the host name; port 7100 for a master, 7200 for a chunk daemon)
+    /// The address at which other machines reach this server (default: the host name; port 7100 for a master,
+    /// 7200 for a chunk daemon)
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
     /// The address to listen on (default: all addresses, unless the advertised one is loopback)
@@ -32,7 +34,8 @@ pub struct Options {
     /// Where to write settings, keys and credentials
     #[arg(long, value_name = "DIR", default_value = SETTINGS_DIR)]
     dir: PathBuf,
-    /// The server's data directory; for a chunk daemon, one for each disk (default: /var/lib/dfs/master or /var/lib/dfs/chunkd)
+    /// The server's data directory; for a chunk daemon, one for each disk (default: /var/lib/dfs/master or
+    /// /var/lib/dfs/chunkd)
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
 }

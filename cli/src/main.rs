@@ -65,7 +65,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// What is wrong with the command line, without the usage and the hints that clap adds in paragraphs of their own.
+/// What is wrong with the command line, without the usage and the hints that clap adds in paragraphs of their
+/// own.
 fn one_line(error: &clap::Error) -> String {
     // clap's text is the help then, which says what the program is for.
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {

@@ -1,5 +1,5 @@
-//! Client settings. The masters come from the first of `--masters`, `DFS_MASTERS`, `~/.config/dfs/config.toml` and
-//! `/etc/dfs/client.toml`.
+//! Client settings. The masters come from the first of `--masters`, `DFS_MASTERS`,
+//! `~/.config/dfs/config.toml` and `/etc/dfs/client.toml`.
 
 use crate::Result;
 use crate::error::CliError;
@@ -59,8 +59,8 @@ pub fn load(
     Ok(bounded(config, timeout_s))
 }
 
-/// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster (`operation_timeout_s = 0`), commands do
-/// not.
+/// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster
+/// (`operation_timeout_s = 0`), commands do not.
 fn bounded(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
     if let Some(seconds) = timeout_s {
         config.connect_timeout = Duration::from_secs(seconds.max(1));

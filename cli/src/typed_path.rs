@@ -1,7 +1,8 @@
 //! Turns a path as the user typed it into an absolute path of the cluster.
 //!
-//! A relative path starts at the directory of `dfs cd`. A path in a mount of this cluster stands for the file that the mount shows there,
-//! but only if it makes no sense as a path of the cluster: a command that works without a mount must do the same beside one.
+//! A relative path starts at the directory of `dfs cd`. A path in a mount of this cluster stands for the file
+//! that the mount shows there, but only if it makes no sense as a path of the cluster: a command that works
+//! without a mount must do the same beside one.
 
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, print_error};
@@ -30,7 +31,8 @@ pub enum Needs {
 }
 
 impl Needs {
-    /// For a path that the command removes. A relative one never falls back to the shell's directory: a retry would remove a second file.
+    /// For a path that the command removes. A relative one never falls back to the shell's directory: a retry
+    /// would remove a second file.
     pub fn to_remove(path: &[u8]) -> Self {
         if path.starts_with(b"/") { Self::Entry } else { Self::Parent }
     }
@@ -42,7 +44,8 @@ impl Remote {
         if path.is_empty() || path.starts_with(b"/") {
             return Ok(self.translated(path, needs).await.unwrap_or_else(|| path.to_vec()));
         }
-        // The first relative path decides for all, so that the two paths of a move start in the same directory.
+        // The first relative path decides for all, so that the two paths of a move start in the same
+        // directory.
         let start = self.start.get_or_try_init(async || {
             let current = self.current_dir.get()?;
             let Some(shell) = self.shell_dir().await.filter(|shell| *shell != current) else { return Ok::<_, CliError>(current) };

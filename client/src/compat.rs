@@ -1,7 +1,8 @@
 //! Compatibility re-exports: the earlier paths and names of public items, hidden from the documentation.
 //!
-//! `read` and `write` are re-exported from the crate root. Each other module here is glob-imported by the module of
-//! the same name. Code in this crate uses none of them. `tests/compat/` checks that every path resolves.
+//! `read` and `write` are re-exported from the crate root. Each other module here is glob-imported by the
+//! module of the same name. Code in this crate uses none of them. `tests/compat/` checks that every path
+//! resolves.
 
 pub use crate::data::read::ShortCircuitReads as ReadsHere;
 
@@ -56,8 +57,8 @@ pub mod write {
 
     /// [`PoolAction`] for pools that are keyed by [`Policy`].
     ///
-    /// It is an enum of its own because a type alias does not allow `use Action::*`, and a default type parameter does
-    /// not apply to an expression such as `Action::Seal { .. }`.
+    /// It is an enum of its own because a type alias does not allow `use Action::*`, and a default type
+    /// parameter does not apply to an expression such as `Action::Seal { .. }`.
     #[doc(hidden)]
     #[derive(Clone, Debug, PartialEq)]
     pub enum Action {

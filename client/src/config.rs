@@ -19,7 +19,8 @@ pub struct ClientConfig {
     pub host: String,
     /// The required cluster id. Empty: accept any cluster.
     pub cluster_id: String,
-    /// The cluster's CA certificate (PEM), or a credential file, which includes it. If it is set, all traffic is encrypted.
+    /// The cluster's CA certificate (PEM), or a credential file, which includes it. If it is set, all traffic
+    /// is encrypted.
     pub authority_file: Option<PathBuf>,
     /// Memory for uncommitted data, in bytes.
     pub write_memory: u64,
@@ -39,7 +40,8 @@ pub struct ClientConfig {
     pub noatime: bool,
     /// Listing does not update the access time of directories.
     pub nodiratime: bool,
-    /// A close through a mount always waits until the written data is durable, even if the cluster is healthy.
+    /// A close through a mount always waits until the written data is durable, even if the cluster is
+    /// healthy.
     pub flush_on_close: bool,
     /// Changes of names and attributes are durable when they return, as with mount(8)'s `dirsync`.
     pub sync_names: bool,
@@ -75,8 +77,8 @@ impl ClientConfig {
         Self { authority_file: Some(file.into()), ..self }
     }
 
-    /// Returns the environment with TLS if these settings ask for it, and otherwise unchanged. If they name no credential, it uses
-    /// the user's own for these masters, from `~/.config/dfs/credentials/`.
+    /// Returns the environment with TLS if these settings ask for it, and otherwise unchanged. If they name
+    /// no credential, it uses the user's own for these masters, from `~/.config/dfs/credentials/`.
     ///
     /// # Errors
     /// When the credential or the CA certificate cannot be read or is invalid.

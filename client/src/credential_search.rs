@@ -1,4 +1,5 @@
-//! Finds the user's credential for a cluster: the file `~/.config/dfs/credentials/HOST:PORT`, named after one of its masters.
+//! Finds the user's credential for a cluster: the file `~/.config/dfs/credentials/HOST:PORT`, named after one
+//! of its masters.
 
 use std::path::PathBuf;
 

@@ -18,7 +18,8 @@
 //!
 //! # Below the facade
 //!
-//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need these modules.
+//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need these
+//! modules.
 //!
 //! | module | job |
 //! |---|---|

@@ -15,15 +15,16 @@ pub struct Defaults {
     pub chunk_size: u64,
 }
 
-/// A session with the cluster's leading master. It reconnects by itself, repeats mutations under the same sequence
-/// number, and bounds every wait by the operation time-out.
+/// A session with the cluster's leading master. It reconnects by itself, repeats mutations under the same
+/// sequence number, and bounds every wait by the operation time-out.
 #[async_trait]
 pub trait Master: Send + Sync + 'static {
-    /// Applies a mutation other than a commit, exactly once. A `Body::Failure` response is returned as the error.
+    /// Applies a mutation other than a commit, exactly once. A `Body::Failure` response is returned as the
+    /// error.
     async fn mutate(&self, cred: &Cred, change: v1::mutation::Op) -> FsResult<v1::answer::Body>;
 
-    /// Makes stored data part of a file. `last_for`: asynchronous metadata operations that wait for this commit and for
-    /// no later one of the file. They may be sent with it.
+    /// Makes stored data part of a file. `last_for`: asynchronous metadata operations that wait for this
+    /// commit and for no later one of the file. They may be sent with it.
     async fn commit(
         &self,
         cred: &Cred,
@@ -31,8 +32,8 @@ pub trait Master: Send + Sync + 'static {
         last_for: &[QueuePosition],
     ) -> FsResult<v1::answer::Body>;
 
-    /// Reports on the data that an asynchronous metadata operation waits for. `Ok`: it is committed, and these are the
-    /// inode's attributes. `Err`: it is lost, and the operation must not be applied.
+    /// Reports on the data that an asynchronous metadata operation waits for. `Ok`: it is committed, and
+    /// these are the inode's attributes. `Err`: it is lost, and the operation must not be applied.
     fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>);
 
     /// Sends a query. The response is never `Body::Failure`.
@@ -55,7 +56,7 @@ pub trait Master: Send + Sync + 'static {
         false
     }
 
-    /// A new value means that the old session expired: its chunks can no longer be appended to, and what was not
-    /// committed must be sent again.
+    /// A new value means that the old session expired: its chunks can no longer be appended to, and what was
+    /// not committed must be sent again.
     fn session_changed(&self) -> watch::Receiver<SessionId>;
 }

@@ -9,7 +9,8 @@ use dfs_proto::v1::Attr;
 pub const IDENTIFY: u32 = 0x8040_6471;
 pub const IDENTITY_LEN: usize = 64;
 
-/// The inode number, the birth time and the cluster id. The time distinguishes the roots of confined identities, which have the same number.
+/// The inode number, the birth time and the cluster id. The time distinguishes the roots of confined
+/// identities, which have the same number.
 #[derive(PartialEq, Eq)]
 pub struct InodeIdentity(pub [u8; IDENTITY_LEN]);
 

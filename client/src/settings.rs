@@ -1,5 +1,5 @@
-//! Settings file: loads `client.toml`. The environment variables `DFS_MASTERS`, `DFS_AUTHORITY` and `DFS_CREDENTIAL` override its
-//! `masters`, `authority_file` and `credential`, and `DFS_CLIENT__KEY` any key.
+//! Settings file: loads `client.toml`. The environment variables `DFS_MASTERS`, `DFS_AUTHORITY` and
+//! `DFS_CREDENTIAL` override its `masters`, `authority_file` and `credential`, and `DFS_CLIENT__KEY` any key.
 
 use crate::ClientConfig;
 use dfs_env::Env;
@@ -61,12 +61,14 @@ struct File {
 /// Loads the settings from `path`, or from [`DEFAULT_PATH`] if that exists. The environment overrides them.
 ///
 /// # Errors
-/// When a named file cannot be read, has an unknown key or a value that makes no sense, or no master is named anywhere.
+/// When a named file cannot be read, has an unknown key or a value that makes no sense, or no master is named
+/// anywhere.
 pub fn load(env: &Env, path: Option<&Path>) -> Result<ClientConfig, SettingsError> {
     load_with(env, path, std::env::var(MASTERS_VARIABLE).ok().as_deref())
 }
 
-/// As [`load`], with `masters` from the command line or the environment. If it is empty or `None`, the file's apply.
+/// As [`load`], with `masters` from the command line or the environment. If it is empty or `None`, the file's
+/// apply.
 ///
 /// # Errors
 /// As [`load`].
@@ -78,7 +80,8 @@ pub fn load_with(
     load_with_credential(env, path, masters, None)
 }
 
-/// As [`load_with`], with a credential file from the command line. The masters in a credential apply if nothing else names any.
+/// As [`load_with`], with a credential file from the command line. The masters in a credential apply if
+/// nothing else names any.
 ///
 /// # Errors
 /// As [`load`].

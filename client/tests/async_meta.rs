@@ -1,5 +1,5 @@
-//! Asynchronous metadata operations: the outcome acknowledged to a program is the one that the master produces, and
-//! other clients never see a different one.
+//! Asynchronous metadata operations: the outcome acknowledged to a program is the one that the master
+//! produces, and other clients never see a different one.
 
 mod support;
 
@@ -138,7 +138,8 @@ async fn asynchronous_results_match_what_the_masters_apply() {
                 client.setattr(&cred, change).await.expect("set");
             }
         }
-        // Now and then another client reads, and holds leases from then on. After a while this client gets its own back.
+        // Now and then another client reads, and holds leases from then on. After a while this client gets
+        // its own back.
         if round % 200 == 199 {
             same_for_both(&client, &other, &dirs, &names, &xattrs).await;
             tokio::time::sleep(Duration::from_millis(110)).await;
@@ -460,8 +461,8 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
 
     let early = client.told_early();
     store(320, 620, true).await;
-    // Made and linked and removed, or made and renamed, and each has an attribute: 1,050. When a busy machine keeps the master silent
-    // for a moment, it is waited for.
+    // Made and linked and removed, or made and renamed, and each has an attribute: 1,050. When a busy machine
+    // keeps the master silent for a moment, it is waited for.
     let early = client.told_early() - early;
     assert!(early > 850, "{early} asynchronous");
     client.sync().await.expect("synced");
@@ -623,7 +624,8 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
         client.write(&file, 0, b"here", &Privileges::Keep).await.expect("written");
         client.fsync(file.ino).await.expect("synced");
         client.release(file).await.expect("closed");
-        // The first open may ask for what the second one knows, and so may one before which the master was silent for a moment.
+        // The first open may ask for what the second one knows, and so may one before which the master was
+        // silent for a moment.
         let unasked = async {
             loop {
                 let before = client.requests();

@@ -40,7 +40,8 @@ async fn read_at_random(client: &Client, data: &[u8]) {
     client.release(file).await.expect("closed");
 }
 
-/// Whether the file system of a directory can read without waiting for its disk: tmpfs and overlayfs, say, refuse.
+/// Whether the file system of a directory can read without waiting for its disk: tmpfs and overlayfs, say,
+/// refuse.
 fn reports_page_cache_residency(dir: &Path) -> bool {
     let path = dir.join("just written");
     std::fs::write(&path, b"x").expect("written");

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 /// The most names in one page of a listing.
 pub const PAGE: usize = 1000;
 
-/// Single attempts at requests to a bucket; the caller bounds the wait. Errors: `ErrorNotFound` for a missing object, `ErrorAccess`
-/// for refused keys, and `ErrorUnavailable` where a retry may help.
+/// Single attempts at requests to a bucket; the caller bounds the wait. Errors: `ErrorNotFound` for a missing
+/// object, `ErrorAccess` for refused keys, and `ErrorUnavailable` where a retry may help.
 #[async_trait]
 pub trait ObjectStore: Send + Sync + 'static {
     async fn put(&self, name: &str, bytes: Bytes) -> FsResult<()>;
@@ -32,7 +32,8 @@ pub struct BucketOptions {
     /// The bucket's region (default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1)
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
-    /// A file with aws_access_key_id and aws_secret_access_key (default: the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY)
+    /// A file with aws_access_key_id and aws_secret_access_key (default: the variables AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY)
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
     /// Use no keys: each server asks its cloud's instance metadata service

@@ -1,4 +1,5 @@
-//! Fault injection for the checkers: deliberate defects that a test enables to verify that its checker detects them.
+//! Fault injection for the checkers: deliberate defects that a test enables to verify that its checker
+//! detects them.
 //!
 //! The defects exist only with the feature `defects`, which only tests enable.
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 pub enum OpenMode {
     /// Must exist; reads only.
     Read,
-    /// As `Read`, but neither this nor a read waits for the medium: they fail, mostly with `WouldBlock`, for what is not in the
-    /// system's memory.
+    /// As `Read`, but neither this nor a read waits for the medium: they fail, mostly with `WouldBlock`, for
+    /// what is not in the system's memory.
     ReadCached,
     /// Must exist; reads and writes.
     Write,
@@ -50,18 +50,20 @@ pub trait Disk: Send + Sync + 'static {
     /// Space around a path.
     fn space(&self, path: &Path) -> io::Result<Space>;
 
-    /// How long the next blocking call takes. Only a simulated disk knows that; of a real one it shows when the call returns.
+    /// How long the next blocking call takes. Only a simulated disk knows that; of a real one it shows when
+    /// the call returns.
     fn lag(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Tells the machine on which these paths mean what they mean here from every other one. Empty: it is unknown.
+    /// Tells the machine on which these paths mean what they mean here from every other one. Empty: it is
+    /// unknown.
     fn machine(&self) -> String {
         String::new()
     }
 
-    /// Keeps every other process from locking this path until the answer is dropped; `WouldBlock` when one has. A disk
-    /// that only one process sees has nothing to do.
+    /// Keeps every other process from locking this path until the answer is dropped; `WouldBlock` when one
+    /// has. A disk that only one process sees has nothing to do.
     fn lock(&self, _path: &Path) -> io::Result<Box<dyn std::any::Any + Send + Sync>> {
         Ok(Box::new(()))
     }
@@ -75,7 +77,8 @@ pub trait Disk: Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Puts a whole file in place durably and atomically: temporary file, fsync, rename, fsync of the directory.
+    /// Puts a whole file in place durably and atomically: temporary file, fsync, rename, fsync of the
+    /// directory.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
         match self.remove(&temporary) {
@@ -108,13 +111,15 @@ pub trait DiskFile: Send + Sync + 'static {
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// Makes the bytes and the length durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
-    /// Lets the next reads of a range come from the medium, as far as the system does that: what is in its memory may be
-    /// forgotten once it has been written, and what has not is written soon. Says nothing about durability.
+    /// Lets the next reads of a range come from the medium, as far as the system does that: what is in its
+    /// memory may be forgotten once it has been written, and what has not is written soon. Says nothing about
+    /// durability.
     fn forget_cached(&self, _range: Range<u64>) -> io::Result<()> {
         Ok(())
     }
 
-    /// Has the system bring a range into its memory, as far as it does that. Returns when the medium has been asked for all of it.
+    /// Has the system bring a range into its memory, as far as it does that. Returns when the medium has been
+    /// asked for all of it.
     fn prefetch(&self, _range: Range<u64>) -> io::Result<()> {
         Ok(())
     }
@@ -124,8 +129,8 @@ pub trait DiskFile: Send + Sync + 'static {
         None
     }
 
-    /// Adds exactly `length` bytes at `offset` to a buffer; `UnexpectedEof` when the file ends before, and then the buffer
-    /// is as it was.
+    /// Adds exactly `length` bytes at `offset` to a buffer; `UnexpectedEof` when the file ends before, and
+    /// then the buffer is as it was.
     fn append_exact_at(&self, buffer: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
         let before = buffer.len();
         buffer.resize(before + length, 0);
@@ -188,7 +193,8 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<Space> {
         let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
         let mut stat = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: `path` ends with a zero byte and `stat` is large enough for the result; both outlive the call.
+        // SAFETY: `path` ends with a zero byte and `stat` is large enough for the result; both outlive the
+        // call.
         if unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -259,7 +265,8 @@ impl RealFile {
         }
     }
 
-    /// Whether every page of a range is in memory, or on its way there (cachestat(2), Linux 6.5; for who owns the file or may write it).
+    /// Whether every page of a range is in memory, or on its way there (cachestat(2), Linux 6.5; for who owns
+    /// the file or may write it).
     fn is_cached(&self, offset: u64, length: u64) -> io::Result<bool> {
         // struct cachestat_range; struct cachestat, which begins with the pages that are there.
         let range = [offset, length];
@@ -327,8 +334,8 @@ impl DiskFile for RealFile {
         self.read_into(target, offset)
     }
 
-    /// Into memory that was not zeroed before: for a long buffer jemalloc would ask the kernel for zeroed pages, and the
-    /// page faults cost more than the read.
+    /// Into memory that was not zeroed before: for a long buffer jemalloc would ask the kernel for zeroed
+    /// pages, and the page faults cost more than the read.
     fn append_exact_at(&self, buffer: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
         let before = buffer.len();
         buffer.reserve(length);

@@ -1,8 +1,9 @@
-//! Eager tasks: futures that are first polled on the calling thread and move to the runtime only if they must wait.
+//! Eager tasks: futures that are first polled on the calling thread and move to the runtime only if they must
+//! wait.
 //!
-//! A spawned task wakes a runtime thread to start it, and usually again when its wait ends. An eager task costs only
-//! the second wake-up. It costs none if it never waits, or if it waits for a blocking call: the blocking thread then
-//! continues it.
+//! A spawned task wakes a runtime thread to start it, and usually again when its wait ends. An eager task
+//! costs only the second wake-up. It costs none if it never waits, or if it waits for a blocking call: the
+//! blocking thread then continues it.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -33,8 +34,8 @@ thread_local! {
 
 /// Work that a waker passes to the runtime.
 ///
-/// A runtime that is shutting down drops a new task inside `spawn`. The waker's caller may hold a lock that the work's destructor
-/// needs, as `futures::future::Shared` does, so rejected work is leaked instead.
+/// A runtime that is shutting down drops a new task inside `spawn`. The waker's caller may hold a lock that
+/// the work's destructor needs, as `futures::future::Shared` does, so rejected work is leaked instead.
 struct WokenWork(Option<Work>);
 
 impl WokenWork {
@@ -80,7 +81,8 @@ impl Drop for InlineWakeGuard {
     }
 }
 
-/// Hands a result over, and goes on with the work that this wakes and with what that wakes in turn, as long as it need not wait.
+/// Hands a result over, and goes on with the work that this wakes and with what that wakes in turn, as long
+/// as it need not wait.
 pub fn hand_over(result: impl FnOnce()) {
     let _goes_on = InlineWakeGuard::begin();
     result();
@@ -124,8 +126,9 @@ impl Wake for EagerTask {
     }
 }
 
-/// Makes the first step of some work on this thread, and has the runtime go on with it when it is woken. What `waits` returns,
-/// called if the work does not end at once, is kept until it does. Work that panics is dropped, as a task is.
+/// Makes the first step of some work on this thread, and has the runtime go on with it when it is woken. What
+/// `waits` returns, called if the work does not end at once, is kept until it does. Work that panics is
+/// dropped, as a task is.
 pub fn begin<G: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = ()> + Send + 'static,
@@ -145,7 +148,8 @@ pub fn spawn_eager(work: impl Future<Output = ()> + Send + 'static) {
     step(&Handle::current(), Box::pin(work), |rest| rest);
 }
 
-/// Makes one step of some work here. What is left of it, as `waits` returns it, is the runtime's when it is woken.
+/// Makes one step of some work here. What is left of it, as `waits` returns it, is the runtime's when it is
+/// woken.
 fn step(runtime: &Handle, mut work: Work, waits: impl FnOnce(Work) -> Work) {
     let begun = Arc::new(EagerTask { runtime: runtime.clone(), state: Mutex::new(TaskState::Beginning) });
     let waker = Waker::from(Arc::clone(&begun));

@@ -1,8 +1,8 @@
 //! Environment abstraction: clock, randomness, disk and network behind traits.
 //!
-//! Every daemon and the client library do all their I/O through one [`Env`]. Production uses [`Env::real`]. The
-//! simulator in `tests/sim/` supplies its own, so a whole cluster runs deterministically in one process from one seed.
-//! Sleeps and timeouts use `tokio::time`, which the simulator drives.
+//! Every daemon and the client library do all their I/O through one [`Env`]. Production uses [`Env::real`].
+//! The simulator in `tests/sim/` supplies its own, so a whole cluster runs deterministically in one process
+//! from one seed. Sleeps and timeouts use `tokio::time`, which the simulator drives.
 
 pub mod allocator;
 pub mod bucket;

@@ -112,14 +112,15 @@ impl Listener for TcpListener {
     }
 }
 
-/// A loopback address that nothing else uses while this process lives, so that a test can listen on it repeatedly. The
-/// host part identifies the process, and the port the call. A port that was merely found free could go to the next
-/// outgoing connection.
+/// A loopback address that nothing else uses while this process lives, so that a test can listen on it
+/// repeatedly. The host part identifies the process, and the port the call. A port that was merely found free
+/// could go to the next outgoing connection.
 #[must_use]
 pub fn loopback_address() -> String {
     static PORT: AtomicU16 = AtomicU16::new(10_000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
-    // The kernel's process numbers end at 2^22, so the second part is between 1 and 64: no host is a network's first or last.
+    // The kernel's process numbers end at 2^22, so the second part is between 1 and 64: no host is a
+    // network's first or last.
     format!("127.{}.{middle}.{low}:{}", high % 64 + 1, PORT.fetch_add(1, Ordering::Relaxed))
 }
 

@@ -1,6 +1,7 @@
 //! gRPC transport over [`crate::Net`], with HTTP/2 frame and window sizes tuned for bulk streams.
 //!
-//! A stream costs 0.82 CPU-seconds per GiB with the default 16 KiB frames, and 0.35 with these sizes (raw TCP: 0.32).
+//! A stream costs 0.82 CPU-seconds per GiB with the default 16 KiB frames, and 0.35 with these sizes (raw
+//! TCP: 0.32).
 
 use crate::tls::{Identified, PeerIdentity, Subject};
 use crate::{Env, Listener, LogRateLimit, Stream};
@@ -15,7 +16,8 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 
-/// A new connection that stays silent this long is closed. No other timeout applies before the peer starts HTTP/2.
+/// A new connection that stays silent this long is closed. No other timeout applies before the peer starts
+/// HTTP/2.
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// The refusal of a peer without a credential.
@@ -167,8 +169,8 @@ fn innermost<'e>(error: &'e (dyn std::error::Error + 'static)) -> &'e (dyn std::
     cause
 }
 
-/// The connections of a listener, as tonic's servers take them. Accept errors (too many open files, say) are waited
-/// out: the daemon lives on.
+/// The connections of a listener, as tonic's servers take them. Accept errors (too many open files, say) are
+/// waited out: the daemon lives on.
 pub fn incoming(listener: Box<dyn Listener>) -> impl futures::Stream<Item = std::io::Result<Accepted>> {
     accept_all(listener, |peer| Peer(peer.address))
 }

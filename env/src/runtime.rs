@@ -16,12 +16,14 @@ pub async fn lasting<W: Future<Output = ()>>(mut work: impl FnMut() -> W) {
     }
 }
 
-/// Builds a multi-threaded runtime whose threads are called `name`, with half as many workers as the machine has cores
-/// (`TOKIO_WORKER_THREADS`: so many), and lets the process open as many files as the machine allows.
+/// Builds a multi-threaded runtime whose threads are called `name`, with half as many workers as the machine
+/// has cores (`TOKIO_WORKER_THREADS`: so many), and lets the process open as many files as the machine
+/// allows.
 ///
-/// A request passes through several processes of this machine or others, one after the other, and what it costs is
-/// mostly the waking of the next thread. A worker that finds a second one asleep wakes it for every task that it
-/// makes, only to race with it: on two cores a change of attributes takes 0.50 ms with two workers and 0.34 ms with one.
+/// A request passes through several processes of this machine or others, one after the other, and what it
+/// costs is mostly the waking of the next thread. A worker that finds a second one asleep wakes it for every
+/// task that it makes, only to race with it: on two cores a change of attributes takes 0.50 ms with two
+/// workers and 0.34 ms with one.
 ///
 /// # Errors
 /// When the system gives no threads or no epoll.
@@ -42,8 +44,8 @@ pub fn ignore_hangup() {
     unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
-/// A master has thousands of connections, and a chunk daemon keeps chunk files open besides. The default of 1024 is for
-/// programs that use select(2).
+/// A master has thousands of connections, and a chunk daemon keeps chunk files open besides. The default of
+/// 1024 is for programs that use select(2).
 fn raise_open_files() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a valid rlimit that outlives both calls.

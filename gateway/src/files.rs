@@ -109,7 +109,8 @@ impl Permissions {
         Self { mode, gid, has_acl }
     }
 
-    /// A copy of a private file is private too. If its group bits apply to other users, they grant only what everyone had.
+    /// A copy of a private file is private too. If its group bits apply to other users, they grant only what
+    /// everyone had.
     pub async fn restrict(self, copy: &Inode) -> FsResult<()> {
         let attr = copy.attr();
         let mut denied = !self.mode & 0o077;

@@ -6,7 +6,8 @@
 //!                              ──▶ webdav/ ──┘
 //! ```
 //!
-//! The gateway only authenticates. The masters authorise each request, because a tenant's session has that identity's certificate.
+//! The gateway only authenticates. The masters authorise each request, because a tenant's session has that
+//! identity's certificate.
 
 mod config;
 mod console;

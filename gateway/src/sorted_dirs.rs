@@ -1,4 +1,5 @@
-//! Sorted directory listings. The masters list in hash order, so a listing is read whole, sorted, and cached until the directory changes.
+//! Sorted directory listings. The masters list in hash order, so a listing is read whole, sorted, and cached
+//! until the directory changes.
 
 use crate::files::found;
 use crate::lock;
@@ -8,14 +9,16 @@ use futures::{StreamExt, TryStreamExt};
 use lru::LruCache;
 use std::sync::{Arc, Mutex};
 
-/// The most memory for one tenant's listings, and so for one listing. A name and a listing each cost `OVERHEAD` more than their bytes.
+/// The most memory for one tenant's listings, and so for one listing. A name and a listing each cost
+/// `OVERHEAD` more than their bytes.
 const BYTES_MAX: usize = 128 << 20;
 const OVERHEAD: usize = 32;
 const DIRS_MAX: usize = 4096;
 /// The requests in flight for the entries of one page.
 pub const PARALLEL: usize = 256;
 
-/// The files and directories of a directory, in byte order. A directory's name ends with a slash, as in an S3 key.
+/// The files and directories of a directory, in byte order. A directory's name ends with a slash, as in an S3
+/// key.
 pub type Names = Arc<[Box<[u8]>]>;
 
 struct Listing {

@@ -1,4 +1,5 @@
-//! Tenants: the identities that the gateway acts as. Each has its own session, so that no cache is shared between two of them.
+//! Tenants: the identities that the gateway acts as. Each has its own session, so that no cache is shared
+//! between two of them.
 
 use crate::config::Config;
 use crate::s3::key_walk::listed_etags::ListedEtags;

@@ -1,4 +1,5 @@
-//! The rate limit on failed authentications. It never refuses a valid key that is in use, because many users may share an address.
+//! The rate limit on failed authentications. It never refuses a valid key that is in use, because many users
+//! may share an address.
 
 use crate::lock;
 use lru::LruCache;

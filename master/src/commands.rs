@@ -1,7 +1,8 @@
 //! The command interface of consensus: all that `raft/` knows about file system commands.
 //!
-//! Raft treats a [`Command`] and its [`Outcome`] as opaque. It calls this module to pack commands into a log entry, to refuse
-//! commands while the disks are full, to estimate the cost of an entry, to apply it, and to read the feature level.
+//! Raft treats a [`Command`] and its [`Outcome`] as opaque. It calls this module to pack commands into a log
+//! entry, to refuse commands while the disks are full, to estimate the cost of an entry, to apply it, and to
+//! read the feature level.
 
 use crate::state::{
     self, Applied, Kv, WriteSet, cluster_row, fail, feature_level, is_answered, is_undecided,
@@ -103,7 +104,8 @@ impl Packer {
         self.stamps.term
     }
 
-    /// Begins an entry of `term`. `first` is the command that will be added first: it decides the batch version.
+    /// Begins an entry of `term`. `first` is the command that will be added first: it decides the batch
+    /// version.
     pub fn begin(
         &mut self,
         kv: &dyn Kv,
@@ -112,7 +114,8 @@ impl Packer {
         first: Option<&Command>,
     ) -> io::Result<Packing<'_>> {
         if self.stamps.term != term {
-            // All entries of earlier leaders are applied before this one leads: their last stamp is in the state.
+            // All entries of earlier leaders are applied before this one leads: their last stamp is in the
+            // state.
             let row = cluster_row(kv)?;
             self.stamps.last = row.and_then(|row| row.now).unwrap_or_default();
             self.stamps.term = term;
@@ -165,7 +168,8 @@ impl Packing<'_> {
         if let Err(error) = feature_level::check(self.level, command) {
             return Added::Refused(fail(command, error));
         }
-        // A session frame can be larger than a Raft message, and an entry that cannot be replicated would block the log.
+        // A session frame can be larger than a Raft message, and an entry that cannot be replicated would
+        // block the log.
         if command.session != 0 && command.encoded_len() > limits::BATCH_BYTES_MAX {
             let text = format!("the request is larger than {} bytes", limits::BATCH_BYTES_MAX);
             return Added::Refused(fail(command, dfs_proto::FsError::new(v1::ErrorCode::ErrorTooBig, text)));
@@ -181,8 +185,8 @@ impl Packing<'_> {
     }
 }
 
-/// The refusal of a command while the masters' disks are full; None if it may still be proposed. `everything`: the disk takes no
-/// entry at all. Every entry of the log must have been applied to `kv`.
+/// The refusal of a command while the masters' disks are full; None if it may still be proposed.
+/// `everything`: the disk takes no entry at all. Every entry of the log must have been applied to `kv`.
 pub fn full_disk_refusal(kv: &dyn Kv, command: &Command, everything: bool) -> Option<Outcome> {
     let mutates = matches!(command.body, Some(v1::command::Body::Mutation(_)));
     let sessions =
@@ -190,12 +194,13 @@ pub fn full_disk_refusal(kv: &dyn Kv, command: &Command, everything: bool) -> Op
     let answered = mutates && is_answered(kv, sessions, command.seq).unwrap_or(true);
     let allowed = command.execution().full_disk == FullDisk::Allowed;
     let ends = mutates && (command.begun || allowed);
-    // A retry of a completed command gets its stored outcome, and a partly applied command must be able to finish.
+    // A retry of a completed command gets its stored outcome, and a partly applied command must be able to
+    // finish.
     if !everything && (answered || ends || allowed) {
         return None;
     }
-    // Do not report a definite refusal if the command was applied, an earlier session of the client may still apply it, or its
-    // outcome is unknown.
+    // Do not report a definite refusal if the command was applied, an earlier session of the client may still
+    // apply it, or its outcome is unknown.
     let undecided = answered || ends || is_undecided(kv, command).unwrap_or(true);
     let code = if undecided { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoSpace };
     let failure: v1::Failure = FsError::new(code, "the masters are out of disk space").into();
@@ -224,8 +229,8 @@ impl Decoded {
     }
 }
 
-/// Runs an entry's commands against `kv`, which stays unchanged. Returns the writes, one outcome for each command, and the entry's
-/// feature level. `decoded` saves decoding `payload` again.
+/// Runs an entry's commands against `kv`, which stays unchanged. Returns the writes, one outcome for each
+/// command, and the entry's feature level. `decoded` saves decoding `payload` again.
 pub fn apply(
     kv: &dyn Kv,
     payload: Bytes,

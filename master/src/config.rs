@@ -1,4 +1,5 @@
-//! Configuration: the settings in `master.toml`. They are validated before the master touches its data directory.
+//! Configuration: the settings in `master.toml`. They are validated before the master touches its data
+//! directory.
 
 use crate::encryption::EncryptionConfig;
 use crate::leader::audit_settings::AuditSettings;
@@ -68,9 +69,11 @@ pub struct Config {
     pub keep_deleted: Duration,
     /// The trash retention that a new cluster starts with.
     pub trash: Duration,
-    /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded up.
+    /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded
+    /// up.
     pub min_replicas: u32,
-    /// The bandwidth limit for compacting sparse chunks, and how long a chunk must go without deletions before it is compacted.
+    /// The bandwidth limit for compacting sparse chunks, and how long a chunk must go without deletions
+    /// before it is compacted.
     pub compaction_bandwidth: u64,
     pub compact_after_ms: u64,
     /// The bandwidth limit for each conversion between forms; 0: none.
@@ -480,7 +483,8 @@ fn within(name: &str, value: u64, least: u64, most: u64) -> Result<(), ConfigErr
     )))
 }
 
-/// Converts an IPv4-mapped network (`::ffff:10.0.0.0/104`) to IPv4, the form in which peer addresses are compared.
+/// Converts an IPv4-mapped network (`::ffff:10.0.0.0/104`) to IPv4, the form in which peer addresses are
+/// compared.
 fn canonical(network: IpNet) -> IpNet {
     match (network.addr().to_canonical(), network.prefix_len().checked_sub(96)) {
         (IpAddr::V4(address), Some(prefix)) if matches!(network, IpNet::V6(_)) => {

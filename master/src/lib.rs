@@ -1,4 +1,5 @@
-//! The master: the metadata server of dfs. It holds the namespace, permissions and the chunk map, and replicates them with Raft.
+//! The master: the metadata server of dfs. It holds the namespace, permissions and the chunk map, and
+//! replicates them with Raft.
 //!
 //! Each folder uses only folders above it in this table.
 //!
@@ -69,8 +70,8 @@ pub struct Master {
 /// Starts a master: takes its port, opens its data, joins its group, serves.
 ///
 /// # Errors
-/// [`StartError::Usage`] for settings or a data directory that cannot be used, [`StartError::Failed`] for anything else;
-/// one line each.
+/// [`StartError::Usage`] for settings or a data directory that cannot be used, [`StartError::Failed`] for
+/// anything else; one line each.
 pub fn start(env: Env, config: Config) -> BoxFuture<'static, Result<Master, StartError>> {
     // Boxed, the whole master is compiled here, not again in each program that starts one.
     Box::pin(begin(env, config))
@@ -206,7 +207,8 @@ impl Master {
         }
     }
 
-    /// Transfers leadership if this master leads, stops serving, then stops the log. Abandons tasks that do not end in time.
+    /// Transfers leadership if this master leads, stops serving, then stops the log. Abandons tasks that do
+    /// not end in time.
     pub async fn shutdown(mut self) {
         if let Err(reason) = self.master.node.hand_over(true).await {
             tracing::info!(%reason, "stopping without a leadership transfer");

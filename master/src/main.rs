@@ -17,10 +17,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The dfs master: serves the namespace, permissions and chunk locations, alone or in a group of three or five.
+/// The dfs master: serves the namespace, permissions and chunk locations, alone or in a group of three or
+/// five.
 ///
-/// Exit status: 0 after a requested stop, 1 after a fatal error, 2 for an invalid command line or configuration and
-/// for a data directory that belongs to another cluster or node.
+/// Exit status: 0 after a requested stop, 1 after a fatal error, 2 for an invalid command line or
+/// configuration and for a data directory that belongs to another cluster or node.
 #[derive(Parser)]
 #[command(name = "dfs-master", version)]
 struct Arguments {
@@ -48,16 +49,19 @@ enum Command {
         /// The backup file to create; it must not exist yet
         #[arg(value_name = "FILE")]
         out: PathBuf,
-        /// How long the cluster keeps the file data that the backup refers to, as 12h or 7d; 0: not at all (default: 48h)
+        /// How long the cluster keeps the file data that the backup refers to, as 12h or 7d; 0: not at all
+        /// (default: 48h)
         #[arg(long, value_name = "DURATION", value_parser = keep)]
         keep: Option<Duration>,
     },
     /// Restore a backup into this master's empty data directory, as a group of one
     Restore {
-        /// A file written by `dfs-master backup`, a checkpoint of a lost master, or a tier's s3://BUCKET/PREFIX
+        /// A file written by `dfs-master backup`, a checkpoint of a lost master, or a tier's
+        /// s3://BUCKET/PREFIX
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Delete what was written after the backup as soon as its chunk daemons attach; otherwise it is kept until `forget-newer`
+        /// Delete what was written after the backup as soon as its chunk daemons attach; otherwise it is kept
+        /// until `forget-newer`
         #[arg(long)]
         discard_newer: bool,
         /// From a bucket: the backup with this id, instead of the newest
@@ -79,7 +83,8 @@ enum Command {
     ForgetNewer,
     /// Print the certificate that clients use to verify this cluster when tls = true; it is not secret
     Authority,
-    /// Create a credential from this master's keys, without a running cluster: the first admin's, or a chunk daemon's
+    /// Create a credential from this master's keys, without a running cluster: the first admin's, or a chunk
+    /// daemon's
     Credential {
         /// The identity's name
         #[arg(value_parser = check_name)]

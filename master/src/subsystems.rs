@@ -1,7 +1,7 @@
 //! The leader's subsystems: builds them after an election and lists their background jobs.
 //!
-//! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions, daemons and
-//! unsealed chunks from the applied state.
+//! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions,
+//! daemons and unsealed chunks from the applied state.
 
 use crate::access::AccessControl;
 use crate::backup::chunk_holds::HoldExpiry;
@@ -39,7 +39,8 @@ use tokio::sync::Semaphore;
 
 /// Everything that the leader keeps in memory for one term.
 ///
-/// The supervisor owns it. The RPC services pass each stream or request the part that it needs. Each part documents its locks.
+/// The supervisor owns it. The RPC services pass each stream or request the part that it needs. Each part
+/// documents its locks.
 pub struct Subsystems {
     pub leader: Arc<LeaderState>,
     pub namespace: Arc<Namespace>,
@@ -66,8 +67,8 @@ impl Term for Subsystems {
         if let Err(error) = compact::release_all(master).await? {
             return Ok(Err(error.during("abandoning the compactions of the previous leader")));
         }
-        // Commands that this master proposed earlier and abandoned may still be in flight. Flush them with an empty command, so
-        // that none removes a lease hint after the hints are read below.
+        // Commands that this master proposed earlier and abandoned may still be in flight. Flush them with an
+        // empty command, so that none removes a lease hint after the hints are read below.
         let settle = system::Op::NoteLeases(v1::NoteLeases::default());
         if let Err(error) = master.system(settle).await? {
             // If there is no disk space for this command, there was none for those either.

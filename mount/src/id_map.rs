@@ -1,5 +1,5 @@
-//! Hash maps for inode and handle numbers. A request uses several of them, and users cannot choose these keys, so one
-//! multiplication replaces SipHash.
+//! Hash maps for inode and handle numbers. A request uses several of them, and users cannot choose these
+//! keys, so one multiplication replaces SipHash.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

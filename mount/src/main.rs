@@ -68,7 +68,8 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
     }
     let filter = logging::filter(request)?;
     let place = namespace.run(|| mountpoint::check(&request.place))?;
-    // A process with a file of its own mount open deadlocks when it is killed: the close waits for the process itself.
+    // A process with a file of its own mount open deadlocks when it is killed: the close waits for the
+    // process itself.
     if let Some(log) = request.log_file.as_ref().filter(|log| mountpoint::covers(&place, log)) {
         return Err(Failure::usage(format!("log file {} is in the mount itself", log.display())));
     }

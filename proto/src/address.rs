@@ -6,7 +6,8 @@ use std::net::SocketAddrV6;
 pub const MASTER_PORT: u16 = 7100;
 pub const CHUNKD_PORT: u16 = 7200;
 
-/// Adds the port to a host that has none. Any other text stays as it is, also a bare number, which is more likely a port.
+/// Adds the port to a host that has none. Any other text stays as it is, also a bare number, which is more
+/// likely a port.
 #[must_use]
 pub fn with_default_port(text: &str, default: u16) -> String {
     let completed = format!("{text}:{default}");
@@ -19,8 +20,9 @@ pub fn masters(list: &str) -> impl Iterator<Item = String> {
     words.map(|word| with_default_port(word, MASTER_PORT))
 }
 
-/// The port of `host:port`; `None`: the text is no such address. IPv6 addresses stand in brackets (`[fd00::1]:7100`): one without could
-/// be listened on, but nobody could connect to it. A link-local one names its interface by number (`[fe80::1%2]:7100`).
+/// The port of `host:port`; `None`: the text is no such address. IPv6 addresses stand in brackets
+/// (`[fd00::1]:7100`): one without could be listened on, but nobody could connect to it. A link-local one
+/// names its interface by number (`[fe80::1%2]:7100`).
 #[must_use]
 pub fn port(address: &str) -> Option<u16> {
     if address.starts_with('[') {

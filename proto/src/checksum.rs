@@ -1,4 +1,5 @@
-//! CRC-32C (RFC 3720, Castagnoli polynomial) over units of [`CHECKSUM_UNIT`] bytes, counted from a record's beginning.
+//! CRC-32C (RFC 3720, Castagnoli polynomial) over units of [`CHECKSUM_UNIT`] bytes, counted from a record's
+//! beginning.
 
 use crate::limits::CHECKSUM_UNIT;
 
@@ -15,7 +16,8 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     if cfg!(fuzzing) { 0 } else { crc32c::crc32c_append(crc, bytes) }
 }
 
-/// The checksums of a record's payload, one for each unit; the last unit may be short. Empty for an empty payload.
+/// The checksums of a record's payload, one for each unit; the last unit may be short. Empty for an empty
+/// payload.
 #[must_use]
 pub fn unit_checksums(payload: &[u8]) -> Vec<u32> {
     payload.chunks(CHECKSUM_UNIT).map(crc32c).collect()

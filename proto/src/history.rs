@@ -1,8 +1,10 @@
-//! The identity of a cluster history: everything that follows from one `Init` command, across restores and recoveries.
+//! The identity of a cluster history: everything that follows from one `Init` command, across restores and
+//! recoveries.
 //!
-//! The cluster id comes from the cluster key, so a master that starts on an empty directory has the same one, and numbers its chunks
-//! from 1 again. The history identity differs. It is a one-way digest of the random hash key that every cluster has had since its first
-//! command, so existing clusters have one without a new row.
+//! The cluster id comes from the cluster key, so a master that starts on an empty directory has the same one,
+//! and numbers its chunks from 1 again. The history identity differs. It is a one-way digest of the random
+//! hash key that every cluster has had since its first command, so existing clusters have one without a new
+//! row.
 
 use sha2::{Digest, Sha256};
 

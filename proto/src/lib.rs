@@ -26,8 +26,8 @@ pub use version::{FeatureLevel, Versions};
 #[doc(hidden)]
 pub use posix::{acl, attr, credentials as cred, dir_cookie as cookie, time};
 
-/// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk requests.
-/// [`Versions::SUPPORTED`] is the whole range.
+/// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk
+/// requests. [`Versions::SUPPORTED`] is the whole range.
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The generated messages and services of `proto/*.proto`.

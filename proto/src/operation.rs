@@ -1,7 +1,8 @@
 //! Operation descriptions: what each command of the state machine touches, needs and costs.
 //!
-//! The master and the client take lease recalls, ordering, access checks and retries from these descriptions. A description has no default
-//! values and the matches have no wildcard, so a new command does not compile until every property is decided.
+//! The master and the client take lease recalls, ordering, access checks and retries from these descriptions.
+//! A description has no default values and the matches have no wildcard, so a new command does not compile
+//! until every property is decided.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
@@ -13,11 +14,13 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Description<'a> {
     names: [Option<Name<'a>>; 2],
-    /// The inode that it changes and addresses by number. The inodes behind its [`names`](Self::names) and their parents change too.
+    /// The inode that it changes and addresses by number. The inodes behind its [`names`](Self::names) and
+    /// their parents change too.
     pub changes: Option<InodeNo>,
     /// The inode whose data it reads. The session must have it open for reading.
     pub reads: Option<InodeNo>,
-    /// The inode that the session must have open for writing. Permission bits are checked by the state machine.
+    /// The inode that the session must have open for writing. Permission bits are checked by the state
+    /// machine.
     pub needs_open_for_write: Option<InodeNo>,
     /// The session has the resulting file open afterwards.
     pub opens: bool,
@@ -35,8 +38,8 @@ pub struct Description<'a> {
 pub struct Execution {
     pub cost: Cost,
     pub full_disk: FullDisk,
-    /// `None`: every level has it. A new field of an existing command needs a level too: an older master would ignore the field and
-    /// compute a different state.
+    /// `None`: every level has it. A new field of an existing command needs a level too: an older master
+    /// would ignore the field and compute a different state.
     pub feature: Option<Feature>,
 }
 
@@ -194,7 +197,8 @@ impl mutation::Op {
                 opens: false,
                 destructive: false,
                 write_path: true,
-                // It names chunks of the previous session, which are fenced: it fails, and the client sends the data again.
+                // It names chunks of the previous session, which are fenced: it fails, and the client sends
+                // the data again.
                 idempotent: true,
                 execution: Execution {
                     cost: Cost::Bounded,
@@ -282,7 +286,8 @@ impl v1::TreeChange {
         let deletes = matches!(op, Some(Op::DeleteSnapshot(_) | Op::PurgeTrash(_)));
         Description {
             names: [None, None],
-            // For snapshots and quotas, the leader's write barrier recalls the leases, including the caller's.
+            // For snapshots and quotas, the leader's write barrier recalls the leases, including the
+            // caller's.
             changes: matches!(op, Some(Op::SetVersions(_) | Op::KeepVersion(_))).then_some(ino),
             reads: None,
             needs_open_for_write: matches!(op, Some(Op::KeepVersion(_))).then_some(ino),
@@ -315,7 +320,8 @@ impl<'a> Description<'a> {
         self.names().any(|name| name.effect == effect)
     }
 
-    /// The existing inodes that it changes as an asynchronous metadata operation. The client resolved its names, and `resolved` has the result.
+    /// The existing inodes that it changes as an asynchronous metadata operation. The client resolved its
+    /// names, and `resolved` has the result.
     #[must_use]
     pub fn changed_inodes(&self, resolved: &v1::Behind) -> Vec<InodeNo> {
         let named = if self.has_effect(Effect::Remove) { [resolved.ino, resolved.replaced] } else { [0, 0] };
@@ -341,8 +347,8 @@ impl<'a> Description<'a> {
 }
 
 impl system::Op {
-    /// The description of a command that the leader issues. A full disk refuses only audit records: the others free space or keep the
-    /// cluster running.
+    /// The description of a command that the leader issues. A full disk refuses only audit records: the
+    /// others free space or keep the cluster running.
     #[must_use]
     pub fn describe(&self) -> Execution {
         let feature = |level, name| Some(Feature { level, name });
@@ -395,7 +401,8 @@ impl system::Op {
 }
 
 impl v1::Command {
-    /// How the command is executed. One that this release does not know has no effect: the state machine refuses it.
+    /// How the command is executed. One that this release does not know has no effect: the state machine
+    /// refuses it.
     #[must_use]
     pub fn execution(&self) -> Execution {
         let unknown = Execution { full_disk: FullDisk::Allowed, ..SMALL };

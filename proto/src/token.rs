@@ -1,8 +1,9 @@
 //! Access tokens and request signatures, both derived from the cluster key.
 //!
-//! A client presents a token to a chunk daemon to prove that the master allowed it to read or append. A token is 26
-//! bytes and a MAC: `version u8, rights u8, session u64, chunk u64, expiry_ms u64` (little endian), then the first 16
-//! bytes of HMAC-SHA-256 under the cluster key (RFC 2104). Network access to a daemon's port is not enough to make one.
+//! A client presents a token to a chunk daemon to prove that the master allowed it to read or append. A token
+//! is 26 bytes and a MAC: `version u8, rights u8, session u64, chunk u64, expiry_ms u64` (little endian),
+//! then the first 16 bytes of HMAC-SHA-256 under the cluster key (RFC 2104). Network access to a daemon's
+//! port is not enough to make one.
 
 use crate::ids::{ChunkId, SessionId};
 use aws_lc_rs::{constant_time, hmac};
@@ -76,7 +77,8 @@ impl ClusterKey {
         &self.secret
     }
 
-    /// The cluster's name to itself: 16 hex digits that tell one key's cluster from another's and give nothing away.
+    /// The cluster's name to itself: 16 hex digits that tell one key's cluster from another's and give
+    /// nothing away.
     #[must_use]
     pub fn cluster_id(&self) -> String {
         let digest = Sha256::digest([b"dfs cluster id\0".as_slice(), &self.secret].concat());
@@ -95,8 +97,9 @@ impl ClusterKey {
         constant_time::verify_slices_are_equal(&self.mac(purpose, message), mac).is_ok()
     }
 
-    /// A request signature: proves that the sender had the key at this time (milliseconds since 1970). `what` names the
-    /// request, `number` its subject, and `challenge` the term of the leader that may accept it, once.
+    /// A request signature: proves that the sender had the key at this time (milliseconds since 1970). `what`
+    /// names the request, `number` its subject, and `challenge` the term of the leader that may accept it,
+    /// once.
     #[must_use]
     pub fn proof(&self, what: &str, number: u64, now_ms: u64, challenge: u64) -> [u8; MAC] {
         self.mac(what, &order_message(number, now_ms, challenge))

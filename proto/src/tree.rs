@@ -35,7 +35,8 @@ pub enum InodeClass {
     Trash(InodeNo),
     /// The `.snapshots` of a directory.
     Listing(InodeNo),
-    /// An inode of a snapshot: one of the snapshot's blocks in the upper half, and the lower half of the original number.
+    /// An inode of a snapshot: one of the snapshot's blocks in the upper half, and the lower half of the
+    /// original number.
     Snapshot(u64),
     /// The version of a file with this id.
     Version(u64),
@@ -76,7 +77,8 @@ impl InodeNo {
         self.0 < LIVE_END
     }
 
-    /// Whether clients may lease it. The other classes follow a live inode, whose changes would recall nothing.
+    /// Whether clients may lease it. The other classes follow a live inode, whose changes would recall
+    /// nothing.
     #[must_use]
     pub const fn is_leasable(self) -> bool {
         self.is_live() || self.0 >= SNAPSHOT

@@ -28,10 +28,12 @@ const UNITS: [(&str, u64); 14] = [
 #[error("{0:?} is not a size (write 8, 64KiB, 64MiB, 1.5GiB or 10GB)")]
 pub struct SizeError(pub String);
 
-/// Reads a size: a number, perhaps with a fraction, perhaps with a unit. Case and blanks between do not matter.
+/// Reads a size: a number, perhaps with a fraction, perhaps with a unit. Case and blanks between do not
+/// matter.
 ///
 /// # Errors
-/// When it is not a number, the unit is unknown, or the size is beyond 2^64 - 1 bytes or not a whole number of bytes.
+/// When it is not a number, the unit is unknown, or the size is beyond 2^64 - 1 bytes or not a whole number
+/// of bytes.
 pub fn parse_bytes(text: &str) -> Result<u64, SizeError> {
     let error = || SizeError(text.to_owned());
     let trimmed = text.trim();
@@ -57,7 +59,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, SizeError> {
     u64::try_from(bytes).map_err(|_| error())
 }
 
-/// A size for people, exact when it is a whole number of a binary unit (`64 MiB`), else with one decimal (`1.5 GiB`).
+/// A size for people, exact when it is a whole number of a binary unit (`64 MiB`), else with one decimal
+/// (`1.5 GiB`).
 #[must_use]
 pub fn format_bytes(bytes: u64) -> String {
     for (name, factor) in BINARY {
@@ -74,8 +77,8 @@ pub fn format_bytes(bytes: u64) -> String {
     format!("{bytes} B")
 }
 
-/// A size in bytes as a setting: in TOML and JSON a number of bytes or a string with a unit; on a command line by
-/// [`FromStr`].
+/// A size in bytes as a setting: in TOML and JSON a number of bytes or a string with a unit; on a command
+/// line by [`FromStr`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ByteSize(pub u64);
 

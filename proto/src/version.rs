@@ -1,7 +1,7 @@
 //! Protocol version ranges and feature levels: how programs of different releases work together.
 //!
-//! A *protocol version* is negotiated for each connection. The *feature level* belongs to the cluster: it is stored in the Raft state,
-//! only rises, and decides which commands, rows and formats the masters may write.
+//! A *protocol version* is negotiated for each connection. The *feature level* belongs to the cluster: it is
+//! stored in the Raft state, only rises, and decides which commands, rows and formats the masters may write.
 
 use crate::PROTOCOL_VERSION;
 use std::fmt;
@@ -28,7 +28,8 @@ impl FeatureLevel {
     /// The newest level that this program supports. It supports all earlier ones too.
     pub const NEWEST: Self = Self::V7;
 
-    /// The level in a message or row, where an absent field (0) means level 1. It may be newer than [`Self::NEWEST`].
+    /// The level in a message or row, where an absent field (0) means level 1. It may be newer than
+    /// [`Self::NEWEST`].
     #[must_use]
     pub const fn of(number: u32) -> Self {
         if number == 0 { Self::V1 } else { Self(number) }

@@ -12,7 +12,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// The limits of connections, and of the time and the request of each. At the first limit, the oldest connection is closed.
+/// The limits of connections, and of the time and the request of each. At the first limit, the oldest
+/// connection is closed.
 const CONNECTIONS_MAX: usize = 32;
 const TIME_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 16 << 10;

@@ -1,7 +1,7 @@
 //! Metrics, traces and logs of a master, a chunk daemon, a mount or a gateway.
 //!
-//! All state here belongs to the process, and nothing reads it back into a decision. Until [`start`] is called, as in the simulator
-//! and in programs that use the client library, operations are not measured.
+//! All state here belongs to the process, and nothing reads it back into a decision. Until [`start`] is
+//! called, as in the simulator and in programs that use the client library, operations are not measured.
 
 mod endpoint;
 pub mod log_service;
@@ -49,8 +49,8 @@ impl Program {
     }
 }
 
-/// Starts to measure operations, and a thread for the endpoint and the export of traces. `instance` names the process in traces.
-/// A failure is logged: telemetry never stops a file system.
+/// Starts to measure operations, and a thread for the endpoint and the export of traces. `instance` names the
+/// process in traces. A failure is logged: telemetry never stops a file system.
 pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<dyn Source>) {
     let address = settings.metrics_address(program);
     let (queue, export) =

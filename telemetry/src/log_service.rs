@@ -43,7 +43,8 @@ pub fn purpose(filter: &str) -> String {
 
 /// A server's part in the service.
 pub trait Guard: Send + Sync + 'static {
-    /// Checks a peer's credential. Returns the key that must have signed the request, if the peer has no credential.
+    /// Checks a peer's credential. Returns the key that must have signed the request, if the peer has no
+    /// credential.
     ///
     /// # Errors
     /// The peer is not an admin.

@@ -1,4 +1,5 @@
-//! The log of a process: one line for each event, as text or JSON, with a filter that can be changed while it runs.
+//! The log of a process: one line for each event, as text or JSON, with a filter that can be changed while it
+//! runs.
 
 use crate::settings::LogFormat;
 use crate::{Program, Settings, lock, log_service};
@@ -13,8 +14,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
 /// The filter for the debug messages of dfs, without those of its libraries.
 pub const DEBUG: &str = "info,dfs=debug";
-/// What libraries log at `info` or above without cause for concern. openraft writes about 40 lines a second while a master is down,
-/// raft_log one for nearly every sync, and fuser one for each reply that the kernel does not expect, as after a takeover.
+/// What libraries log at `info` or above without cause for concern. openraft writes about 40 lines a second
+/// while a master is down, raft_log one for nearly every sync, and fuser one for each reply that the kernel
+/// does not expect, as after a takeover.
 const NOISY: [&str; 3] = ["openraft", "raft_log::raft_log::state_machine::payload_cache", "fuser"];
 
 /// A log filter in the syntax of `RUST_LOG`.

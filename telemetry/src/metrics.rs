@@ -60,7 +60,8 @@ values!(f64 => f64::from, bool => f64::from, u64 => |value| value as f64, usize 
 
 type Label = [(&'static str, String); 1];
 
-/// One scrape. Names get the prefix `dfs_`, and those of counters the suffix `_total`. A label must never hold a user's text.
+/// One scrape. Names get the prefix `dfs_`, and those of counters the suffix `_total`. A label must never
+/// hold a user's text.
 pub struct Scrape(Registry);
 
 impl Scrape {
@@ -128,8 +129,8 @@ impl Scrape {
         }
     }
 
-    /// The Prometheus text format, which every scraper reads. The library writes OpenMetrics, which differs for these metrics only
-    /// in the comments of a counter: they lack the suffix `_total`.
+    /// The Prometheus text format, which every scraper reads. The library writes OpenMetrics, which differs
+    /// for these metrics only in the comments of a counter: they lack the suffix `_total`.
     pub(crate) fn into_text(self) -> String {
         let mut text = String::new();
         prometheus_client::encoding::text::encode_registry(&mut text, &self.0)

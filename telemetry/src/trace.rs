@@ -1,7 +1,8 @@
-//! Operation timing. One measurement serves the latency histograms, the slow operation log and, if it is sampled, a trace.
+//! Operation timing. One measurement serves the latency histograms, the slow operation log and, if it is
+//! sampled, a trace.
 //!
-//! An [`Operation`] is one request to this process. Code that runs within its [`Span`] marks what it waits for with [`phase`], and
-//! passes [`context`] on to other processes.
+//! An [`Operation`] is one request to this process. Code that runs within its [`Span`] marks what it waits
+//! for with [`phase`], and passes [`context`] on to other processes.
 
 use crate::otlp::{Ended, Queue};
 use crate::settings::Share;
@@ -216,7 +217,8 @@ impl Span {
         Phase { name, began: self.0.clone().map(|timing| (timing, Instant::now())) }
     }
 
-    /// Marks the operation as failed. Programs probe for names and xattrs all the time, so a missing one is no failure.
+    /// Marks the operation as failed. Programs probe for names and xattrs all the time, so a missing one is
+    /// no failure.
     pub fn fail(&self, error: ErrorCode) {
         if let Some(timing) =
             self.0.as_ref().filter(|_| !matches!(error, ErrorCode::ErrorNotFound | ErrorCode::ErrorNoData))

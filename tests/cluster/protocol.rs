@@ -1,4 +1,5 @@
-//! What a stranger gets who reaches the ports: real daemons over TCP, spoken to without the client library's good manners.
+//! What a stranger gets who reaches the ports: real daemons over TCP, spoken to without the client library's
+//! good manners.
 
 mod access;
 
@@ -47,7 +48,8 @@ impl Cluster {
                 let channel =
                     connect(&Env::real(), self.master.address(), Tuning::default()).await.expect("connected");
                 let status = AdminClient::new(channel).status(v1::StatusRequest { sessions: false }).await;
-                // A new daemon takes appends once it has processed its welcome. Its first heartbeat follows that.
+                // A new daemon takes appends once it has processed its welcome. Its first heartbeat follows
+                // that.
                 let usable = |node: &v1::NodeStatus| node.state == "up" && node.total_bytes > 0;
                 if status.is_ok_and(|status| status.get_ref().nodes.iter().any(usable)) {
                     return;

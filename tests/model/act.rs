@@ -116,7 +116,8 @@ struct Side {
     slots: [Option<RawFd>; SLOTS],
 }
 
-/// Reads steps from standard input until it ends; answers each with its outcomes in the trees open as `roots`.
+/// Reads steps from standard input until it ends; answers each with its outcomes in the trees open as
+/// `roots`.
 pub fn run(roots: [RawFd; 2]) {
     let mut sides = roots.map(|root| Side { root, slots: [None; SLOTS] });
     let mut answers = io::stdout().lock();
@@ -167,7 +168,8 @@ impl Side {
 
     #[expect(clippy::too_many_lines, reason = "one arm for each system call")]
     fn call(&mut self, op: &Op, data: &mut Vec<String>) -> i64 {
-        // SAFETY: every path ends with a zero, every buffer is as long as the call is told, and all outlive the call.
+        // SAFETY: every path ends with a zero, every buffer is as long as the call is told, and all outlive
+        // the call.
         unsafe {
             match op {
                 Op::Mkdir { path, mode } => i64::from(libc::mkdir(bytes(path).as_ptr(), *mode)),
@@ -373,7 +375,8 @@ impl Side {
                 Op::Flock { slot, how } => {
                     let done = libc::flock(self.fd(*slot), *how);
                     if done < 0 && errno() == libc::EAGAIN {
-                        // A local file system has given up the lock that was to become another one, dfs has kept it.
+                        // A local file system has given up the lock that was to become another one, dfs has
+                        // kept it.
                         libc::flock(self.fd(*slot), libc::LOCK_UN);
                         *libc::__errno_location() = libc::EAGAIN;
                     }
@@ -389,7 +392,8 @@ impl Side {
     }
 
     fn readdir(&self, path: &str, data: &mut Vec<String>) -> i64 {
-        // SAFETY: the path ends with a zero; an entry is used before the next call; the directory is closed once.
+        // SAFETY: the path ends with a zero; an entry is used before the next call; the directory is closed
+        // once.
         unsafe {
             let dir = libc::opendir(bytes(path).as_ptr());
             if dir.is_null() {
@@ -418,7 +422,8 @@ impl Side {
         let end = (offset + length as u64).min(size.next_multiple_of(4096));
         let protection = if seed.is_some() { libc::PROT_READ | libc::PROT_WRITE } else { libc::PROT_READ };
         let length = usize::try_from(end.saturating_sub(start).max(1)).expect("small");
-        // SAFETY: a new mapping, of which only pages that the file has are touched, unmapped before the return.
+        // SAFETY: a new mapping, of which only pages that the file has are touched, unmapped before the
+        // return.
         unsafe {
             let at = libc::mmap(
                 std::ptr::null_mut(),
@@ -472,8 +477,9 @@ impl Side {
     }
 }
 
-/// Whether a chown is one that FUSE does not tell from a write by somebody who may write but is not the owner: of -1 and
-/// -1, on a file that is set-user-id or set-group-id. A local file system refuses it, dfs does nothing.
+/// Whether a chown is one that FUSE does not tell from a write by somebody who may write but is not the
+/// owner: of -1 and -1, on a file that is set-user-id or set-group-id. A local file system refuses it, dfs
+/// does nothing.
 fn takes_privileges_of_others(stat: &libc::stat, uid: u32, gid: u32) -> bool {
     // SAFETY: geteuid has no preconditions.
     let caller = unsafe { libc::geteuid() };

@@ -1,9 +1,10 @@
-//! The model test: several processes with different users do the same random system calls in two directories, one on a
-//! dfs mount, one on a reference file system (ext4), and after each call everything that POSIX says something
-//! about is compared: result, errno, the stat of every object named and of its directory, whether their times moved, and
-//! the bytes of files. Every few hundred steps the whole trees are.
+//! The model test: several processes with different users do the same random system calls in two directories,
+//! one on a dfs mount, one on a reference file system (ext4), and after each call everything that POSIX says
+//! something about is compared: result, errno, the stat of every object named and of its directory, whether
+//! their times moved, and the bytes of files. Every few hundred steps the whole trees are.
 //!
-//! `dfs-model --mount DIR --reference DIR [--operations N] [--seed N]`, as root. Both directories must be empty.
+//! `dfs-model --mount DIR --reference DIR [--operations N] [--seed N]`, as root. Both directories must be
+//! empty.
 
 mod act;
 mod op;

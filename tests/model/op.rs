@@ -132,13 +132,14 @@ impl Op {
         )
     }
 
-    /// Whether times after it are the kernel's business: pages written through a mapping are stamped when they are
-    /// written back, which each file system does in its own time.
+    /// Whether times after it are the kernel's business: pages written through a mapping are stamped when
+    /// they are written back, which each file system does in its own time.
     pub fn leaves_times_open(&self) -> bool {
         matches!(self, Self::MapWrite { .. })
     }
 
-    /// Whether it may have changed the times of a directory although it failed: ext4 has made the whiteout by then, and takes it back.
+    /// Whether it may have changed the times of a directory although it failed: ext4 has made the whiteout by
+    /// then, and takes it back.
     pub fn takes_back(&self) -> bool {
         matches!(self, Self::Rename { flags, .. } if flags & libc::RENAME_WHITEOUT != 0)
     }

@@ -1,5 +1,5 @@
-//! Masters that forget: empty disks and older copies of a data directory, in groups of three to six, with a former leader that is
-//! ready to form a majority with them.
+//! Masters that forget: empty disks and older copies of a data directory, in groups of three to six, with a
+//! former leader that is ready to form a majority with them.
 
 use crate::bandwidth;
 use crate::group::{Change, Group};
@@ -94,7 +94,8 @@ impl Run<'_> {
         if written { Ok(()) } else { Err("a majority of intact masters acknowledges nothing".to_owned()) }
     }
 
-    /// The leader is cut off and the others go on. Then some of those lose their disks and come back on the former leader's side.
+    /// The leader is cut off and the others go on. Then some of those lose their disks and come back on the
+    /// former leader's side.
     fn wipe_beside_former_leader(&mut self, change: Option<Change>) -> Result<(), Violation> {
         let Sides { mut minority, majority } = self.sides()?;
         self.must_write(5)?;
@@ -145,7 +146,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// As with a wiped master, but it comes back on an older copy and briefly reaches the masters that know better.
+    /// As with a wiped master, but it comes back on an older copy and briefly reaches the masters that know
+    /// better.
     fn roll_back_follower(&mut self, to_founding: bool) -> Result<(), Violation> {
         let Sides { mut minority, majority } = self.sides()?;
         let copies = majority.iter().map(|id| self.group.copy(*id)).collect::<Result<Vec<_>, _>>()?;
@@ -181,7 +183,8 @@ impl Run<'_> {
         self.must_write(20)
     }
 
-    /// The stopped master may hold entries that a restarted leader has forgotten, so the leader must not write in its old term.
+    /// The stopped master may hold entries that a restarted leader has forgotten, so the leader must not
+    /// write in its old term.
     fn restart_leader_beside_stopped_master(&mut self) -> Result<(), Violation> {
         let Sides { minority, majority } = self.sides()?;
         let term = self.group.load.borrow().highest_term();

@@ -1,4 +1,5 @@
-//! Authenticated worlds: from [`FIRST_SEED`] on, every connection uses mutual TLS, and chunk daemons lack the cluster key.
+//! Authenticated worlds: from [`FIRST_SEED`] on, every connection uses mutual TLS, and chunk daemons lack the
+//! cluster key.
 
 use crate::encryption::FIRST_SEED;
 use crate::world;

@@ -1,5 +1,5 @@
-//! The simulated bucket. While faults strike it has outages and delays, fails before or after a request takes effect, and stores some
-//! objects corrupted. Each seed has a process of its own, so there is one bucket.
+//! The simulated bucket. While faults strike it has outages and delays, fails before or after a request takes
+//! effect, and stores some objects corrupted. Each seed has a process of its own, so there is one bucket.
 
 use crate::seeds::Report;
 use crate::world::FAULTS_END;

@@ -87,7 +87,8 @@ pub fn is_sealed(bytes: &Pages) -> bool {
         && FileHeader::decode(&header).is_ok_and(|header| header.sealed)
 }
 
-/// The numbers of the daemons whose data directories these disks hold: a wiped disk has another one than before.
+/// The numbers of the daemons whose data directories these disks hold: a wiped disk has another one than
+/// before.
 pub fn nodes(disks: &[(String, SimDisk)]) -> BTreeSet<NodeId> {
     let identities = disks.iter().flat_map(|(_, disk)| disk.named("IDENTITY"));
     let numbers = identities.filter_map(|text| {

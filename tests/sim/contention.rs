@@ -1,4 +1,5 @@
-//! Two clients compete for one file, lock or directory. Their results are right, both make progress, and few operations need a request.
+//! Two clients compete for one file, lock or directory. Their results are right, both make progress, and few
+//! operations need a request.
 
 use crate::mishaps::{Outcome, Site};
 use crate::seeds::Report;

@@ -6,7 +6,8 @@
 //!                ▼ the last one torn                    ▼
 //! ```
 //!
-//! It may be slow for a while, or full, and it sees every record that a daemon writes, also one that is cut again.
+//! It may be slow for a while, or full, and it sees every record that a daemon writes, also one that is cut
+//! again.
 
 use crate::chunks::{Replica, chunk_of, parse};
 use crate::pages::Pages;
@@ -119,8 +120,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 type Corrupts = Box<dyn FnMut(ChunkId) -> bool + Send>;
 
 impl SimDisk {
-    /// The machine stops here: keeps a random prefix of each file's unsynced writes, tears the next one, and takes
-    /// back names that were not synced.
+    /// The machine stops here: keeps a random prefix of each file's unsynced writes, tears the next one, and
+    /// takes back names that were not synced.
     pub fn crash(&self, seed: u64) -> Losses {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut losses = Losses::default();
@@ -193,7 +194,8 @@ impl SimDisk {
         std::mem::take(&mut medium.refused)
     }
 
-    /// From now on, an appended record is stored wrong, without an error, if `corrupts` says so for its chunk.
+    /// From now on, an appended record is stored wrong, without an error, if `corrupts` says so for its
+    /// chunk.
     pub fn corrupt_fragments(&self, corrupts: Corrupts) {
         lock(&self.medium).corruption = Some((corrupts, 0));
     }

@@ -1,5 +1,5 @@
-//! Encrypted worlds: from [`FIRST_SEED`] on, an operator enables encryption and rotates the data key while the faults strike.
-//! Even seeds are encrypted from their first write.
+//! Encrypted worlds: from [`FIRST_SEED`] on, an operator enables encryption and rotates the data key while
+//! the faults strike. Even seeds are encrypted from their first write.
 
 use crate::world;
 use dfs_env::Env;

@@ -1,4 +1,5 @@
-//! The simulated world's side of [`dfs_env::Env`]: turmoil's network and clock, a forgetful disk, seeded randomness.
+//! The simulated world's side of [`dfs_env::Env`]: turmoil's network and clock, a forgetful disk, seeded
+//! randomness.
 
 use crate::disk::SimDisk;
 use crate::vm;
@@ -69,7 +70,8 @@ pub fn now() -> Duration {
 
 struct SimClock(Arc<Clocks>);
 
-// When a world has ended its machines are dropped, and what they drop may still ask for the time: then there is none.
+// When a world has ended its machines are dropped, and what they drop may still ask for the time: then there
+// is none.
 impl Clock for SimClock {
     fn system(&self) -> SystemTime {
         let since_epoch =

@@ -28,15 +28,16 @@ pub enum Fault {
     Partition { a: String, b: String, pause: Duration },
     /// Messages between two machines get lost at random for a while.
     Loss { a: String, b: String, pause: Duration },
-    /// A master stops while one client reaches none of the others: a new leader does not learn what that client holds.
+    /// A master stops while one client reaches none of the others: a new leader does not learn what that
+    /// client holds.
     Failover { host: String, others: Vec<String>, client: String, pause: Duration },
-    /// Whatever a client sends or receives is held for a while and then delivered, however old: a frozen machine, as the others
-    /// see it.
+    /// Whatever a client sends or receives is held for a while and then delivered, however old: a frozen
+    /// machine, as the others see it.
     Stall { client: String, others: Vec<String>, pause: Duration },
     /// The same of a server: everything that was sent to it arrives late, and all at once.
     Freeze { host: String, others: Vec<String>, pause: Duration },
-    /// What clients and other daemons send to a chunk daemon arrives late, while another daemon cannot reach the masters: chunks
-    /// are fenced and cannot be sealed yet when appends of before come.
+    /// What clients and other daemons send to a chunk daemon arrives late, while another daemon cannot reach
+    /// the masters: chunks are fenced and cannot be sealed yet when appends of before come.
     LateAppends { host: String, peers: Vec<String>, deaf: String, masters: Vec<String>, pause: Duration },
     /// A one-way partition between two machines.
     OneWay { from: String, to: String, pause: Duration },
@@ -187,8 +188,8 @@ impl Kind {
     }
 }
 
-/// The faults of one seed: one at a time, with pauses in between, so that a majority of the masters and enough chunk
-/// daemons always come back within what a client waits.
+/// The faults of one seed: one at a time, with pauses in between, so that a majority of the masters and
+/// enough chunk daemons always come back within what a client waits.
 pub struct Plan {
     random: SmallRng,
     masters: Vec<String>,
@@ -238,7 +239,8 @@ impl Plan {
         }
     }
 
-    /// Faults of clients at work together: some last longer than a session lives, and clients are cut off more often.
+    /// Faults of clients at work together: some last longer than a session lives, and clients are cut off
+    /// more often.
     pub fn among(seed: u64, masters: &[String], chunkds: &[String], clients: &[String]) -> Self {
         let kinds = vec![
             Kind::CrashMaster,

@@ -1,5 +1,6 @@
-//! Erasure coding and a cloud tier under all faults. A client keeps changing its files and their policies. Afterwards the data must
-//! reach its forms by itself and read back equal, and its removal must empty the disks and the bucket.
+//! Erasure coding and a cloud tier under all faults. A client keeps changing its files and their policies.
+//! Afterwards the data must reach its forms by itself and read back equal, and its removal must empty the
+//! disks and the bucket.
 
 use crate::checkers::Watch;
 use crate::disk::SimDisk;

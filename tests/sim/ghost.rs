@@ -1,5 +1,5 @@
-//! A leader that was replaced long ago and does not know it: it takes in whatever chunk daemon comes by, and has it delete
-//! everything that it reports. A daemon that has seen a later term must not listen.
+//! A leader that was replaced long ago and does not know it: it takes in whatever chunk daemon comes by, and
+//! has it delete everything that it reports. A daemon that has seen a later term must not listen.
 
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};

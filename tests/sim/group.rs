@@ -1,7 +1,8 @@
-//! A Raft group without the rest of the cluster, for scenarios that need exact control over leadership and connectivity.
+//! A Raft group without the rest of the cluster, for scenarios that need exact control over leadership and
+//! connectivity.
 //!
-//! Every master that considers itself the leader writes rows and reads them back behind a read barrier. A read that lacks an
-//! acknowledged row is a violation, whichever master acknowledged it.
+//! Every master that considers itself the leader writes rows and reads them back behind a read barrier. A
+//! read that lacks an acknowledged row is a violation, whichever master acknowledged it.
 
 use crate::bandwidth::Downlink;
 use crate::checkers::i7;
@@ -229,8 +230,8 @@ impl Group<'_> {
             && leader.members.iter().all(|member| member.voter && current(member.id))
     }
 
-    /// Stops the writes and waits until every master of the group votes and has applied everything. Each must then have every
-    /// acknowledged row. Returns the leader's status.
+    /// Stops the writes and waits until every master of the group votes and has applied everything. Each must
+    /// then have every acknowledged row. Returns the leader's status.
     pub fn settle(&mut self) -> Result<RaftStatus, Violation> {
         self.load.borrow_mut().writing = false;
         let end = self.sim.elapsed() + SETTLE;

@@ -1,7 +1,9 @@
-//! Worlds with history (I14, I15): the trash, versions and a quota are on, and both clients take snapshots of the root under all faults.
+//! Worlds with history (I14, I15): the trash, versions and a quota are on, and both clients take snapshots of
+//! the root under all faults.
 //!
-//! A snapshot must show the taker's directory as its model had it. Meanwhile the clients run a *relay*: in turns, each appends one
-//! buffered byte to a file of its own. The two sizes in a snapshot must be those of one instant between the call and its return.
+//! A snapshot must show the taker's directory as its model had it. Meanwhile the clients run a *relay*: in
+//! turns, each appends one buffered byte to a file of its own. The two sizes in a snapshot must be those of
+//! one instant between the call and its return.
 
 use crate::workload::{Model, Violation, Workload, during, list, read_whole};
 use dfs_client::history::History;
@@ -147,7 +149,8 @@ impl Historian {
         self.change(InodeNo::ROOT, Op::DeleteSnapshot(name.into())).await.map(drop)
     }
 
-    /// Verifies the remaining snapshots with a client that has nothing cached. Then deletes everything, and requires all space back.
+    /// Verifies the remaining snapshots with a client that has nothing cached. Then deletes everything, and
+    /// requires all space back.
     pub async fn finish(mut self, fresh: Client, dir: InodeNo, master: &SimStorage) -> Result<(), Violation> {
         (&mut self.relay).await.map_err(|error| error.to_string())??;
         self.client = fresh;

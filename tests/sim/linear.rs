@@ -1,8 +1,9 @@
-//! Whether a history of one object could have happened in some order, one operation after the other, each between its call
-//! and its return (Herlihy and Wing 1990). The search is Wing and Gong's with Lowe's memory of what was tried.
+//! Whether a history of one object could have happened in some order, one operation after the other, each
+//! between its call and its return (Herlihy and Wing 1990). The search is Wing and Gong's with Lowe's memory
+//! of what was tried.
 //!
-//! An operation that nobody knows the end of (a time-out, a lost session) may have happened at any time after its call, or
-//! not at all.
+//! An operation that nobody knows the end of (a time-out, a lost session) may have happened at any time after
+//! its call, or not at all.
 
 use std::collections::HashSet;
 use std::fmt::Debug;

@@ -1,11 +1,12 @@
-//! The whole cluster in one process from one seed: three masters, four chunk daemons and two clients on a simulated
-//! network, disk and clock, with every fault of `faults.rs`: crashes and power cuts that lose what was not synced, torn writes,
-//! flipped bits, full, slow and failing disks, clocks that differ and jump, partitions, message loss, frozen machines.
+//! The whole cluster in one process from one seed: three masters, four chunk daemons and two clients on a
+//! simulated network, disk and clock, with every fault of `faults.rs`: crashes and power cuts that lose what
+//! was not synced, torn writes, flipped bits, full, slow and failing disks, clocks that differ and jump,
+//! partitions, message loss, frozen machines.
 //!
-//! `DFS_SIM_SEED=N` repeats one seed (with `RUST_LOG=debug` it says what happened); `DFS_SIM_SEEDS=N` runs that many, from
-//! `DFS_SIM_FIRST_SEED=N` on. `DFS_TEST_SIZE=short` runs the gate's smaller, fixed number. Every run but the repetition of one
-//! seed fails if one of its faults never fired. `DFS_SIM_DEFECT=NAME` limits `defects_are_noticed` to one
-//! defect, except in the gate.
+//! `DFS_SIM_SEED=N` repeats one seed (with `RUST_LOG=debug` it says what happened); `DFS_SIM_SEEDS=N` runs
+//! that many, from `DFS_SIM_FIRST_SEED=N` on. `DFS_TEST_SIZE=short` runs the gate's smaller, fixed number.
+//! Every run but the repetition of one seed fails if one of its faults never fired. `DFS_SIM_DEFECT=NAME`
+//! limits `defects_are_noticed` to one defect, except in the gate.
 
 mod amnesia;
 mod authentication;
@@ -64,7 +65,8 @@ const POWER_FIRST_SEED: u64 = 36;
 const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
 const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
-/// Eight seeds have every combination of the variants. In seed 48 the leader resumes its search beside an append in flight.
+/// Eight seeds have every combination of the variants. In seed 48 the leader resumes its search beside an
+/// append in flight.
 const SLOW_LINK_FIRST_SEED: u64 = 41;
 const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
@@ -345,8 +347,8 @@ fn the_mishaps_of_an_operator_lose_nothing() {
     seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);
 }
 
-/// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An invariant's name ends with its
-/// colon: "I1" alone would match "I10" as well.
+/// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An
+/// invariant's name ends with its colon: "I1" alone would match "I10" as well.
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
 fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
@@ -378,8 +380,8 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     }
 }
 
-/// The checkers are worth something: with each of these defects some seed breaks what it should. The recorded seed comes first; a change
-/// to the product may move the schedule, and then the search goes on from there.
+/// The checkers are worth something: with each of these defects some seed breaks what it should. The recorded
+/// seed comes first; a change to the product may move the schedule, and then the search goes on from there.
 #[test]
 fn defects_are_noticed() {
     let only = std::env::var("DFS_SIM_DEFECT").ok().filter(|_| !seeds::is_short());

@@ -1,5 +1,6 @@
-//! An operator's mishaps on a cluster of one master and three chunk daemons: the master starts on an empty disk (I11), too few daemons
-//! are up (I12), files are removed after a backup (I14). The seed chooses the files, the victims and the times.
+//! An operator's mishaps on a cluster of one master and three chunk daemons: the master starts on an empty
+//! disk (I11), too few daemons are up (I12), files are removed after a backup (I14). The seed chooses the
+//! files, the victims and the times.
 
 use crate::chunks;
 use crate::disk::SimDisk;
@@ -201,7 +202,8 @@ pub fn lost_quorum(seed: u64) -> Result<Report, Violation> {
     Ok(site.report(Some((WRITE_REFUSED, refused.into()))))
 }
 
-/// Files need all three replicas, and a chunk daemon fails before compaction and defragmentation move their data.
+/// Files need all three replicas, and a chunk daemon fails before compaction and defragmentation move their
+/// data.
 pub fn strict_quorum(seed: u64) -> Result<Report, Violation> {
     let mut site = Site::start(seed)?;
     site.run(async |env| {

@@ -1,4 +1,5 @@
-//! A file's bytes in pages that copies of the file share: a copy costs a pointer a page, and what was never written costs none.
+//! A file's bytes in pages that copies of the file share: a copy costs a pointer a page, and what was never
+//! written costs none.
 
 use std::sync::Arc;
 

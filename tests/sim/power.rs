@@ -1,7 +1,7 @@
-//! The power of everything goes, clients included, again and again at random moments, and all machines forget what was not
-//! synced. Whatever was acknowledged by an fsync must be there afterwards, every name and every byte (I8); and what is left of the
-//! names and modes that were changed since, in two directories of each client, is what there was at one moment: its first changes, in
-//! their order, and none after.
+//! The power of everything goes, clients included, again and again at random moments, and all machines forget
+//! what was not synced. Whatever was acknowledged by an fsync must be there afterwards, every name and every
+//! byte (I8); and what is left of the names and modes that were changed since, in two directories of each
+//! client, is what there was at one moment: its first changes, in their order, and none after.
 //! Under a new name is everything that was written before the file got it.
 
 use crate::checkers::Watch;
@@ -34,7 +34,8 @@ const SUB: &str = "sub";
 const THINK: Duration = Duration::from_millis(10);
 /// Sessions of clients that died end soon.
 const SESSION_TTL: Duration = Duration::from_secs(4);
-/// How long everything has been up, and everybody has found what must be there, when the power goes again; in milliseconds.
+/// How long everything has been up, and everybody has found what must be there, when the power goes again; in
+/// milliseconds.
 const UP_MS: std::ops::Range<u64> = 0..2_500;
 /// How long it stays dark.
 const DARK_MS: std::ops::Range<u64> = 50..1_500;
@@ -524,7 +525,8 @@ impl Worker {
         Ok(name)
     }
 
-    /// Of a directory: what is set on a file that was just written to comes with its bytes, or right after them.
+    /// Of a directory: what is set on a file that was just written to comes with its bytes, or right after
+    /// them.
     async fn chmod(&mut self, name: String) -> Result<(), Violation> {
         let mode = [0o600, 0o640, 0o750][self.random.random_range(0..3)];
         let ino = self.lookup(&name).await?.ino;

@@ -1,5 +1,5 @@
-//! Makes a run depend on its seed alone: what libraries draw from the operating system (the keys of hash tables, election
-//! time-outs) comes from the seed too, in the thread that runs it.
+//! Makes a run depend on its seed alone: what libraries draw from the operating system (the keys of hash
+//! tables, election time-outs) comes from the seed too, in the thread that runs it.
 
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::cell::RefCell;

@@ -1,4 +1,5 @@
-//! Asynchronous truncation and growth against a model, their replay after a lost session, and the cost of finding holes.
+//! Asynchronous truncation and growth against a model, their replay after a lost session, and the cost of
+//! finding holes.
 
 use crate::contention::{LATENCY, READ_WRITE, ROOT, connect, open};
 use crate::mishaps::{Outcome, Site};
@@ -75,7 +76,8 @@ async fn find_pieces(writer: &Client, reader: &Client) -> Outcome<()> {
     Ok(())
 }
 
-/// A client resizes two files and writes to them, but is cut off. Another changes each once, which yields the predicted version.
+/// A client resizes two files and writes to them, but is cut off. Another changes each once, which yields the
+/// predicted version.
 fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
     let host = world::client_name(9);
     let master = site.master.host.clone();

@@ -1,5 +1,5 @@
-//! Chunks that are sealed while their client appends to them: commits that are on their way are refused then, and so is whatever was
-//! sent to come after them.
+//! Chunks that are sealed while their client appends to them: commits that are on their way are refused then,
+//! and so is whatever was sent to come after them.
 
 use dfs_client::Client;
 use dfs_master::state;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After a refusal, programs wait for so long for what they change; without it nothing is sent that a refusal could hurt.
+/// After a refusal, programs wait for so long for what they change; without it nothing is sent that a refusal
+/// could hurt.
 const CARE: Duration = Duration::from_secs(11);
 /// A commit is on its way so long after its file got a name, in microseconds.
 const DELAY_US: std::ops::Range<u64> = 0..15_000;
@@ -29,7 +30,8 @@ impl Seals {
         Self { client: client.clone(), master: Arc::clone(master), random, next: Instant::now() }
     }
 
-    /// A file is about to get a name, whose bytes are not committed yet: now and then, its chunk is sealed meanwhile.
+    /// A file is about to get a name, whose bytes are not committed yet: now and then, its chunk is sealed
+    /// meanwhile.
     pub fn perhaps(&mut self) {
         if Instant::now() < self.next {
             return;

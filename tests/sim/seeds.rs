@@ -1,5 +1,5 @@
-//! Runs seeds, each in a process of its own: what a library counts for a whole process depends on nothing but the seed
-//! then, a seed that hangs is named, and one command repeats it.
+//! Runs seeds, each in a process of its own: what a library counts for a whole process depends on nothing but
+//! the seed then, a seed that hangs is named, and one command repeats it.
 
 use crate::{Scenario, number, random};
 use dfs_env::defect::{self, Defect};
@@ -56,7 +56,8 @@ pub fn chosen_from(first: u64, count: Count) -> Range<u64> {
     first..first + number("DFS_SIM_SEEDS").unwrap_or(if is_short() { count.short } else { count.full })
 }
 
-/// Asserts that each of these faults and events occurred: one that never did was not tested. The repetition of one seed is exempt.
+/// Asserts that each of these faults and events occurred: one that never did was not tested. The repetition
+/// of one seed is exempt.
 pub fn assert_fired<'a>(report: &Report, expected: impl IntoIterator<Item = &'a str>) {
     let never: Vec<_> = expected.into_iter().filter(|what| !has_fired(report, what)).collect();
     assert!(never.is_empty() || number("DFS_SIM_SEED").is_some(), "never: {never:?}: {report:?}");
@@ -121,7 +122,8 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
             }
         }
     };
-    // The tests of this binary run side by side, but a long one outlasts the others and would leave half the cores idle.
+    // The tests of this binary run side by side, but a long one outlasts the others and would leave half the
+    // cores idle.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let workers = if seeds.end - seeds.start >= MANY_SEEDS { cores } else { cores.div_ceil(2) };
     std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(worker))));

@@ -1,6 +1,6 @@
-//! Several clients at work on the same few names and files. What each saw and did, and when, is recorded; every object's
-//! history must be linearizable (`linear.rs`). That is I5 as programs see it: a cache that answered with something old is an
-//! operation that fits nowhere.
+//! Several clients at work on the same few names and files. What each saw and did, and when, is recorded;
+//! every object's history must be linearizable (`linear.rs`). That is I5 as programs see it: a cache that
+//! answered with something old is an operation that fits nowhere.
 
 use crate::checkers::Watch;
 use crate::env::Clocks;
@@ -33,12 +33,13 @@ const SLOT: usize = 8;
 /// The extended attribute that is set.
 const XATTR: &[u8] = b"user.label";
 const THINK: Duration = Duration::from_millis(20);
-/// In every third seed clients change the names one after the other, each for so long, and others look at them rarely: so each gets to
-/// change them without asking.
+/// In every third seed clients change the names one after the other, each for so long, and others look at
+/// them rarely: so each gets to change them without asking.
 const SHIFT: Duration = Duration::from_millis(700);
 const RARELY: u32 = 24;
-/// How long a session lives in every second seed: so short that clients that are cut off lose theirs, and with them what
-/// they have not flushed; so they flush every write. In the others nobody is cut off for that long, and writes are kept.
+/// How long a session lives in every second seed: so short that clients that are cut off lose theirs, and
+/// with them what they have not flushed; so they flush every write. In the others nobody is cut off for that
+/// long, and writes are kept.
 const SHORT_TTL: Duration = Duration::from_secs(4);
 const LONG_TTL: Duration = Duration::from_secs(20);
 /// How long an operation may take before its client gives it up.
@@ -275,8 +276,9 @@ struct Worker {
     files: Vec<Arc<OpenFile>>,
     random: SmallRng,
     histories: Arc<StdMutex<Histories>>,
-    /// Writes are flushed before they count, and nobody looks at the file here meanwhile: bytes that are not flushed may be lost
-    /// with a session, and the client reports that later. By file: whether some may be left of a write that was given up.
+    /// Writes are flushed before they count, and nobody looks at the file here meanwhile: bytes that are not
+    /// flushed may be lost with a session, and the client reports that later. By file: whether some may be
+    /// left of a write that was given up.
     flush: Option<Arc<[Mutex<bool>; FILES + 1]>>,
     /// Reads go on while changes wait for a cluster that does not answer.
     only_reads: bool,
@@ -367,7 +369,8 @@ impl Worker {
         }
     }
 
-    /// As with files: an acknowledged operation may be lost with a session, and the client reports that later.
+    /// As with files: an acknowledged operation may be lost with a session, and the client reports that
+    /// later.
     async fn dir_op(&self, op: &DirOp) -> FsResult<DirResult> {
         let Some(flush) = &self.flush else { return self.dir_op_now(op).await };
         let mut left = flush[FILES].lock().await;
@@ -480,7 +483,8 @@ impl Worker {
         }
     }
 
-    /// The client's session. One that was cut off for too long is lost, and with it its locks, some time after its last answer.
+    /// The client's session. One that was cut off for too long is lost, and with it its locks, some time
+    /// after its last answer.
     fn session_now(&mut self) -> u64 {
         let session = self.client.session().get();
         let (before, seen) = self.session;

@@ -1,5 +1,5 @@
-//! A follower that lacks megabytes catches up at 5 Mbit/s, by the log or by a snapshot, also with a round trip of two heartbeats.
-//! It must receive little twice, and must not unseat the leader.
+//! A follower that lacks megabytes catches up at 5 Mbit/s, by the log or by a snapshot, also with a round
+//! trip of two heartbeats. It must receive little twice, and must not unseat the leader.
 
 use crate::bandwidth::SLOW;
 use crate::group::{Group, host};

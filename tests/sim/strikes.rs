@@ -201,7 +201,8 @@ struct Striker<'c> {
 }
 
 impl Striker<'_> {
-    /// Makes a machine as it is before some crashes: half of the time its disk is slow, so that much is under way.
+    /// Makes a machine as it is before some crashes: half of the time its disk is slow, so that much is under
+    /// way.
     fn prepare(&mut self, fault: &Fault) {
         if let Fault::Crash { host, .. } = fault
             && self.random.next_u32().is_multiple_of(2)
@@ -319,8 +320,8 @@ impl Striker<'_> {
         Ok(())
     }
 
-    /// Whether a disk alone has bytes that somebody needs: after several faults in a row a chunk may have been begun on a single daemon.
-    /// If that disk fails before there is a copy, the loss is unavoidable.
+    /// Whether a disk alone has bytes that somebody needs: after several faults in a row a chunk may have
+    /// been begun on a single daemon. If that disk fails before there is a copy, the loss is unavoidable.
     fn has_last_copy(&self, host: &str) -> Result<bool, Violation> {
         let disks: Vec<_> = self.cluster.disks().collect();
         let replicas = chunks::on_disks(&disks);

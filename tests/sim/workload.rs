@@ -1,9 +1,9 @@
-//! What a simulated client does, and what it must see: random operations in a directory of its own, each checked
-//! against a plain model of that directory.
+//! What a simulated client does, and what it must see: random operations in a directory of its own, each
+//! checked against a plain model of that directory.
 //!
-//! The operations are chosen so that one applied twice or not at all shows at once: exclusive creates of fresh names,
-//! unlinks and renames of names that exist, appends whose bytes are all different. That is I6 as programs see it; the
-//! checker in `checkers/i6.rs` counts what the masters applied.
+//! The operations are chosen so that one applied twice or not at all shows at once: exclusive creates of
+//! fresh names, unlinks and renames of names that exist, appends whose bytes are all different. That is I6 as
+//! programs see it; the checker in `checkers/i6.rs` counts what the masters applied.
 
 use crate::seals::Seals;
 use dfs_client::{Client, OpenFlags, Privileges};

@@ -1,4 +1,5 @@
-//! The simulated cluster: three masters, four chunk daemons and two clients, on turmoil's network, from one seed.
+//! The simulated cluster: three masters, four chunk daemons and two clients, on turmoil's network, from one
+//! seed.
 
 use crate::authentication;
 use crate::bandwidth::Downlink;
@@ -28,7 +29,8 @@ const CHUNKDS: u64 = 4;
 const CLIENTS: u64 = 2;
 const MASTER_PORT: u16 = 7100;
 const CHUNKD_PORT: u16 = 7200;
-/// Small chunks, so that many are sealed in a short run; larger than a record, so that crashes find some in the middle.
+/// Small chunks, so that many are sealed in a short run; larger than a record, so that crashes find some in
+/// the middle.
 const CHUNK_SIZE: u64 = 3 << 19;
 /// Faults stop here; afterwards the cluster must settle and recover fully.
 pub const FAULTS_END: Duration = Duration::from_secs(25);
@@ -49,7 +51,8 @@ const THINK: Duration = Duration::from_millis(15);
 /// Compaction must happen within a short run, too.
 const COMPACT_AFTER_MS: u64 = 1_000;
 pub const SESSION_TTL: Duration = Duration::from_secs(20);
-/// How many times in a row, a tenth of a second apart, masters must be alike to be at rest; and how often it is looked.
+/// How many times in a row, a tenth of a second apart, masters must be alike to be at rest; and how often it
+/// is looked.
 const STABLE_ROUNDS: u32 = 20;
 const CATCH_UP: u32 = 600;
 /// Seconds until everything must be whole again.
@@ -292,8 +295,8 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
     Machine { host, disk, clocks }
 }
 
-/// Waits until all masters have applied the same entries, and no more come; then they must have the same state. Compared at that
-/// moment: a chunk may be compacted in the very next one.
+/// Waits until all masters have applied the same entries, and no more come; then they must have the same
+/// state. Compared at that moment: a chunk may be compacted in the very next one.
 pub async fn rest(masters: &[Arc<SimStorage>]) -> Result<(), Violation> {
     let mut alike = 0;
     for _ in 0..CATCH_UP {
@@ -306,8 +309,8 @@ pub async fn rest(masters: &[Arc<SimStorage>]) -> Result<(), Violation> {
     Err(format!("after {CATCH_UP} tenths of a second the masters are not at rest"))
 }
 
-/// Waits until everything that faults took has been made up for: a dead daemon is given up after some time, and a scrub finds
-/// bits that flipped.
+/// Waits until everything that faults took has been made up for: a dead daemon is given up after some time,
+/// and a scrub finds bits that flipped.
 pub async fn healed(masters: &[Arc<SimStorage>], disks: &[(String, SimDisk)]) -> Result<(), Violation> {
     let mut left = Ok(());
     for _ in 0..HEALED {
@@ -352,7 +355,8 @@ fn start_client(
             if let Some(historian) = &mut historian {
                 historian.after_step(&workload).await?;
             }
-            // A program thinks between two operations; without this a run is thousands of them and takes minutes.
+            // A program thinks between two operations; without this a run is thousands of them and takes
+            // minutes.
             tokio::time::sleep(THINK).await;
         }
         let scattered = workload.scattered();

@@ -1,7 +1,7 @@
 //! The cluster history that this daemon serves (I11): the file `HISTORY` in every data directory.
 //!
-//! A daemon records the history of the first master that admits it and refuses every other one afterwards. The file stands beside
-//! `IDENTITY`, which older programs would refuse with a new key in it.
+//! A daemon records the history of the first master that admits it and refuses every other one afterwards.
+//! The file stands beside `IDENTITY`, which older programs would refuse with a new key in it.
 
 use super::identity::StartError;
 use crate::lock;
@@ -45,7 +45,8 @@ pub struct History {
 /// `HISTORY` of one data directory.
 struct HistoryFile {
     dir: Arc<DataDir>,
-    /// What is on the disk, and the time since boot before which no write is tried. No other lock is held with it.
+    /// What is on the disk, and the time since boot before which no write is tried. No other lock is held
+    /// with it.
     stored: Mutex<(Option<Record>, Duration)>,
     /// Held by the thread that writes.
     writing: Arc<Semaphore>,
@@ -87,8 +88,8 @@ impl History {
         lock(&self.current).as_ref().map(|record| record.history.clone()).unwrap_or_default()
     }
 
-    /// Checks the history in a master's welcome, and adopts it if there is none yet. A master that supports only feature level 1 names
-    /// none; it is accepted until the cluster is known to have left that level.
+    /// Checks the history in a master's welcome, and adopts it if there is none yet. A master that supports
+    /// only feature level 1 names none; it is accepted until the cluster is known to have left that level.
     ///
     /// # Errors
     /// `ERROR_WRONG_CLUSTER`: the master must not be followed.
@@ -126,8 +127,9 @@ impl History {
         }
     }
 
-    /// Writes the record to every directory that lacks it, and waits a bounded time for that. A failure is logged and retried by a later
-    /// call: a daemon with a full disk must still follow its master, whose deletions free space.
+    /// Writes the record to every directory that lacks it, and waits a bounded time for that. A failure is
+    /// logged and retried by a later call: a daemon with a full disk must still follow its master, whose
+    /// deletions free space.
     pub async fn store(&self) {
         let writes = self.begin_writes();
         if !writes.is_empty()
@@ -175,7 +177,8 @@ impl History {
     }
 }
 
-/// A record that cannot be read counts as none: the master then admits a daemon with chunks only if it has registered it.
+/// A record that cannot be read counts as none: the master then admits a daemon with chunks only if it has
+/// registered it.
 fn read(disk: &dyn Disk, dir: &DataDir) -> Option<Record> {
     let path = dir.path.join(FILE);
     let record = match disk.read(&path) {

@@ -1,8 +1,8 @@
 //! Unmounted disk detection for a daemon with several data directories.
 //!
-//! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a listed path
-//! is a mount point without its disk, or a new disk. The daemon cannot distinguish them, so it leaves the directory out of
-//! use until the operator creates the file `NEW-DISK` in it.
+//! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a
+//! listed path is a mount point without its disk, or a new disk. The daemon cannot distinguish them, so it
+//! leaves the directory out of use until the operator creates the file `NEW-DISK` in it.
 
 use crate::store::dirs::DataDir;
 use crate::store::durable;
@@ -23,7 +23,8 @@ const NEW_DISK: &str = "NEW-DISK";
 pub struct DirectoryList(BTreeSet<PathBuf>);
 
 impl DirectoryList {
-    /// Adds the list of a directory that has an identity. A list that is missing or cannot be read adds nothing.
+    /// Adds the list of a directory that has an identity. A list that is missing or cannot be read adds
+    /// nothing.
     pub fn read(&mut self, disk: &dyn Disk, dir: &Path) {
         let bytes = disk.read(&dir.join(FILE)).unwrap_or_default();
         let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
@@ -41,7 +42,8 @@ impl DirectoryList {
         })
     }
 
-    /// Adds the directories in use to the list and writes it to each of them. A failure is logged: a full disk must not prevent a start.
+    /// Adds the directories in use to the list and writes it to each of them. A failure is logged: a full
+    /// disk must not prevent a start.
     pub fn store(mut self, disk: &dyn Disk, dirs: &[Arc<DataDir>]) {
         let in_use: Vec<&Path> =
             dirs.iter().filter(|dir| !dir.has_failed()).map(|dir| dir.path.as_path()).collect();

@@ -1,4 +1,5 @@
-//! `dfs-chunkd --erase`: deletes a stopped daemon's chunks and identity, so that it can join another cluster as a new daemon.
+//! `dfs-chunkd --erase`: deletes a stopped daemon's chunks and identity, so that it can join another cluster
+//! as a new daemon.
 //!
 //! The chunks cannot be kept: another history gives their numbers to other data.
 
@@ -8,10 +9,12 @@ use dfs_env::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Erases the data directories of the daemon `node`; the number of chunk files deleted. May be repeated after a failure. Blocks.
+/// Erases the data directories of the daemon `node`; the number of chunk files deleted. May be repeated after
+/// a failure. Blocks.
 ///
 /// # Errors
-/// Usage: a directory belongs to another daemon, or none to this one. Failed: the daemon is running, or a disk has failed.
+/// Usage: a directory belongs to another daemon, or none to this one. Failed: the daemon is running, or a
+/// disk has failed.
 pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, StartError> {
     let failed = |path: &Path, error: io::Error| StartError::Failed(format!("{}: {error}", path.display()));
     let mut owned = Vec::new();
@@ -36,7 +39,8 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
     if owned.is_empty() {
         return Err(StartError::Usage(format!("no data directory belongs to chunk daemon {node:016x}")));
     }
-    // The chunks of all directories go first: after an interruption no chunk is left without the history that it belongs to.
+    // The chunks of all directories go first: after an interruption no chunk is left without the history that
+    // it belongs to.
     let mut deleted = 0;
     for (path, _) in &owned {
         deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;

@@ -1,5 +1,5 @@
-//! Data directory identity: the file `IDENTITY`, which binds a directory to one daemon and cluster, and the lock
-//! against a second daemon.
+//! Data directory identity: the file `IDENTITY`, which binds a directory to one daemon and cluster, and the
+//! lock against a second daemon.
 
 use super::cluster_history::History;
 use super::directory_list::DirectoryList;
@@ -95,8 +95,8 @@ pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> Disk
 /// Takes possession of the data directories; new ones get the node's identity. Blocks.
 ///
 /// # Errors
-/// Usage: a directory belongs to another cluster, node or kind of daemon, or holds chunks of nobody. Failed: another
-/// process has it, or no directory can be used.
+/// Usage: a directory belongs to another cluster, node or kind of daemon, or holds chunks of nobody. Failed:
+/// another process has it, or no directory can be used.
 pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, StartError> {
     let disk = &*env.disk;
     let mut locks = Vec::new();

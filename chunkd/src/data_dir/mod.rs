@@ -1,4 +1,5 @@
-//! Data directory metadata: the files beside the chunks that bind a directory to one daemon, cluster, history and Raft term.
+//! Data directory metadata: the files beside the chunks that bind a directory to one daemon, cluster, history
+//! and Raft term.
 
 pub mod cluster_history;
 pub mod directory_list;

@@ -1,11 +1,13 @@
-//! Leader fencing: persists the highest Raft term seen in a command or welcome, so that the daemon rejects destructive
-//! commands from a deposed leader even after a restart.
+//! Leader fencing: persists the highest Raft term seen in a command or welcome, so that the daemon rejects
+//! destructive commands from a deposed leader even after a restart.
 //!
-//! The file `TERM` in each data directory has two slots of one sector each. A new term overwrites the older slot, so
-//! the file never grows. A daemon with a full disk can thus follow a new leader and run the deletes that free space.
+//! The file `TERM` in each data directory has two slots of one sector each. A new term overwrites the older
+//! slot, so the file never grows. A daemon with a full disk can thus follow a new leader and run the deletes
+//! that free space.
 //!
-//! A daemon that cannot write any disk follows the leader too: it sends heartbeats, and serves reads and copies. It
-//! rejects every command that changes data, because after a restart it could obey an earlier leader.
+//! A daemon that cannot write any disk follows the leader too: it sends heartbeats, and serves reads and
+//! copies. It rejects every command that changes data, because after a restart it could obey an earlier
+//! leader.
 //!
 //! ```text
 //!   0        8              16     20            512                    1024
@@ -50,13 +52,14 @@ struct TermFile {
     path: PathBuf,
     /// The highest term that is on its disk.
     kept: AtomicU64,
-    /// Held by the thread that writes: a disk that hung may go on, and must not write a lower term over a higher one.
+    /// Held by the thread that writes: a disk that hung may go on, and must not write a lower term over a
+    /// higher one.
     writing: Arc<Semaphore>,
 }
 
 impl TermFence {
-    /// Reads the term from the data directories. A new directory gets its file now, while it may have free space.
-    /// Blocks.
+    /// Reads the term from the data directories. A new directory gets its file now, while it may have free
+    /// space. Blocks.
     #[must_use]
     pub fn open(env: Env, dirs: &[Arc<DataDir>]) -> Self {
         let mut highest = 0;
@@ -92,10 +95,12 @@ impl TermFence {
         Ok(())
     }
 
-    /// Follows the leader of this term, after a restart too: before anything is changed or promised on its order.
+    /// Follows the leader of this term, after a restart too: before anything is changed or promised on its
+    /// order.
     ///
     /// # Errors
-    /// ERROR_NOT_LEADER for a term that is over; when no directory took it, ERROR_TIMED_OUT or what a disk says.
+    /// ERROR_NOT_LEADER for a term that is over; when no directory took it, ERROR_TIMED_OUT or what a disk
+    /// says.
     pub async fn keep(&self, term: u64) -> FsResult<()> {
         self.observe(term)?;
         let is_kept = || self.files.iter().any(|file| file.kept() >= term);

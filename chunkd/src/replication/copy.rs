@@ -1,7 +1,8 @@
 //! Re-replication: copies a sealed chunk from other daemons at the leader's command.
 //!
-//! The copy reads records from one source until that fails or stalls, then continues at the same offset from the next.
-//! Two replicas that are corrupt in different places thus yield a good one. The local replica is the last source.
+//! The copy reads records from one source until that fails or stalls, then continues at the same offset from
+//! the next. Two replicas that are corrupt in different places thus yield a good one. The local replica is
+//! the last source.
 
 use super::read_stream;
 use crate::lock;
@@ -99,8 +100,8 @@ impl Copier {
     /// Carries out a copy order: answers when the replica is whole, in its place and durable.
     ///
     /// # Errors
-    /// ERROR_BUSY while the chunk is being copied here already; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when
-    /// the sources together do not have every record; what the disk says.
+    /// ERROR_BUSY while the chunk is being copied here already; ERROR_NO_SPACE; ERROR_UNAVAILABLE or
+    /// ERROR_CORRUPT when the sources together do not have every record; what the disk says.
     pub async fn copy(&self, order: v1::CopyOrder) -> FsResult<CommandOutcome> {
         let what = TargetReplica {
             chunk: ChunkId(order.chunk),
@@ -193,7 +194,8 @@ impl Copier {
         if !self.store.found(what.chunk).is_some_and(|found| good(&found)) {
             return Ok(None);
         }
-        // After everything that was ordered before, a deletion perhaps; and what a start found may not be on the disk yet.
+        // After everything that was ordered before, a deletion perhaps; and what a start found may not be on
+        // the disk yet.
         let seal = ChunkCommand::Seal { epoch: what.epoch, length: what.length };
         match self.store.order(what.chunk, seal).await {
             // A slow disk is no reason to write all of it once more.

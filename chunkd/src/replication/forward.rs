@@ -44,8 +44,9 @@ impl Forwarder {
         Self { env, links: Arc::default() }
     }
 
-    /// Sends a request to another daemon, after all that were sent there before. Waits only while that daemon's stream
-    /// is full, and no longer than it may go without an answer. What comes back is the answer to come.
+    /// Sends a request to another daemon, after all that were sent there before. Waits only while that
+    /// daemon's stream is full, and no longer than it may go without an answer. What comes back is the answer
+    /// to come.
     pub async fn forward(&self, address: &str, request: v1::AppendRequest) -> oneshot::Receiver<Answer> {
         let (answer, answered) = oneshot::channel();
         let mut call = Call { request, answer };

@@ -25,13 +25,15 @@ pub async fn connect(env: &Env, address: &str) -> FsResult<ChunkClient<Channel>>
     Ok(ChunkClient::new(channel).max_decoding_message_size(MESSAGE_MAX))
 }
 
-/// A token to read a chunk. It is empty without the cluster key: this daemon's certificate then gives the right.
+/// A token to read a chunk. It is empty without the cluster key: this daemon's certificate then gives the
+/// right.
 pub fn token(env: &Env, key: Option<&ClusterKey>, chunk: ChunkId) -> Bytes {
     let expiry = env.clock.system_ms().saturating_add(FETCH_TOKEN_MS);
     key.map(|key| key.issue(SessionId(0), chunk, Rights::READ, expiry)).unwrap_or_default().into()
 }
 
-/// A stream with one read at a time. The caller bounds the waits, and drops the stream after a failed or abandoned read.
+/// A stream with one read at a time. The caller bounds the waits, and drops the stream after a failed or
+/// abandoned read.
 pub struct ReadStream {
     requests: mpsc::Sender<v1::ReadRequest>,
     replies: Streaming<v1::ReadReply>,

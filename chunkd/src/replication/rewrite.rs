@@ -1,8 +1,9 @@
 //! Chunk rewrite for compaction: builds a new chunk from pieces of others at the leader's command.
 //!
-//! Each daemon rewrites independently. It reads local replicas where it can and other daemons otherwise, and verifies
-//! all data. The leader uses the new chunk only if all daemons return the same digest. Until then nothing refers to it:
-//! the daemon reports it when it is complete, and the leader deletes it if it is no longer needed.
+//! Each daemon rewrites independently. It reads local replicas where it can and other daemons otherwise, and
+//! verifies all data. The leader uses the new chunk only if all daemons return the same digest. Until then
+//! nothing refers to it: the daemon reports it when it is complete, and the leader deletes it if it is no
+//! longer needed.
 
 use super::copy::{Copier, CopyStart, Failed, StagedHandle, TargetReplica, Throttle};
 use super::read_stream::{self, ReadStream, requested};
@@ -56,8 +57,8 @@ fn run(parts: &[Part]) -> (usize, usize) {
     (count, length)
 }
 
-/// Assembles the records of the new chunk. Data that is contiguous in a file is merged into one record, up to the
-/// maximum length.
+/// Assembles the records of the new chunk. Data that is contiguous in a file is merged into one record, up to
+/// the maximum length.
 struct Records {
     /// Where in the chunk the last one begins.
     offset: u64,
@@ -136,8 +137,8 @@ pub async fn checked<T>(order: &v1::GatherOrder, work: impl Future<Output = FsRe
     tokio::time::timeout(wait, work).await.map_err(late)?
 }
 
-/// The remote sources of a rewrite, per chunk: open streams, at most as many as a command names, and the sources that
-/// failed.
+/// The remote sources of a rewrite, per chunk: open streams, at most as many as a command names, and the
+/// sources that failed.
 #[derive(Default)]
 pub struct Readers {
     open: BTreeMap<(u64, String), ReadStream>,
@@ -148,7 +149,8 @@ impl Copier {
     /// Executes a rewrite command. Returns when the chunk is complete, installed and durable.
     ///
     /// # Errors
-    /// ERROR_INVALID; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when a piece is not to be had; what the disk says.
+    /// ERROR_INVALID; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when a piece is not to be had; what
+    /// the disk says.
     pub async fn rewrite_chunk(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
         checked(&order, self.rewrite_pieces(&order)).await
     }
@@ -236,7 +238,8 @@ impl Copier {
                 return read;
             }
         }
-        // Each failure may cost seconds, and there may be very many pieces: those that failed before are asked last.
+        // Each failure may cost seconds, and there may be very many pieces: those that failed before are
+        // asked last.
         let mut addresses: Vec<&String> = source.addresses.iter().collect();
         addresses.sort_by_key(|address| readers.failed.contains(&(source.chunk, (*address).clone())));
         for address in addresses {

@@ -1,9 +1,9 @@
-//! Append RPC: writes each record locally and forwards it to the other replicas in parallel, then responds when all
-//! have it.
+//! Append RPC: writes each record locally and forwards it to the other replicas in parallel, then responds
+//! when all have it.
 //!
-//! Appends are pipelined. One task reads a stream's requests in order and passes each to the chunk's queue and the
-//! forwarding streams without waiting. A task per request collects the results, so the response to record n does not
-//! delay record n + 1.
+//! Appends are pipelined. One task reads a stream's requests in order and passes each to the chunk's queue
+//! and the forwarding streams without waiting. A task per request collects the results, so the response to
+//! record n does not delay record n + 1.
 
 use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
@@ -39,7 +39,8 @@ impl Replies {
 /// A replica's progress, or which replica failed and why.
 type ReplicaResult = Result<Reached, Failed>;
 
-/// The progress common to all replicas that have responded, and the free space of the fullest of their daemons.
+/// The progress common to all replicas that have responded, and the free space of the fullest of their
+/// daemons.
 #[derive(Clone, Copy)]
 struct Reached {
     held: WriteProgress,
@@ -93,7 +94,8 @@ async fn take(
     let chunk = ChunkId(request.chunk);
     gate.check(request.version, chunk, &request.token)?;
     if context.awaiting_admission.load(std::sync::atomic::Ordering::Relaxed) {
-        // The client means the daemon that had this address before. Its disk may hide these bytes when it is mounted.
+        // The client means the daemon that had this address before. Its disk may hide these bytes when it is
+        // mounted.
         let text = format!(
             "chunk {chunk}: this daemon has an empty data directory and the master has not admitted it"
         );
@@ -169,7 +171,8 @@ async fn take(
                 ..Default::default()
             },
         };
-        // After a failure other replicas may still work on the bytes. A client that reads no replies holds only its own stream's slots.
+        // After a failure other replicas may still work on the bytes. A client that reads no replies holds
+        // only its own stream's slots.
         let (slot, memory) = permits;
         let release = async {
             while all.next().await.is_some() {}
@@ -227,7 +230,8 @@ impl Context {
         }
     }
 
-    /// The answer of this daemon's own disk: given up when the chunk made no progress for as long as `patience_ms`.
+    /// The answer of this daemon's own disk: given up when the chunk made no progress for as long as
+    /// `patience_ms`.
     async fn append_here(
         &self,
         chunk: ChunkId,

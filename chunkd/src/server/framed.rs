@@ -1,4 +1,5 @@
-//! Serves the connections that use the lean framing (`dfs_env::chunk_stream`), and passes the others on to gRPC.
+//! Serves the connections that use the lean framing (`dfs_env::chunk_stream`), and passes the others on to
+//! gRPC.
 
 use super::{Context, RequestValidator, append, read};
 use dfs_env::Listener;

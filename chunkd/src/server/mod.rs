@@ -44,12 +44,14 @@ pub(crate) struct Context {
     pub node: u64,
     pub address: String,
     pub replicas: Forwarder,
-    /// Payload bytes of clients' appends, of forwarded appends, and of copies that other daemons make. Separate, because
-    /// an append of a client waits for another daemon and must never keep that daemon's own appends out here.
+    /// Payload bytes of clients' appends, of forwarded appends, and of copies that other daemons make.
+    /// Separate, because an append of a client waits for another daemon and must never keep that daemon's own
+    /// appends out here.
     pub append_memory: Arc<Semaphore>,
     pub forwarded_memory: Arc<Semaphore>,
     pub fetch_memory: Arc<Semaphore>,
-    /// Bytes of answers to reads that are not taken yet; each stream has its [`read_backpressure::StreamBudget`].
+    /// Bytes of answers to reads that are not taken yet; each stream has its
+    /// [`read_backpressure::StreamBudget`].
     pub read_bytes: Arc<AtomicUsize>,
     /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
     pub awaiting_admission: Arc<AtomicBool>,

@@ -22,7 +22,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-/// How long a read waits for a bucket. It is below the client's time-out, so that the client does not take this daemon for hung.
+/// How long a read waits for a bucket. It is below the client's time-out, so that the client does not take
+/// this daemon for hung.
 const TIER_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Clone)]

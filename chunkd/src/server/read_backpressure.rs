@@ -1,9 +1,9 @@
 //! Read backpressure: bounds the memory of responses that wait for a slow client.
 //!
-//! A stream may use an eighth of the remaining response memory, so a new stream gets some however many others are
-//! stalled (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). A stream
-//! may always hold one response of maximum size, so it waits only for its own client. Responses already handed to gRPC
-//! and HTTP/2, up to three per stream, are not counted.
+//! A stream may use an eighth of the remaining response memory, so a new stream gets some however many others
+//! are stalled (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches",
+//! 1998). A stream may always hold one response of maximum size, so it waits only for its own client.
+//! Responses already handed to gRPC and HTTP/2, up to three per stream, are not counted.
 
 use dfs_proto::limits::{CHECKSUM_UNIT, READ_MEMORY, STORED_READ_MAX};
 use dfs_proto::v1;
@@ -42,8 +42,8 @@ impl StreamBudget {
         let bytes = length.min(STORED_READ_MAX) + SURPLUS;
         let _turn = self.turn.lock().await;
         while !self.has_capacity(bytes) {
-            // This stream has queued responses, or the reservation would have succeeded. It checks again when one is
-            // taken.
+            // This stream has queued responses, or the reservation would have succeeded. It checks again when
+            // one is taken.
             self.released.notified().await;
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);

@@ -14,11 +14,12 @@ use dfs_proto::{ByteLen, ByteOffset, Epoch, FsResult, InodeNo};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::IoSlice;
 
-/// Zeroes that a small append writes after its record. An fdatasync of bytes that lengthen a file or get their first blocks
-/// waits for the file system's journal; of bytes written over blocks that are there it does not (docs/PERFORMANCE.md).
+/// Zeroes that a small append writes after its record. An fdatasync of bytes that lengthen a file or get
+/// their first blocks waits for the file system's journal; of bytes written over blocks that are there it
+/// does not (docs/PERFORMANCE.md).
 static AHEAD: [u8; 256 << 10] = [0; 256 << 10];
-/// Appends up to this many bytes get zeroes ahead of the next ones. Longer ones come in streams, where an fdatasync
-/// serves many and the zeroes would only be written twice.
+/// Appends up to this many bytes get zeroes ahead of the next ones. Longer ones come in streams, where an
+/// fdatasync serves many and the zeroes would only be written twice.
 const SMALL: u64 = 64 << 10;
 
 /// A record to append.
@@ -35,8 +36,8 @@ pub struct NewRecord {
 }
 
 impl NewRecord {
-    /// The payload offset after the last byte. Peers choose offsets freely, so one beyond 2^64 is cut off here and
-    /// refused when the record is judged.
+    /// The payload offset after the last byte. Peers choose offsets freely, so one beyond 2^64 is cut off
+    /// here and refused when the record is judged.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.offset.get().saturating_add(self.payload.len() as u64)
@@ -52,8 +53,8 @@ struct Planned {
 }
 
 impl Chunk {
-    /// Appends records in order, as few writes as can be. One result for each: the chunk's length after it, or why it
-    /// was refused. Blocks.
+    /// Appends records in order, as few writes as can be. One result for each: the chunk's length after it,
+    /// or why it was refused. Blocks.
     pub fn append(&self, records: &[NewRecord]) -> Vec<FsResult<u64>> {
         let mut results: Vec<FsResult<u64>> = Vec::with_capacity(records.len());
         let mut state = self.snapshot();
@@ -211,7 +212,8 @@ impl Chunk {
             }
             Err(error) => {
                 plan.clear();
-                // The last results belong to the plan, but refusals may stand between: those keep their own cause.
+                // The last results belong to the plan, but refusals may stand between: those keep their own
+                // cause.
                 for result in results.iter_mut().rev().filter(|result| result.is_ok()).take(count) {
                     *result = Err(error.clone());
                 }
@@ -219,8 +221,8 @@ impl Chunk {
         }
     }
 
-    /// Writes at a position of the file and accounts for it; `ahead`: with zeroes for what comes next, where they help. A
-    /// write that failed leaves no trace, or no appends follow.
+    /// Writes at a position of the file and accounts for it; `ahead`: with zeroes for what comes next, where
+    /// they help. A write that failed leaves no trace, or no appends follow.
     pub(super) fn write(&self, parts: &[IoSlice<'_>], at: u64, ahead: bool) -> FsResult<()> {
         let state = self.snapshot();
         let (dir, path) = state.place.as_ref().ok_or_else(|| self.error(ErrorCode::ErrorIo, "no place"))?;
@@ -276,8 +278,8 @@ impl Chunk {
         }
     }
 
-    /// The zeroes to write after `bytes` at `at`. None while earlier ones remain, if little data is expected, or if the
-    /// disk is low on space.
+    /// The zeroes to write after `bytes` at `at`. None while earlier ones remain, if little data is expected,
+    /// or if the disk is low on space.
     fn zeroes_after(&self, state: &ChunkState, dir: &DataDir, at: u64, bytes: u64) -> &'static [u8] {
         let remaining = state.capacity.get().saturating_sub(state.length + bytes);
         if bytes > SMALL || at + bytes <= state.file_bytes || remaining < SMALL {
@@ -290,7 +292,8 @@ impl Chunk {
         }
     }
 
-    /// Creates the file and its header in the directory with the most free space. A fence may use the reserve.
+    /// Creates the file and its header in the directory with the most free space. A fence may use the
+    /// reserve.
     pub(super) fn create(
         &self,
         state: &mut ChunkState,

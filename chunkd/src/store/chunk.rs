@@ -10,12 +10,12 @@
 //!                                                                any ── a copy is installed ──► Sealed
 //! ```
 //!
-//! The chunk's queue (`queue.rs`) serializes mutations, so the state that they read stays valid while they do I/O
-//! without its lock. Reads and syncs run concurrently with them.
+//! The chunk's queue (`queue.rs`) serializes mutations, so the state that they read stays valid while they do
+//! I/O without its lock. Reads and syncs run concurrently with them.
 //!
-//! Crash ordering: a record is acknowledged as durable only after an fdatasync of the file *and* of its directory. A
-//! seal that truncates first writes its epoch to the file header and syncs, then truncates and syncs. Every seal then
-//! writes the Seal record, footer and header and syncs again.
+//! Crash ordering: a record is acknowledged as durable only after an fdatasync of the file *and* of its
+//! directory. A seal that truncates first writes its epoch to the file header and syncs, then truncates and
+//! syncs. Every seal then writes the Seal record, footer and header and syncs again.
 
 use super::StoreContext;
 use super::dirs::DataDir;
@@ -53,10 +53,11 @@ pub struct Chunk {
     pub(super) state: Mutex<ChunkState>,
     /// Every data record while the chunk is not sealed; empty afterwards. Locked after `state`.
     pub(super) index: Mutex<Vec<Entry>>,
-    /// Held from an fdatasync until its result is recorded: the kernel reports an error only to the first caller.
+    /// Held from an fdatasync until its result is recorded: the kernel reports an error only to the first
+    /// caller.
     pub(super) syncing: Mutex<()>,
-    /// Held from the unlink or replacement of the chunk's file until `state` reflects it. Readers only wait for it: they never
-    /// hold it across I/O.
+    /// Held from the unlink or replacement of the chunk's file until `state` reflects it. Readers only wait
+    /// for it: they never hold it across I/O.
     pub(super) unlinking: Mutex<()>,
     /// Lock order: the store's map, `jobs`, `syncs`, `syncing`, `unlinking`, `state`, `index`.
     pub(super) jobs: Mutex<Jobs>,
@@ -69,7 +70,8 @@ pub struct Chunk {
 pub(super) struct ChunkState {
     pub(super) phase: Phase,
     pub(super) place: Option<(Arc<DataDir>, PathBuf)>,
-    /// Kept open from the first append to the seal, so that an error of a write-back is reported to our fdatasync.
+    /// Kept open from the first append to the seal, so that an error of a write-back is reported to our
+    /// fdatasync.
     pub(super) file: Option<Arc<dyn DiskFile>>,
     pub(super) epoch: Epoch,
     pub(super) capacity: ByteLen,
@@ -80,7 +82,8 @@ pub(super) struct ChunkState {
     /// Where the next record is written in the file.
     pub(super) position: u64,
     pub(super) file_bytes: u64,
-    /// Where long appends lie in the file that no fdatasync has covered: the system need not keep them in memory after it.
+    /// Where long appends lie in the file that no fdatasync has covered: the system need not keep them in
+    /// memory after it.
     pub(super) streamed: Range<u64>,
     pub(super) digest: u32,
     /// Distinguishes a file from one recreated under the same name.
@@ -218,7 +221,8 @@ impl Chunk {
         })?;
         if sealed {
             self.shared.cache.keep_file((self.id, state.generation), Arc::clone(&file));
-            // A deletion may have cleared the cache just before. A cached descriptor would keep the file's space allocated.
+            // A deletion may have cleared the cache just before. A cached descriptor would keep the file's
+            // space allocated.
             if !self.is_current(state) {
                 self.shared.cache.forget((self.id, state.generation));
             }
@@ -235,7 +239,8 @@ impl Chunk {
     /// Opens the file that `state` describes. The inner result is the disk's, and is about that very file.
     ///
     /// # Errors
-    /// ERROR_NO_CHUNK when the file was deleted or replaced since `state` was taken: a missing or different file is then no damage.
+    /// ERROR_NO_CHUNK when the file was deleted or replaced since `state` was taken: a missing or different
+    /// file is then no damage.
     pub(super) fn open_path(
         &self,
         state: &ChunkState,
@@ -304,8 +309,8 @@ impl Chunk {
         ChunkFile { file, chunk: self.id }
     }
 
-    /// Reads the chunk, and notes damage that is found. A failed read is repeated if the chunk was deleted, replaced by a copy or
-    /// cut by a seal meanwhile.
+    /// Reads the chunk, and notes damage that is found. A failed read is repeated if the chunk was deleted,
+    /// replaced by a copy or cut by a seal meanwhile.
     pub(super) fn checked_read<T>(&self, read: impl Fn() -> FsResult<T>) -> FsResult<T> {
         loop {
             let (generation, length) = {
@@ -340,8 +345,8 @@ impl Chunk {
     /// Reads whole units that cover `length` bytes at `offset`. Blocks.
     ///
     /// # Errors
-    /// ERROR_INVALID for an empty or too long range, ERROR_NO_CHUNK, ERROR_RANGE beyond the length, ERROR_CORRUPT when
-    /// a header or the footer is damaged; what the disk says.
+    /// ERROR_INVALID for an empty or too long range, ERROR_NO_CHUNK, ERROR_RANGE beyond the length,
+    /// ERROR_CORRUPT when a header or the footer is damaged; what the disk says.
     pub fn read(&self, offset: u64, length: usize) -> FsResult<Piece> {
         let end = offset.checked_add(length as u64).filter(|_| (1..=STORED_READ_MAX).contains(&length));
         let Some(end) = end else {

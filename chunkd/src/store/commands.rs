@@ -25,8 +25,8 @@ pub struct CommandOutcome {
 }
 
 impl Chunk {
-    /// Refuses appends below `epoch` from here on, durably, and says what is here. A chunk that is not here is created
-    /// empty, so that a late first append is refused too. Blocks.
+    /// Refuses appends below `epoch` from here on, durably, and says what is here. A chunk that is not here
+    /// is created empty, so that a late first append is refused too. Blocks.
     ///
     /// # Errors
     /// ERROR_STALE_EPOCH when a higher epoch is here; what the disk says.
@@ -45,7 +45,8 @@ impl Chunk {
             self.refuse_if_elsewhere()?;
             self.create(&mut state, epoch, ByteLen(0), None)?;
         } else if epoch > state.epoch || lock(&self.shared.spares).contains_key(&self.id) {
-            // An existing fence may be recorded only in another file, whose disk may be missing at the next start.
+            // An existing fence may be recorded only in another file, whose disk may be missing at the next
+            // start.
             let record = self.mark(&state, RecordKind::Epoch, epoch).encode();
             self.write(&[IoSlice::new(&record)], state.position, false)?;
             let mut now = lock(&self.state);
@@ -62,8 +63,8 @@ impl Chunk {
         Ok(self.settled())
     }
 
-    /// A missing chunk may be in a directory that has not been scanned. Reporting it as absent would make the leader
-    /// discard data that exists.
+    /// A missing chunk may be in a directory that has not been scanned. Reporting it as absent would make the
+    /// leader discard data that exists.
     fn refuse_if_elsewhere(&self) -> FsResult<()> {
         let Some(dir) = self.shared.dirs.all.iter().find(|dir| dir.is_unread()) else { return Ok(()) };
         // Who hears that it takes too long asks again at once: not for as long as a disk hangs.
@@ -97,7 +98,8 @@ impl Chunk {
     ///
     /// # Errors
     /// ERROR_NO_CHUNK; ERROR_STALE_EPOCH when a higher epoch is here; ERROR_RANGE when fewer bytes are here;
-    /// ERROR_CORRUPT when it is sealed and known to be damaged; ERROR_CONFLICT when it was sealed at another length or `length` is inside a record; what the disk says.
+    /// ERROR_CORRUPT when it is sealed and known to be damaged; ERROR_CONFLICT when it was sealed at another
+    /// length or `length` is inside a record; what the disk says.
     pub fn seal(&self, epoch: Epoch, length: u64) -> FsResult<CommandOutcome> {
         let mut state = self.snapshot();
         match state.phase {
@@ -110,7 +112,8 @@ impl Chunk {
                         self.error(ErrorCode::ErrorCorrupt, "damage was found in it")
                     });
                 }
-                // A start may have found the footer in the page cache of a process that was killed before its sync.
+                // A start may have found the footer in the page cache of a process that was killed before its
+                // sync.
                 self.sync()?;
                 return Ok(self.settled());
             }
@@ -137,8 +140,8 @@ impl Chunk {
         Ok(self.settled())
     }
 
-    /// Cuts whole records beyond `length`, durably. The epoch goes into the file header before, because an Epoch record
-    /// after the cut is cut too.
+    /// Cuts whole records beyond `length`, durably. The epoch goes into the file header before, because an
+    /// Epoch record after the cut is cut too.
     fn cut(&self, state: &mut ChunkState, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
         let mut index = lock(&self.index).clone();
         index.truncate(index.partition_point(|entry| entry.end() <= length));
@@ -195,8 +198,8 @@ impl Chunk {
         let index = Arc::new(lock(&self.index).clone());
         let at = record.end_position();
         let sum = state.digest;
-        // Include the footer, although it is written again below, so that a full disk fails here, where the write can
-        // be undone.
+        // Include the footer, although it is written again below, so that a full disk fails here, where the
+        // write can be undone.
         let footer = encode_footer(self.id, epoch, at, &index, sum);
         self.write(&[IoSlice::new(&record.encode()), IoSlice::new(&footer)], state.position, false)?;
         let Some((dir, path)) = &state.place else {

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than the
-/// timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
+/// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than
+/// the timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
 pub const PATIENCE_MS: u64 = 1_500;
 
 /// One data directory.
@@ -117,8 +117,8 @@ impl DataDir {
         self.changes.stalled_for().max(self.reads.stalled_for())
     }
 
-    /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is refused, and
-    /// writes resume when there is free space.
+    /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is
+    /// refused, and writes resume when there is free space.
     pub fn fail(&self, error: &FsError) {
         if matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota) {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
@@ -186,13 +186,15 @@ impl Dirs {
         self.all.iter().map(|dir| dir.failure().or_else(|| unread(dir))).collect()
     }
 
-    /// A directory that may hold chunks which are not known yet. One that has failed or hangs is not waited for.
+    /// A directory that may hold chunks which are not known yet. One that has failed or hangs is not waited
+    /// for.
     #[must_use]
     pub fn unread(&self) -> Option<Arc<DataDir>> {
         self.all.iter().find(|dir| dir.is_unread() && dir.failure().is_none()).cloned()
     }
 
-    /// The directories that a start does not wait for: their disks stand still, and what is in the others is known.
+    /// The directories that a start does not wait for: their disks stand still, and what is in the others is
+    /// known.
     #[must_use]
     pub fn late(&self) -> Vec<Arc<DataDir>> {
         let good = self.all.iter().filter(|dir| !dir.has_failed()).cloned();
@@ -201,8 +203,8 @@ impl Dirs {
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
     }
 
-    /// The directory for a new chunk: the usable one with the most free space. A stalled disk is chosen only if all are
-    /// stalled.
+    /// The directory for a new chunk: the usable one with the most free space. A stalled disk is chosen only
+    /// if all are stalled.
     ///
     /// # Errors
     /// ERROR_IO when every directory has failed.

@@ -1,7 +1,8 @@
 //! Hung disk detection: tracks the calls in flight on a disk and the time since one last completed.
 //!
-//! A slow disk is tolerated. A hung disk must delay only the requests that need it, and those can use other replicas.
-//! So only a few threads may block on one disk, and requests that wait for them fail when the disk makes no progress.
+//! A slow disk is tolerated. A hung disk must delay only the requests that need it, and those can use other
+//! replicas. So only a few threads may block on one disk, and requests that wait for them fail when the disk
+//! makes no progress.
 
 use crate::lock;
 use std::sync::{Arc, Mutex};
@@ -12,8 +13,8 @@ use tokio::time::Instant;
 /// How many threads may wait for one disk in calls of one kind. The runtime has 512 for all disks.
 const CALLS_AT_ONCE: usize = 64;
 
-/// A disk without progress for this long counts as failed until it responds, and its chunks are re-replicated. Linux
-/// resets a disk after 30 s without a response, and retries.
+/// A disk without progress for this long counts as failed until it responds, and its chunks are
+/// re-replicated. Linux resets a disk after 30 s without a response, and retries.
 pub const HUNG: Duration = Duration::from_secs(60);
 
 /// Tracks the progress of one kind of call on one disk.
@@ -58,7 +59,8 @@ impl Default for DiskWatchdog {
 }
 
 impl DiskWatchdog {
-    /// A place among the threads that may wait for this disk. The thread itself keeps it: who waits for it may give up before.
+    /// A place among the threads that may wait for this disk. The thread itself keeps it: who waits for it
+    /// may give up before.
     pub async fn slot(&self) -> Option<OwnedSemaphorePermit> {
         slot(&self.slots).await
     }

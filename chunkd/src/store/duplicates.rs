@@ -1,8 +1,8 @@
 //! Duplicate replicas: chunks that have a file in more than one data directory.
 //!
-//! A disk can return with replicas that were re-replicated to another disk in its absence. The store uses the better
-//! file: a sealed one, then the one with the newer epoch, then the longer one. It keeps the others until that file is
-//! sealed and fully verified.
+//! A disk can return with replicas that were re-replicated to another disk in its absence. The store uses the
+//! better file: a sealed one, then the one with the newer epoch, then the longer one. It keeps the others
+//! until that file is sealed and fully verified.
 
 use super::Store;
 use super::chunk::{Chunk, ChunkState, Phase};
@@ -25,7 +25,8 @@ impl Chunk {
     pub(super) fn rank(&self) -> (bool, Epoch, u64) {
         let state = lock(&self.state);
         let sealed = state.phase == Phase::Sealed;
-        // As long as it is not sealed, bytes count that perhaps nobody else has. The epoch is that of all files together.
+        // As long as it is not sealed, bytes count that perhaps nobody else has. The epoch is that of all
+        // files together.
         (sealed, if sealed { state.epoch } else { Epoch(0) }, state.length)
     }
 
@@ -55,11 +56,12 @@ impl Chunk {
         self.settled()
     }
 
-    /// Removes the other files of this chunk that are not needed any more; all of them when it was deleted. One of them takes
-    /// the place of the file that is used if that is damaged. Blocks.
+    /// Removes the other files of this chunk that are not needed any more; all of them when it was deleted.
+    /// One of them takes the place of the file that is used if that is damaged. Blocks.
     ///
     /// # Errors
-    /// ERROR_CORRUPT when the file that is used is damaged and no other one can replace it; what the disk says.
+    /// ERROR_CORRUPT when the file that is used is damaged and no other one can replace it; what the disk
+    /// says.
     pub(super) fn drop_spares(&self) -> FsResult<CommandOutcome> {
         let Some(mut spares) = lock(&self.shared.spares).remove(&self.id) else { return Ok(self.settled()) };
         let result = self.drop_these(&mut spares);

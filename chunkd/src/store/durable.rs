@@ -1,11 +1,11 @@
 //! Durability primitives: the only module that calls fdatasync, syncs directories, renames or removes.
 //!
-//! * Data: [`GroupSync`] lets all waiters on one chunk file share one fdatasync. Waiters that arrive while it runs
-//!   share the next. The file's directory entry is synced once, after the first fdatasync.
-//! * Names: `chunks/00` to `chunks/ff` are created and synced before a data directory gets its IDENTITY. A new file
-//!   then needs only a sync of its own directory.
-//! * A failed fdatasync is never retried, because the kernel may have dropped the data and marked the pages clean. The
-//!   chunk accepts no appends and reports no sync until a restart reads what is really on disk.
+//! * Data: [`GroupSync`] lets all waiters on one chunk file share one fdatasync. Waiters that arrive while it
+//!   runs share the next. The file's directory entry is synced once, after the first fdatasync.
+//! * Names: `chunks/00` to `chunks/ff` are created and synced before a data directory gets its IDENTITY. A
+//!   new file then needs only a sync of its own directory.
+//! * A failed fdatasync is never retried, because the kernel may have dropped the data and marked the pages
+//!   clean. The chunk accepts no appends and reports no sync until a restart reads what is really on disk.
 
 use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::error::ErrorCode;
@@ -52,8 +52,8 @@ impl GroupSync {
         !std::mem::replace(&mut self.running, true)
     }
 
-    /// One fdatasync ended. `length`: what the chunk holds now, read while this is locked; `result` is older, and who asked
-    /// since then may have written more. False: nobody waits, the runner stops.
+    /// One fdatasync ended. `length`: what the chunk holds now, read while this is locked; `result` is older,
+    /// and who asked since then may have written more. False: nobody waits, the runner stops.
     pub fn ended(&mut self, result: &FsResult<WriteProgress>, length: u64) -> bool {
         match result {
             Ok(held) => {
@@ -92,8 +92,8 @@ pub fn sync_file(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, name_is_sync
     Ok(())
 }
 
-/// Streams large appends through the page cache. Starts write-back of dirty data, which shortens the next fdatasync,
-/// and evicts clean data, so that appends reuse memory instead of allocating more.
+/// Streams large appends through the page cache. Starts write-back of dirty data, which shortens the next
+/// fdatasync, and evicts clean data, so that appends reuse memory instead of allocating more.
 pub fn stream_through_cache(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
     if written.is_empty() {
         return;
@@ -106,8 +106,8 @@ pub fn stream_through_cache(file: &dyn DiskFile, path: &Path, written: &Range<u6
     }
 }
 
-/// Cuts a file and makes the cut durable. Without the sync a crash could keep the old length, and bytes written later
-/// over the first part of a cut record would stand before the rest of it.
+/// Cuts a file and makes the cut durable. Without the sync a crash could keep the old length, and bytes
+/// written later over the first part of a cut record would stand before the rest of it.
 ///
 /// # Errors
 /// What the disk says.

@@ -1,4 +1,5 @@
-//! Short reads from the page cache: they need no blocking thread, and a chunk that gets many of them is prefetched whole.
+//! Short reads from the page cache: they need no blocking thread, and a chunk that gets many of them is
+//! prefetched whole.
 
 use super::chunk::{Chunk, Phase};
 use crate::lock;
@@ -35,7 +36,8 @@ impl Chunk {
         self.records_of(&*file.nonblocking()?).units(&entries, offset, end).ok()
     }
 
-    /// Counts a short read that may wait for the disk, and starts the prefetch of a chunk that has become hot.
+    /// Counts a short read that may wait for the disk, and starts the prefetch of a chunk that has become
+    /// hot.
     pub(super) fn count_miss(self: Arc<Self>) {
         let env = self.shared.env.clone();
         let prefetcher = &self.shared.prefetcher;

@@ -41,8 +41,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-/// How many threads look at the files of one directory at a start. Each file costs a few short reads, which a disk does faster
-/// when it may choose among them.
+/// How many threads look at the files of one directory at a start. Each file costs a few short reads, which a
+/// disk does faster when it may choose among them.
 const SCANS: u8 = 8;
 
 /// How often a request checks whether the scan has found its chunk.
@@ -88,8 +88,8 @@ pub fn cluster_bytes(cluster_id: &str) -> [u8; 16] {
 }
 
 impl Store {
-    /// Opens all chunk files of all directories. A directory that cannot be read is out of use, the others go on. What is on a
-    /// disk that stands still is found when that goes on.
+    /// Opens all chunk files of all directories. A directory that cannot be read is out of use, the others go
+    /// on. What is on a disk that stands still is found when that goes on.
     pub async fn open(env: Env, dirs: Dirs, cluster_id: &str) -> Self {
         let shared = Arc::new(StoreContext {
             env,
@@ -139,8 +139,8 @@ impl Store {
         }
     }
 
-    /// Refreshes the free space of the file systems. Does not wait for a stalled one, or query it again before it
-    /// responds.
+    /// Refreshes the free space of the file systems. Does not wait for a stalled one, or query it again
+    /// before it responds.
     pub async fn refresh(&self) {
         let asked = self.0.dirs.all.iter().filter_map(|dir| {
             let permit = Arc::clone(&dir.space_query).try_acquire_owned().ok()?;
@@ -251,7 +251,8 @@ impl Store {
         })
     }
 
-    /// Waits while a directory scan may still find an unknown chunk, because a missing one would be created again.
+    /// Waits while a directory scan may still find an unknown chunk, because a missing one would be created
+    /// again.
     async fn look_for(&self, id: ChunkId) -> FsResult<()> {
         let end = Instant::now() + self.patience();
         while self.known(id).is_none_or(|chunk| chunk.phase() == Phase::Absent)
@@ -265,8 +266,8 @@ impl Store {
         Ok(())
     }
 
-    /// Appends a record after everything asked for this chunk before. The order is that of the calls, not of the
-    /// answers. `sync`: answered when everything up to the record's end is on disk.
+    /// Appends a record after everything asked for this chunk before. The order is that of the calls, not of
+    /// the answers. `sync`: answered when everything up to the record's end is on disk.
     pub fn append(
         &self,
         id: ChunkId,
@@ -287,8 +288,8 @@ impl Store {
     /// Carries out an order of the master.
     ///
     /// # Errors
-    /// See [`Chunk::fence`], [`Chunk::seal`] and [`Chunk::delete`]; ERROR_TIMED_OUT when the disk stands still: the order is
-    /// carried out once that goes on, before those that come later.
+    /// See [`Chunk::fence`], [`Chunk::seal`] and [`Chunk::delete`]; ERROR_TIMED_OUT when the disk stands
+    /// still: the order is carried out once that goes on, before those that come later.
     pub async fn order(&self, id: ChunkId, order: ChunkCommand) -> FsResult<CommandOutcome> {
         let dir = order.dir();
         if dir.is_none() {
@@ -390,7 +391,8 @@ impl Store {
         *lock(&self.0.served) = Some(Instant::now());
     }
 
-    /// Whether background work should be throttled: clients were served recently, and there is enough free space.
+    /// Whether background work should be throttled: clients were served recently, and there is enough free
+    /// space.
     #[must_use]
     pub fn should_throttle(&self) -> bool {
         let lately = Duration::from_millis(SERVED_LATELY_MS);
@@ -514,8 +516,8 @@ impl StoreContext {
             drop(chunks);
             let (done, taken) = oneshot::channel();
             self.submit(id, Job::Order { order: ChunkCommand::TakeIn(new), done });
-            // One after the other, as there may be very many. Another disk that holds up this chunk is not waited for: the chunk is
-            // known, and its queue takes the file in later.
+            // One after the other, as there may be very many. Another disk that holds up this chunk is not
+            // waited for: the chunk is known, and its queue takes the file in later.
             let patience = self.dirs.patience;
             let wait = async move { tokio::time::timeout(patience, taken).await };
             drop(tokio::runtime::Handle::current().block_on(wait));

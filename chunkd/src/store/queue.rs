@@ -1,7 +1,8 @@
 //! Per-chunk work queue: serializes a chunk's mutations, with a runner that exists only while there is work.
 //!
-//! The first job starts the runner. It takes queued jobs in batches, so waiting appends share one write, and exits when
-//! the queue is empty. Syncs run concurrently: the fdatasync of record n does not delay the write of record n + 1.
+//! The first job starts the runner. It takes queued jobs in batches, so waiting appends share one write, and
+//! exits when the queue is empty. Syncs run concurrently: the fdatasync of record n does not delay the write
+//! of record n + 1.
 
 use super::StoreContext;
 use super::append::NewRecord;
@@ -56,8 +57,8 @@ impl ChunkCommand {
     }
 }
 
-/// The queued jobs. Their producers bound them: each holds a memory permit (`server/append.rs`) or is a command of the
-/// leader.
+/// The queued jobs. Their producers bound them: each holds a memory permit (`server/append.rs`) or is a
+/// command of the leader.
 #[derive(Default)]
 pub struct Jobs {
     waiting: VecDeque<Job>,
@@ -182,8 +183,9 @@ impl Chunk {
     async fn run_appends(self: &Arc<Self>, records: Vec<NewRecord>, answers: Vec<(bool, ProgressSender)>) {
         let bytes: usize = records.iter().map(|record| record.payload.len()).sum();
         let ends: Vec<u64> = records.iter().map(NewRecord::end).collect();
-        // A few bytes into the page cache take less time than a change of thread. Creating a file may not be quick, and while the
-        // disk is at work a write may have to wait for the file system's journal: if the disk hangs, so would the whole daemon.
+        // A few bytes into the page cache take less time than a change of thread. Creating a file may not be
+        // quick, and while the disk is at work a write may have to wait for the file system's journal: if the
+        // disk hangs, so would the whole daemon.
         let at_rest = || self.dir().is_some_and(|dir| dir.changes.is_idle());
         let results = if bytes <= WRITE_INLINE_BYTES && self.phase() == Phase::Open && at_rest() {
             self.append(&records)

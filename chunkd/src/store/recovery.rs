@@ -1,19 +1,19 @@
-//! Crash recovery of chunk files at startup. A sealed file is trusted by its footer; any other is scanned from start to
-//! end.
+//! Crash recovery of chunk files at startup. A sealed file is trusted by its footer; any other is scanned
+//! from start to end.
 //!
-//! The scan stops at the first byte that does not begin a valid record for that position. What follows decides the
-//! outcome:
+//! The scan stops at the first byte that does not begin a valid record for that position. What follows
+//! decides the outcome:
 //!
-//! * No valid record: the rest is zeroes that an append wrote ahead, or a torn tail that was not synced before a power
-//!   loss. It is truncated.
-//! * Valid records: nothing is truncated. The records before the gap count, and the file accepts no more appends. If a
-//!   later record was written after data beyond the gap had been synced, the gap is *damage* (a flipped bit, a lost
-//!   block) and is reported. Otherwise the blocks of an unsynced tail merely reached the disk out of order. A seal at
-//!   or below the gap truncates the rest and repairs the file.
+//! * No valid record: the rest is zeroes that an append wrote ahead, or a torn tail that was not synced
+//!   before a power loss. It is truncated.
+//! * Valid records: nothing is truncated. The records before the gap count, and the file accepts no more
+//!   appends. If a later record was written after data beyond the gap had been synced, the gap is *damage* (a
+//!   flipped bit, a lost block) and is reported. Otherwise the blocks of an unsynced tail merely reached the
+//!   disk out of order. A seal at or below the gap truncates the rest and repairs the file.
 //! * A Seal record: the footer was torn or damaged, and is rewritten.
 //!
-//! Assumptions about the medium: 64 aligned bytes are written atomically, and a synced byte either persists or fails
-//! its checksum.
+//! Assumptions about the medium: 64 aligned bytes are written atomically, and a synced byte either persists
+//! or fails its checksum.
 
 use super::durable;
 use super::format::{
@@ -122,15 +122,17 @@ pub fn open_with_progress(
     scan.finish(header.as_ref().ok(), cluster).map(Opened::Chunk)
 }
 
-/// Has what is read next come from the disk. After an fdatasync that failed, in an earlier life of the process too, the kernel
-/// calls pages clean that are not there: what is found in them would be reported as held, and be gone with the power. Pages that
-/// are still to be written are not forgotten, so they are written first.
+/// Has what is read next come from the disk. After an fdatasync that failed, in an earlier life of the
+/// process too, the kernel calls pages clean that are not there: what is found in them would be reported as
+/// held, and be gone with the power. Pages that are still to be written are not forgotten, so they are
+/// written first.
 fn read_from_medium(file: &dyn DiskFile, file_len: u64) -> io::Result<()> {
     file.sync_data()?;
     file.forget_cached(0..file_len)
 }
 
-/// The index of a sealed chunk of `length` bytes from its records' headers; nothing when one of them is damaged.
+/// The index of a sealed chunk of `length` bytes from its records' headers; nothing when one of them is
+/// damaged.
 ///
 /// # Errors
 /// What the disk says.
@@ -197,8 +199,9 @@ fn sealed(capacity: ByteLen, trailer: &Trailer, file_len: u64) -> Found {
     }
 }
 
-/// Marks a file as sealed and ends it with its footer, which begins at `index_position`. One sync makes both durable;
-/// whatever part of it a crash keeps, the Seal record before the footer lets the next start write it again.
+/// Marks a file as sealed and ends it with its footer, which begins at `index_position`. One sync makes both
+/// durable; whatever part of it a crash keeps, the Seal record before the footer lets the next start write it
+/// again.
 ///
 /// # Errors
 /// What the disk says.

@@ -1,5 +1,5 @@
-//! Background scrubber: continuously reads and verifies every sealed chunk at a limited rate, to find corruption before
-//! a client does.
+//! Background scrubber: continuously reads and verifies every sealed chunk at a limited rate, to find
+//! corruption before a client does.
 //!
 //! It records corruption as a read does. The next report names the replica, and the leader re-replicates it.
 
@@ -18,8 +18,8 @@ const SCRUB_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl Chunk {
-    /// Reads a sealed chunk from the disk, past what the machine has in memory, and verifies every byte of it: headers,
-    /// payloads, footer. A chunk that is not sealed is skipped. Blocks.
+    /// Reads a sealed chunk from the disk, past what the machine has in memory, and verifies every byte of
+    /// it: headers, payloads, footer. A chunk that is not sealed is skipped. Blocks.
     ///
     /// # Errors
     /// ERROR_NO_CHUNK when it was deleted; ERROR_CORRUPT with the first damage; what the disk says.

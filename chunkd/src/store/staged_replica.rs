@@ -1,12 +1,13 @@
-//! Staged replicas: a copy of a sealed chunk is written to a temporary file and renamed into place when it is complete.
+//! Staged replicas: a copy of a sealed chunk is written to a temporary file and renamed into place when it is
+//! complete.
 //!
 //! ```text
 //!   Store::draft ──► CHUNK.copy: header ── add ──► records ── finish ──► sealed, synced ── install ──► CHUNK.chunk
 //!                         └── dropped, or the machine stops: removed, now or at the next start
 //! ```
 //!
-//! An existing replica stays intact until the rename, so a failed copy loses nothing. That matters because a corrupt
-//! replica may hold the only good copy of some record.
+//! An existing replica stays intact until the rename, so a failed copy loses nothing. That matters because a
+//! corrupt replica may hold the only good copy of some record.
 
 use super::StoreContext;
 use super::chunk::{Chunk, ChunkState, Phase};
@@ -59,8 +60,8 @@ impl StoreContext {
         capacity: ByteLen,
         length: u64,
     ) -> FsResult<StagedReplica> {
-        // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if they do
-        // not fit, another directory may have space.
+        // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if
+        // they do not fit, another directory may have space.
         let here = lock(&self.chunks).get(&id).and_then(|chunk| chunk.snapshot().place);
         let may = |dir: &DataDir| dir.failure().is_none() && self.dirs.admit(dir, length).is_ok();
         let dir = match here.filter(|(dir, _)| may(dir)) {
@@ -289,7 +290,8 @@ impl Chunk {
         let _call = dir.changes.begin();
         // A sync of the old file must not be credited to the new one.
         let _sync_guard = lock(&self.syncing);
-        // No reader may open the new file with the old state. Readers of a file on another disk do not wait for this one.
+        // No reader may open the new file with the old state. Readers of a file on another disk do not wait
+        // for this one.
         let replaces = old.place.as_ref().is_some_and(|(_, there)| *there == path);
         let unlinking = replaces.then(|| lock(&self.unlinking));
         let disk = &*self.shared.env.disk;
@@ -329,7 +331,8 @@ impl Chunk {
             (now.broken, now.sync_failed) = (Some(error.clone()), true);
             return Err(error);
         }
-        // Not before: a power cut must leave one of the two. A disk that hangs is not waited for: the next start finds both.
+        // Not before: a power cut must leave one of the two. A disk that hangs is not waited for: the next
+        // start finds both.
         let elsewhere = |(dir, there): &&(Arc<DataDir>, PathBuf)| *there != path && !dir.hangs();
         if let Some((_, there)) = old.place.as_ref().filter(elsewhere)
             && let Err(error) = durable::remove(disk, there)
@@ -360,8 +363,8 @@ impl Chunk {
         })
     }
 
-    /// The records from the one at `offset` on, verified: one at least, more while they are short. `end`: the chunk's
-    /// length as the asker knows it. Blocks.
+    /// The records from the one at `offset` on, verified: one at least, more while they are short. `end`: the
+    /// chunk's length as the asker knows it. Blocks.
     ///
     /// # Errors
     /// ERROR_NO_CHUNK; ERROR_RANGE beyond the length or inside a record; ERROR_CORRUPT; what the disk says.

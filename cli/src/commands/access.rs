@@ -31,7 +31,8 @@ const REPLY_MAX: usize = 512 << 20;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Create an identity and write its credential. By default it is a machine, which is trusted to name its users
+    /// Create an identity and write its credential. By default it is a machine, which is trusted to name its
+    /// users
     Create(Create),
     /// List the identities
     Ls,

@@ -1,4 +1,5 @@
-//! Admin requests: finds the leader, and signs each request with the cluster key unless a credential replaces that.
+//! Admin requests: finds the leader, and signs each request with the cluster key unless a credential replaces
+//! that.
 
 use super::Context;
 use super::status::ask_once;
@@ -51,8 +52,8 @@ impl RequestSigner {
 }
 
 impl KeyFile {
-    /// Sends an administrative request to the leader, and retries on a leader change. Requests may be repeated, each
-    /// time with a new signature.
+    /// Sends an administrative request to the leader, and retries on a leader change. Requests may be
+    /// repeated, each time with a new signature.
     pub async fn order<T>(
         &self,
         context: &Context,
@@ -105,7 +106,8 @@ pub fn cause(status: &tonic::Status) -> String {
     }
 }
 
-/// Makes a repeatable call to the leader, and retries on a leader change. `call` also gets the leader's challenge.
+/// Makes a repeatable call to the leader, and retries on a leader change. `call` also gets the leader's
+/// challenge.
 pub async fn to_leader<T>(
     context: &Context,
     call: impl AsyncFn(Channel, u64) -> std::result::Result<T, tonic::Status>,
@@ -138,7 +140,8 @@ pub async fn to_leader<T>(
             {
                 sleep(RETRY_INTERVAL).await;
             }
-            // Either the key is wrong, or the signature was for a former leader. The next response shows which.
+            // Either the key is wrong, or the signature was for a former leader. The next response shows
+            // which.
             Ok(Err(status))
                 if status.code() == Code::Unauthenticated && rejected_challenge != Some(challenge) =>
             {

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 pub enum Command {
     /// List the backups whose chunks are kept, and until when
     Ls,
-    /// Stop keeping the chunks of backups; what was deleted or compacted since can then no longer be restored from them
+    /// Stop keeping the chunks of backups; what was deleted or compacted since can then no longer be restored
+    /// from them
     Release {
         /// As `dfs backup ls` shows it
         #[arg(value_name = "BACKUP", required_unless_present = "all", conflicts_with = "all")]

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Evict a client: release its open files, locks and leases, at once if it is dormant, else when its session expires
+    /// Evict a client: release its open files, locks and leases, at once if it is dormant, else when its
+    /// session expires
     Evict {
         /// As `dfs status --clients` lists it
         #[arg(value_name = "SESSION")]

@@ -16,7 +16,8 @@ pub enum Command {
     Token(cluster_setup::Token),
     /// Join a cluster: obtain a credential, and write this machine's settings for the token's role
     Join(cluster_setup::Join),
-    /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used afterwards
+    /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used
+    /// afterwards
     Upgrade {
         #[command(flatten)]
         key: KeyFile,

@@ -42,7 +42,8 @@ pub struct Init {
 
 #[derive(clap::Args, Debug)]
 pub struct Token {
-    /// What the machine becomes. A master receives all of the cluster's keys, and a client may act as any user
+    /// What the machine becomes. A master receives all of the cluster's keys, and a client may act as any
+    /// user
     #[arg(long, value_parser = ["master", "chunkd", "client"])]
     role: String,
     /// How long the token is valid, at most 7d

@@ -1,4 +1,5 @@
-//! `dfs cp`: copies inside the cluster. A copy refers to the chunks of its source until either file is changed.
+//! `dfs cp`: copies inside the cluster. A copy refers to the chunks of its source until either file is
+//! changed.
 
 use super::{Context, Each};
 use crate::error::{About, CliError};
@@ -231,7 +232,8 @@ impl Copier<'_> {
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         client.access(cred, InodeNo(source.ino), READ).await?;
         let file = match old {
-            // The master lets an owner open a file regardless of its mode, and leaves that check to the kernel.
+            // The master lets an owner open a file regardless of its mode, and leaves that check to the
+            // kernel.
             Some(old) if old.uid == cred.uid && !cred.is_root() && old.mode & 0o200 == 0 => {
                 return Err(FsError::from(ErrorCode::ErrorAccess));
             }

@@ -46,7 +46,8 @@ if context.output.json {
         .await
 }
 
-/// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve. The trash counts as free.
+/// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve. The
+/// trash counts as free.
 fn shares(stats: &FsStats) -> (u64, u64) {
     let chunks = stats
         .live_bytes

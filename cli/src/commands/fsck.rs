@@ -12,14 +12,16 @@ pub struct Args {
     /// Verify every byte of every replica, not only that it exists
     #[arg(long)]
     deep: bool,
-    /// Repair what can be repaired; list the remaining problems and the files with lost data, and fail if there are any
+    /// Repair what can be repaired; list the remaining problems and the files with lost data, and fail if
+    /// there are any
     #[arg(long)]
     repair: bool,
     #[command(flatten)]
     key: KeyFile,
 }
 
-/// Checks the whole cluster while it works. Fails when anything is wrong (with `--repair`: is still wrong), or could not be checked.
+/// Checks the whole cluster while it works. Fails when anything is wrong (with `--repair`: is still wrong),
+/// or could not be checked.
 pub async fn run(context: &Context, args: Args) -> Result {
     let deep = args.deep;
     let repair = args.repair;

@@ -16,9 +16,11 @@ pub enum Command {
         #[command(flatten)]
         key: KeyFile,
     },
-    /// Switch to a new data key and rewrite existing data in the background; also adopt a new wrapping key, if the masters have one
+    /// Switch to a new data key and rewrite existing data in the background; also adopt a new wrapping key,
+    /// if the masters have one
     Rotate {
-        /// Only adopt the first key of the masters' wrapping_key_file or wrapping_key_command; no data is rewritten
+        /// Only adopt the first key of the masters' wrapping_key_file or wrapping_key_command; no data is
+        /// rewritten
         #[arg(long)]
         wrapping_key: bool,
         #[command(flatten)]

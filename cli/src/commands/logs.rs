@@ -1,4 +1,5 @@
-//! `dfs logs`: merges the recent log lines of all servers. It asks each one directly, so it also works without a leader.
+//! `dfs logs`: merges the recent log lines of all servers. It asks each one directly, so it also works
+//! without a leader.
 
 use super::Context;
 use super::admin_request::{KeyFile, RequestSigner, cause};
@@ -35,7 +36,8 @@ pub struct Args {
     /// Begin with at most this many lines of each server, which keeps 2000
     #[arg(short = 'n', long, value_name = "N", default_value_t = 200)]
     lines: usize,
-    /// Change the log level until the next restart: error, warn, info, debug, trace, default, or a filter as in RUST_LOG
+    /// Change the log level until the next restart: error, warn, info, debug, trace, default, or a filter as
+    /// in RUST_LOG
     #[arg(long, value_name = "LEVEL", value_parser = level)]
     set_level: Option<String>,
     #[command(flatten)]

@@ -14,7 +14,8 @@ use std::time::Duration;
 pub enum Command {
     /// List the masters
     Ls,
-    /// Add a master to the Raft group; start it first, with an empty data directory and `join = true`. It becomes a voter once it has caught up
+    /// Add a master to the Raft group; start it first, with an empty data directory and `join = true`. It
+    /// becomes a voter once it has caught up
     Add {
         /// The address at which the other masters reach it
         #[arg(value_name = "HOST[:PORT]", value_parser = address)]

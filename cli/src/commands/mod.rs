@@ -129,7 +129,8 @@ enum Command {
     Pwd,
     /// Show the attributes of files
     Stat(stat::Args),
-    /// Set the storage policy of files and directories: replicas, erasure code, tier, chunk size, versions, trash, auditing
+    /// Set the storage policy of files and directories: replicas, erasure code, tier, chunk size, versions,
+    /// trash, auditing
     Set(set::Args),
     /// Add, list and remove cloud tiers, and back up the metadata to them
     #[command(subcommand)]
@@ -263,7 +264,8 @@ impl Context {
         self.config()?.secured(self.env.clone()).map_err(|error| CliError::Usage(error.to_string()))
     }
 
-    /// As [`Context::with_remote`], and refuses a relative path that could also start in the shell's directory.
+    /// As [`Context::with_remote`], and refuses a relative path that could also start in the shell's
+    /// directory.
     async fn with_unambiguous_paths<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
         self.with_remote(async |remote| work(&Remote { refuses_ambiguity: true, ..remote.clone() }).await)
             .await

@@ -49,7 +49,8 @@ async fn one(remote: &Remote, source: &[u8], target: &[u8], directory: bool, no_
         return Err(CliError::failed(from.shown(), "cannot be moved"));
     };
     let to = if directory { join(target, &name) } else { target.to_vec() };
-    // A trailing slash asks for a directory that is not there; the kernel allows it when a directory is moved.
+    // A trailing slash asks for a directory that is not there; the kernel allows it when a directory is
+    // moved.
     let end = to.iter().rposition(|byte| *byte != b'/').map_or(0, |last| last + 1);
     if end < to.len() && !from.is_dir() {
         return Err(CliError::failed(format::name(&to), "Not a directory"));

@@ -94,7 +94,8 @@ fn name_of(source: &Path) -> Result<Vec<u8>> {
     Ok(full.file_name().map(OsStr::as_bytes).unwrap_or_default().to_vec())
 }
 
-/// The bytes of a file or of everything below a directory, for the progress bar; what cannot be read counts nothing.
+/// The bytes of a file or of everything below a directory, for the progress bar; what cannot be read counts
+/// nothing.
 fn size_of(path: &Path) -> u64 {
     let mut total = 0;
     // A symlink is followed here, and not below.

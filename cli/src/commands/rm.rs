@@ -79,7 +79,8 @@ struct Level {
     results: Each,
 }
 
-/// Removes everything in a directory. An error does not keep the rest from being removed. A tree may be too deep for recursion.
+/// Removes everything in a directory. An error does not keep the rest from being removed. A tree may be too
+/// deep for recursion.
 async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u64) -> Result {
     let mut level = remove_files(remote, ino, &path, removed).await?;
     let mut above = Vec::new();

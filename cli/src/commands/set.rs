@@ -1,4 +1,5 @@
-//! `dfs set`: sets the storage policy of files and directories: replicas, erasure code, tier, chunk size, versions and trash.
+//! `dfs set`: sets the storage policy of files and directories: replicas, erasure code, tier, chunk size,
+//! versions and trash.
 
 use super::{Context, Each, storage};
 use crate::Result;
@@ -18,15 +19,16 @@ use std::os::unix::ffi::OsStrExt;
 #[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size", "versions", "trash", "audit_opens", "erasure", "tier", "wait"])))]
 #[command(group(clap::ArgGroup::new("form").multiple(true).args(["erasure", "tier"])))]
 pub struct Args {
-    /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the background.
-    /// A chunk that several files share gets the highest of their factors
+    /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the
+    /// background. A chunk that several files share gets the highest of their factors
     #[arg(long, value_name = "N", value_parser = replicas)]
     replicas: Option<u32>,
-    /// Replicas that must be durable before a write is acknowledged; with fewer chunk daemons up, a write waits and then fails.
-    /// `default`: the masters' setting
+    /// Replicas that must be durable before a write is acknowledged; with fewer chunk daemons up, a write
+    /// waits and then fails. `default`: the masters' setting
     #[arg(long, value_name = "N", value_parser = replicas)]
     min_replicas: Option<u32>,
-    /// Store data as K data and M parity fragments, from 2+1 to 16+4, on as many chunk daemons; `off`: as replicas
+    /// Store data as K data and M parity fragments, from 2+1 to 16+4, on as many chunk daemons; `off`: as
+    /// replicas
     #[arg(long, value_name = "K+M")]
     erasure: Option<ErasurePolicy>,
     /// Move data to a tier of `dfs tier ls`; `off`: bring it back
@@ -38,16 +40,19 @@ pub struct Args {
     /// With --tier: keep the data on the chunk daemons too
     #[arg(long, requires = "tier")]
     keep_local: bool,
-    /// Return when all data at and below the paths has the form that it is due for; fails after 10 minutes without progress, or --timeout
+    /// Return when all data at and below the paths has the form that it is due for; fails after 10 minutes
+    /// without progress, or --timeout
     #[arg(long)]
     wait: bool,
     /// The size of new chunks, such as 64MiB; `default`: the cluster's default
     #[arg(long, value_name = "SIZE", value_parser = chunk_size)]
     chunk_size: Option<u64>,
-    /// Keep the last N contents of each file; 0 deletes all versions. Always applies to everything below a directory
+    /// Keep the last N contents of each file; 0 deletes all versions. Always applies to everything below a
+    /// directory
     #[arg(long, value_name = "N", value_parser = super::snapshot::keep())]
     versions: Option<u32>,
-    /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as its parent directory
+    /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as
+    /// its parent directory
     #[arg(long, value_name = "TIME", value_parser = trash)]
     trash: Option<SetTrash>,
     /// Whether the audit log also records the opens of files below a directory; only for root
@@ -186,7 +191,8 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
     ));
 }
 
-/// `is_named`: the command line names this inode. The outer error ends the command, because every inode would get it.
+/// `is_named`: the command line names this inode. The outer error ends the command, because every inode would
+/// get it.
 async fn change(
     remote: &Remote,
     change: SetAttr,

@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// The delay between polls for a leader or for an awaited state, and before a further master is queried in parallel
-/// with an unresponsive one.
+/// The delay between polls for a leader or for an awaited state, and before a further master is queried in
+/// parallel with an unresponsive one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The minimum number of sampled reads for which the cache hit rate is shown.
@@ -68,8 +68,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-/// The warning about this machine's clock. The leader read its own between `asked_ms` and `answered_ms`; only the offset that this
-/// interval cannot explain counts.
+/// The warning about this machine's clock. The leader read its own between `asked_ms` and `answered_ms`; only
+/// the offset that this interval cannot explain counts.
 pub fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<String> {
     let nearest_ms = leader_ms.max(asked_ms).min(answered_ms);
     skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
@@ -84,7 +84,8 @@ pub struct StatusUnavailable {
     pub cause: String,
 }
 
-/// Asks the leader. While masters live and none of them leads, one is waited for, as long as a connection may take.
+/// Asks the leader. While masters live and none of them leads, one is waited for, as long as a connection may
+/// take.
 pub async fn ask(context: &Context, sessions: bool) -> Result<StatusReply> {
     let config = context.config()?;
     let network = context.network()?;
@@ -124,8 +125,8 @@ pub async fn becomes(
     }
 }
 
-/// Asks the leader, wherever the first master that answers says it is. One that is frozen holds up nobody: the next is asked
-/// beside it.
+/// Asks the leader, wherever the first master that answers says it is. One that is frozen holds up nobody:
+/// the next is asked beside it.
 pub async fn ask_once(
     config: &ClientConfig,
     network: &Env,

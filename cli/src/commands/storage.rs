@@ -25,7 +25,8 @@ async fn query(remote: &Remote, ino: InodeNo, topic: Topic) -> FsResult<StorageR
     Ok(remote.client.query_tree(&remote.cred, ino, topic, &[]).await?.storage.unwrap_or_default())
 }
 
-/// The report on a file, or for a directory on the cluster. It is empty in snapshots, and if the masters are too old.
+/// The report on a file, or for a directory on the cluster. It is empty in snapshots, and if the masters are
+/// too old.
 pub async fn report(remote: &Remote, ino: InodeNo) -> FsResult<StorageReport> {
     match query(remote, ino, Topic::Storage).await {
         Err(error) if matches!(error.code, ErrorCode::ErrorNotSupported | ErrorCode::ErrorBusy) => {

@@ -1,7 +1,7 @@
 //! `dfs sync`: flushes whole mounts.
 //!
-//! The kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root does, and
-//! dfs-mount returns from it when everything written through the mount is durable.
+//! The kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root
+//! does, and dfs-mount returns from it when everything written through the mount is durable.
 
 use super::{Context, Each};
 use crate::Result;
@@ -50,7 +50,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     each.end()
 }
 
-/// Syncs all at once: one whose cluster is gone may take as long as it is, and keeps no other one from being synced.
+/// Syncs all at once: one whose cluster is gone may take as long as it is, and keeps no other one from being
+/// synced.
 async fn all(
     points: Vec<PathBuf>,
     limit: Option<Duration>,

@@ -40,7 +40,8 @@ pub enum Command {
     Rm(Named),
     /// Back up the metadata to a tier now
     Backup(Named),
-    /// After a restore: confirm that the original cluster is gone for good, so that this one backs up to the tier and deletes from it
+    /// After a restore: confirm that the original cluster is gone for good, so that this one backs up to the
+    /// tier and deletes from it
     Adopt(Named),
 }
 
@@ -59,7 +60,8 @@ pub struct Options {
     url: String,
     #[command(flatten)]
     bucket: BucketOptions,
-    /// The most bytes a second that the cluster converts from and to this tier; 0, the default: only the masters' limit
+    /// The most bytes a second that the cluster converts from and to this tier; 0, the default: only the
+    /// masters' limit
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     bandwidth: Option<u64>,
     /// The memory in which each chunk daemon caches this tier's data (default: 256MiB)
@@ -68,7 +70,8 @@ pub struct Options {
     /// How often the metadata is backed up to the bucket; 0: only on request (default: 1h)
     #[arg(long, value_name = "TIME", value_parser = super::seconds::<0, { storage::DELAY_MAX_S }>)]
     backup_every: Option<u64>,
-    /// How many backups stay in the bucket; the objects of deleted files stay while one needs them (default: 24)
+    /// How many backups stay in the bucket; the objects of deleted files stay while one needs them
+    /// (default: 24)
     #[arg(long, value_name = "N")]
     backups_kept: Option<u32>,
 }

@@ -1,4 +1,5 @@
-//! What the commands for snapshots, trash, versions and quotas share: requests by path, and the report of a restore.
+//! What the commands for snapshots, trash, versions and quotas share: requests by path, and the report of a
+//! restore.
 
 use super::{Context, Each};
 use crate::error::About;

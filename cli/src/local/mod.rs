@@ -1,4 +1,5 @@
-//! `dfs local`: a whole cluster on this machine, as background processes that keep everything in one directory, the *home*.
+//! `dfs local`: a whole cluster on this machine, as background processes that keep everything in one
+//! directory, the *home*.
 
 mod gateway;
 mod home;

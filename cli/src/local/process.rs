@@ -1,6 +1,7 @@
 //! Finds, starts and stops the processes of a home.
 //!
-//! A process id may have been reused, so a process counts only if its program and its arguments are the home's.
+//! A process id may have been reused, so a process counts only if its program and its arguments are the
+//! home's.
 
 use super::home::Home;
 use super::setup::Environment;
@@ -190,7 +191,8 @@ impl Launcher<'_> {
             .find_map(|(name, child)| child.try_wait().ok().flatten().map(|_| name.clone()))
     }
 
-    /// Fails with the last line of a log if a process has ended, or else if the process `awaited` is not ready.
+    /// Fails with the last line of a log if a process has ended, or else if the process `awaited` is not
+    /// ready.
     pub fn check(&mut self, is_ready: bool, awaited: &str, timeout: &str) -> Result {
         let (name, cause) = match self.first_ended() {
             Some(name) => (name.clone(), format!("{name} ended")),

@@ -287,7 +287,8 @@ fn issue(home: &Home, name: &str, role: &str, file: &str) -> Result<String> {
     Ok(path)
 }
 
-/// Lets the user's clients find the credential by a master's address. Removes the links of deleted homes, and of an earlier one on these ports.
+/// Lets the user's clients find the credential by a master's address. Removes the links of deleted homes, and
+/// of an earlier one on these ports.
 fn link_credential(masters: &[String], credential: &str) -> std::io::Result<()> {
     let dir = settings::user_dir().ok_or(std::io::ErrorKind::NotFound)?.join("credentials");
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_symlink())

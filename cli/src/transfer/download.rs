@@ -106,7 +106,8 @@ impl Download {
         }
     }
 
-    /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its mode and owner.
+    /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its mode and
+    /// owner.
     async fn file(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         let shown = format::name(path);
         let Some(name) = local.file_name() else {
@@ -147,8 +148,9 @@ impl Download {
         if self.options.preserve { keep(attr, file) } else { Ok(()) }
     }
 
-    /// The data of a file, several pieces at a time; each has an open file of its own, so that each reads ahead. Answers the
-    /// attributes as of the open: those in a directory's listing lack what others have written and not committed yet.
+    /// The data of a file, several pieces at a time; each has an open file of its own, so that each reads
+    /// ahead. Answers the attributes as of the open: those in a directory's listing lack what others have
+    /// written and not committed yet.
     async fn pieces(&self, shown: &str, ino: InodeNo, file: &Arc<File>, local: &Path) -> Result<Attr> {
         let client = &self.remote.client;
         let open = client.open(&self.remote.cred, ino, READ).await.about(shown)?;
@@ -243,7 +245,8 @@ impl Download {
             .tree(walk, |job: Job| async move { self.entry(&job.path, &job.attr, &job.local).await })
             .await?;
         if self.options.preserve {
-            // Whatever was put into a directory changed its times. Those below come first: the mode of one above may be in their way.
+            // Whatever was put into a directory changed its times. Those below come first: the mode of one
+            // above may be in their way.
             for (attr, local) in made.into_inner().iter().rev() {
                 let kept = File::open(local).and_then(|directory| keep(attr, &directory));
                 self.progress.note(kept.about(local.display()));
@@ -308,8 +311,9 @@ impl Download {
     }
 }
 
-/// Gives a file the owner and the mode of the one that it replaces, as far as that is possible: a disk of FAT has one owner for
-/// all its files, and the root of a container cannot give any to those whom the container does not know.
+/// Gives a file the owner and the mode of the one that it replaces, as far as that is possible: a disk of FAT
+/// has one owner for all its files, and the root of a container cannot give any to those whom the container
+/// does not know.
 fn copy_owner_and_mode(file: &File, old: &Metadata) -> std::io::Result<()> {
     let new = file.metadata()?;
     // Only root can give files away.
@@ -345,7 +349,8 @@ fn shorter(shown: &str) -> CliError {
     CliError::failed(shown, "became shorter while it was read")
 }
 
-/// Where a file goes whose local name the user gave: a symlink to a file stays, and what it leads to is replaced. It may be /dev/stdout.
+/// Where a file goes whose local name the user gave: a symlink to a file stays, and what it leads to is
+/// replaced. It may be /dev/stdout.
 fn followed(local: &Path) -> Result<PathBuf> {
     if local.is_symlink() && local.is_file() {
         local.canonicalize().about(local.display())

@@ -14,7 +14,8 @@ use tokio::sync::{mpsc, watch};
 
 /// How much is read or written in one step, in bytes.
 pub const STEP: usize = 1 << 20;
-/// How long a piece is that one worker moves from its beginning to its end, in bytes: what a chunk holds by default.
+/// How long a piece is that one worker moves from its beginning to its end, in bytes: what a chunk holds by
+/// default.
 pub const PIECE: u64 = 64 << 20;
 /// How many pieces of one file are moved at a time.
 pub const PIECES_AT_ONCE: usize = 4;
@@ -66,8 +67,8 @@ impl Progress {
         self.files.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Reports the error of one file; the others continue. An interrupt stops all of them and is reported once, at the
-    /// end.
+    /// Reports the error of one file; the others continue. An interrupt stops all of them and is reported
+    /// once, at the end.
     pub fn note(&self, result: Result) {
         if let Err(error) = result
             && !matches!(error, CliError::Interrupted)
@@ -112,7 +113,8 @@ impl Progress {
 pub struct Stop(watch::Receiver<bool>);
 
 impl Stop {
-    /// Catches SIGINT and SIGTERM from here on, and SIGHUP (the terminal has gone) unless nohup(1) has it ignored.
+    /// Catches SIGINT and SIGTERM from here on, and SIGHUP (the terminal has gone) unless nohup(1) has it
+    /// ignored.
     pub fn catch() -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         let (sender, receiver) = watch::channel(false);

@@ -1,5 +1,5 @@
-//! Uploads from local files and pipes. A file is written under a temporary name, flushed and renamed, so it appears
-//! only when it is complete.
+//! Uploads from local files and pipes. A file is written under a temporary name, flushed and renamed, so it
+//! appears only when it is complete.
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::Result;
@@ -35,8 +35,8 @@ struct Job {
 }
 
 impl Upload {
-    /// Uploads one local file or, with `recursive`, a tree. What is named on the command line is followed when it is a symlink; inside
-    /// trees symlinks stay symlinks.
+    /// Uploads one local file or, with `recursive`, a tree. What is named on the command line is followed
+    /// when it is a symlink; inside trees symlinks stay symlinks.
     pub async fn path(&self, local: &Path, place: Place) -> Result {
         let meta = std::fs::metadata(local).about(local.display())?;
         if meta.is_dir() {
@@ -121,7 +121,8 @@ impl Upload {
         }
     }
 
-    /// Makes a file under a temporary name, lets `fill` write it and answer its size, makes it durable and renames it.
+    /// Makes a file under a temporary name, lets `fill` write it and answer its size, makes it durable and
+    /// renames it.
     async fn replace<F: Future<Output = Result<u64>>>(
         &self,
         place: &Place,
@@ -155,7 +156,8 @@ impl Upload {
         };
         let result = self.progress.stop.or(work).await;
         if result.is_err() {
-            // The first error is what the user must hear of; a temporary file that stays is hidden, and named so.
+            // The first error is what the user must hear of; a temporary file that stays is hidden, and named
+            // so.
             if let Err(error) = client.unlink(cred, place.parent, &name).await {
                 tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary file");
             }
@@ -241,7 +243,8 @@ impl Upload {
         self.remote.client.setattr(&self.remote.cred, change).await.about(local.display()).map(drop)
     }
 
-    /// Makes the directories of a tree, notes them in `all`, and sends what is in them. An error ends a directory, not the walk.
+    /// Makes the directories of a tree, notes them in `all`, and sends what is in them. An error ends a
+    /// directory, not the walk.
     async fn walk(
         &self,
         local: &Path,
@@ -379,7 +382,8 @@ impl Upload {
     }
 }
 
-/// Mode and times of a local file or directory. What set-user-id and set-group-id mean depends on an owner that is not kept.
+/// Mode and times of a local file or directory. What set-user-id and set-group-id mean depends on an owner
+/// that is not kept.
 fn preserved(meta: &Metadata) -> SetAttr {
     let stamp = |seconds, nanos: i64| Timestamp { seconds, nanos: u32::try_from(nanos).unwrap_or(0) };
     SetAttr {

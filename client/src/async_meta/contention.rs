@@ -1,4 +1,5 @@
-//! Contention policy: when a client should take leases away from other clients instead of changing names synchronously. No I/O.
+//! Contention policy: when a client should take leases away from other clients instead of changing names
+//! synchronously. No I/O.
 
 use dfs_proto::InodeNo;
 use lru::LruCache;
@@ -8,9 +9,11 @@ use std::time::Duration;
 /// This many synchronous changes, at most `GAP` apart, suggest that many more will follow.
 const STREAK: u32 = 8;
 const GAP: Duration = Duration::from_millis(100);
-/// A change that takes this long has probably waited for another client's time slice. At that pace there would never be a streak.
+/// A change that takes this long has probably waited for another client's time slice. At that pace there
+/// would never be a streak.
 const SLOW: Duration = Duration::from_millis(50);
-/// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the client backs off, twice as long each time.
+/// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the
+/// client backs off, twice as long each time.
 const USES_MIN: u32 = 8;
 const WASTED_MAX: u32 = 2;
 const BACKOFF: Duration = Duration::from_millis(100);

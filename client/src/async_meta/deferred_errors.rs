@@ -1,17 +1,17 @@
-//! Deferred errors: failures of asynchronous metadata operations, kept until they are reported to an application.
-//! No I/O.
+//! Deferred errors: failures of asynchronous metadata operations, kept until they are reported to an
+//! application. No I/O.
 //!
 //! The next namespace change in the affected directory reports the error, so that a program does not build on
-//! something that does not exist. The next sync reports it too, even if a change already has: a successful sync
-//! must mean that every acknowledged operation took effect.
+//! something that does not exist. The next sync reports it too, even if a change already has: a successful
+//! sync must mean that every acknowledged operation took effect.
 
 use dfs_proto::takeover::{self, InodeError};
 use dfs_proto::{FsError, FsResult};
 use lru::LruCache;
 use std::num::NonZeroUsize;
 
-/// How many inodes are remembered for each kind of caller, those of the latest failures. Most are never accessed again,
-/// because they were never created.
+/// How many inodes are remembered for each kind of caller, those of the latest failures. Most are never
+/// accessed again, because they were never created.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 /// Unreported failures, kept separately for the next change, the next sync and the shutdown.

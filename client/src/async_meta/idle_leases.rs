@@ -1,12 +1,12 @@
-//! Idle leases: write leases that the client retains on inodes that are not open, indexed by directory. They let it
-//! rename and remove those inodes asynchronously. No I/O.
+//! Idle leases: write leases that the client retains on inodes that are not open, indexed by directory. They
+//! let it rename and remove those inodes asynchronously. No I/O.
 
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LEASES_PER_CLIENT;
 use std::collections::{HashMap, HashSet};
 
-/// The most entries. It exceeds the client's limit on leases: a write lease that is missing here is not shared with its directory,
-/// and then costs other clients a callback for every lookup.
+/// The most entries. It exceeds the client's limit on leases: a write lease that is missing here is not
+/// shared with its directory, and then costs other clients a callback for every lookup.
 const MAX: usize = LEASES_PER_CLIENT + LEASES_PER_CLIENT / 4;
 /// A full scan is worthwhile if it removes this many.
 const WORTH: usize = MAX / 8;
@@ -23,7 +23,8 @@ pub(crate) struct IdleLeases {
 }
 
 impl IdleLeases {
-    /// Records an idle lease on an inode in a directory. False: there are too many, even after removing the ended ones.
+    /// Records an idle lease on an inode in a directory. False: there are too many, even after removing the
+    /// ended ones.
     pub fn add(&mut self, dir: InodeNo, ino: InodeNo, is_leased: impl Fn(InodeNo) -> bool) -> bool {
         if self.count >= MAX && !self.evict(is_leased) {
             return false;
@@ -48,8 +49,8 @@ impl IdleLeases {
         self.count < MAX
     }
 
-    /// The directory under which an inode's lease was retained at its last close, unless another client has read that
-    /// directory since.
+    /// The directory under which an inode's lease was retained at its last close, unless another client has
+    /// read that directory since.
     pub fn home(&self, ino: InodeNo) -> Option<InodeNo> {
         self.homes.get(&ino).copied()
     }

@@ -1,13 +1,13 @@
-//! Inode number preallocation: ranges that the master has reserved for this session, so that a create needs no
-//! round trip. No I/O.
+//! Inode number preallocation: ranges that the master has reserved for this session, so that a create needs
+//! no round trip. No I/O.
 
 use dfs_proto::SessionId;
 use dfs_proto::limits::RESERVED_BUCKETS_MAX;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The client reserves more when fewer than this are left, or fewer than the last reservation gave. The request queues
-/// behind all the creates that use numbers meanwhile.
+/// The client reserves more when fewer than this are left, or fewer than the last reservation gave. The
+/// request queues behind all the creates that use numbers meanwhile.
 const FEW: u64 = 256;
 
 /// The reserved inode numbers of the current session, and the state of the next reservation.

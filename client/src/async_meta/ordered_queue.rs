@@ -1,18 +1,18 @@
 //! Ordered queue of asynchronous metadata operations that cannot be sent yet. No I/O.
 //!
-//! Operations keep their program order. One that names a file with uncommitted data waits for that data, and so
-//! does every later operation.
+//! Operations keep their program order. One that names a file with uncommitted data waits for that data, and
+//! so does every later operation.
 //!
 //! ```text
 //!   order: create a ── link a b ── unlink a ── create c ── link c d
 //!                      └ waits until the bytes of a are committed └ and this for those of c
 //! ```
 //!
-//! An operation that waits for data may be sent together with the last commit of that data. The master then applies
-//! it only if the commit succeeded.
+//! An operation that waits for data may be sent together with the last commit of that data. The master then
+//! applies it only if the commit succeeded.
 //!
-//! The queue cannot deadlock. A commit is placed after the earlier operations on its file and before the first
-//! operation that waits for its data, so nothing that an operation waits for depends on a later entry.
+//! The queue cannot deadlock. A commit is placed after the earlier operations on its file and before the
+//! first operation that waits for its data, so nothing that an operation waits for depends on a later entry.
 
 use std::collections::VecDeque;
 
@@ -81,8 +81,8 @@ impl<T> OrderedQueue<T> {
         Some(&mut held.request)
     }
 
-    /// Makes operations wait for their data again, after the commit that they were to accompany failed. `of` returns
-    /// the awaited inode.
+    /// Makes operations wait for their data again, after the commit that they were to accompany failed. `of`
+    /// returns the awaited inode.
     pub fn wait_again(&mut self, of: impl Fn(&T) -> Option<u64>) {
         for held in &mut self.held {
             held.awaits = held.awaits.or_else(|| of(&held.request));

@@ -1,5 +1,6 @@
-//! Refused resizes on which later writes relied. Those writes must not be committed: after a refused truncation they would mix
-//! with the old content, and after a lost session the file's version no longer shows whether another client has changed it. No I/O.
+//! Refused resizes on which later writes relied. Those writes must not be committed: after a refused
+//! truncation they would mix with the old content, and after a lost session the file's version no longer
+//! shows whether another client has changed it. No I/O.
 
 use dfs_proto::limits::BEHIND_MAX;
 use dfs_proto::v1::Timestamp;

@@ -1,9 +1,9 @@
-//! Dependency tracking for asynchronous metadata operations: which are unanswered, and which requests must wait for
-//! them. No I/O.
+//! Dependency tracking for asynchronous metadata operations: which are unanswered, and which requests must
+//! wait for them. No I/O.
 //!
-//! The session sends the operations in program order (`ordered_queue.rs`), and the master applies them in that
-//! order. Any other request that names an inode touched by one of them is sent after its answer, so that the
-//! request sees what the application has already seen.
+//! The session sends the operations in program order (`ordered_queue.rs`), and the master applies them in
+//! that order. Any other request that names an inode touched by one of them is sent after its answer, so that
+//! the request sees what the application has already seen.
 
 use super::deferred_errors::DeferredErrors;
 use super::ordered_queue::QueuePosition;
@@ -17,11 +17,13 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Operations are asynchronous only if the master sent a frame this recently. A cluster that has just lost power is silent.
+/// Operations are asynchronous only if the master sent a frame this recently. A cluster that has just lost
+/// power is silent.
 const RECENT_FRAME: Duration = Duration::from_millis(200);
 /// After a refusal, operations are synchronous for this long, so that programs get the next error directly.
 const CAREFUL: Duration = Duration::from_secs(10);
-/// At the limit, callers wait for this many operations. The master works on the rest while programs submit new ones.
+/// At the limit, callers wait for this many operations. The master works on the rest while programs submit
+/// new ones.
 const DRAIN_BATCH: usize = BEHIND_MAX / 4;
 /// The maximum number of failed creates whose cause is remembered.
 const UNBORN_MAX: usize = 4096;
@@ -49,12 +51,13 @@ impl Barrier {
 #[derive(Debug, Default)]
 pub(crate) struct OpTracker {
     unanswered: BTreeSet<QueuePosition>,
-    /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease and delay
-    /// no lease return.
+    /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease
+    /// and delay no lease return.
     own_from: QueuePosition,
     /// Inodes whose leases were revoked. The unanswered operations no longer delay their return.
     revoked: HashSet<u64>,
-    /// By inode: the last operation that touches it, the one that creates it, and the last one that registers an open.
+    /// By inode: the last operation that touches it, the one that creates it, and the last one that registers
+    /// an open.
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
     opened: HashMap<u64, QueuePosition>,
@@ -107,7 +110,8 @@ impl OpTracker {
         }
     }
 
-    /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the limit.
+    /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the
+    /// limit.
     pub fn crowd(&self) -> Barrier {
         if self.unanswered.len() < BEHIND_MAX {
             return Barrier::Nothing;
@@ -192,7 +196,8 @@ impl OpTracker {
         self.last(&self.touched, [ino])
     }
 
-    /// The barrier for the operations that touch an inode and rely on a lease. The lease is returned after them.
+    /// The barrier for the operations that touch an inode and rely on a lease. The lease is returned after
+    /// them.
     pub fn leased(&self, ino: u64) -> Barrier {
         match self.of(ino) {
             _ if self.revoked.contains(&ino) => Barrier::Nothing,

@@ -1,5 +1,6 @@
-//! Xattr names of inodes whose extended attributes this client set entirely by itself, under its write lease. With
-//! the full set known, the client can predict the outcome of the next change and make it asynchronously. No I/O.
+//! Xattr names of inodes whose extended attributes this client set entirely by itself, under its write lease.
+//! With the full set known, the client can predict the outcome of the next change and make it asynchronously.
+//! No I/O.
 
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
@@ -30,8 +31,8 @@ impl Default for KnownXattrs {
 }
 
 impl KnownXattrs {
-    /// Sets or removes an xattr if the outcome is certain and `submit` accepts the operation. `term`: that of the inode's
-    /// write lease.
+    /// Sets or removes an xattr if the outcome is certain and `submit` accepts the operation. `term`: that of
+    /// the inode's write lease.
     pub fn change<T>(
         &self,
         attr: &Attr,

@@ -17,7 +17,8 @@ impl Cache {
         self.seen(attr, term);
         let shard = self.attr_shard(ino);
         if self.ahead.of(ino) > 0 {
-            // The cached attributes include name changes that wait for a commit. The response does not, so ignore it.
+            // The cached attributes include name changes that wait for a commit. The response does not, so
+            // ignore it.
             return;
         }
         // Checked under the lock: a mutation that ends later finds the cached entry and replaces it.
@@ -34,7 +35,8 @@ impl Cache {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         let term = self.term_of(ticket, ino);
-        // A late response is not cached, but its version must not pass for another client's change if the session is lost.
+        // A late response is not cached, but its version must not pass for another client's change if the
+        // session is lost.
         self.seen(attr, term.or_else(|| self.leases.write_tenure_at(ino, ticket.seen?)));
         self.replace_attr(self.attr_shard(ino), CachedAttr { attr: *attr, term });
     }
@@ -48,9 +50,9 @@ impl Cache {
         self.replace_attr(self.attr_shard(ino), CachedAttr { attr: *attr, term });
     }
 
-    /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`: its earlier
-    /// attributes. `after_bytes`: the change waits for the inode's data to be committed, which [`Cache::names_follow`]
-    /// reports. Returns the new attributes.
+    /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`:
+    /// its earlier attributes. `after_bytes`: the change waits for the inode's data to be committed, which
+    /// [`Cache::names_follow`] reports. Returns the new attributes.
     pub fn did_beside_bytes(&self, before: &Attr, after_bytes: bool, change: impl FnOnce(&mut Attr)) -> Attr {
         let ino = InodeNo(before.ino);
         self.changed(ino);
@@ -68,7 +70,8 @@ impl Cache {
         attr
     }
 
-    /// Records that the data that a name change waited for is committed or lost. `follows`: the change now goes ahead.
+    /// Records that the data that a name change waited for is committed or lost. `follows`: the change now
+    /// goes ahead.
     pub fn names_follow(&self, ino: InodeNo, follows: bool) {
         let shard = self.attr_shard(ino);
         self.ahead.remove(ino);
@@ -79,7 +82,8 @@ impl Cache {
         }
     }
 
-    /// Caches a commit response. Preserves acknowledged name and xattr changes that are ordered after the commit.
+    /// Caches a commit response. Preserves acknowledged name and xattr changes that are ordered after the
+    /// commit.
     pub fn committed(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
@@ -123,10 +127,10 @@ impl Cache {
         self.attr_shard(ino).pop(&ino.get());
     }
 
-    /// Updates a directory's cached attributes after this client's own mutation at `time` (master clock). The mutation
-    /// added `entries` entries, `dirs` of them directories; negative counts are removals. This saves a query per file
-    /// for a program that creates many. If the cache already shows a change at or after `time`, it may include this one
-    /// too, so the entry is invalidated instead.
+    /// Updates a directory's cached attributes after this client's own mutation at `time` (master clock). The
+    /// mutation added `entries` entries, `dirs` of them directories; negative counts are removals. This saves
+    /// a query per file for a program that creates many. If the cache already shows a change at or after
+    /// `time`, it may include this one too, so the entry is invalidated instead.
     pub fn dir_changed(&self, dir: InodeNo, time: Option<Timestamp>, entries: i64, dirs: i32) {
         self.changed(dir);
         let mut shard = self.attr_shard(dir);
@@ -158,7 +162,8 @@ impl Cache {
         (!self.is_changing(ino)).then_some((known.attr, left))
     }
 
-    /// The cached attributes of an inode, if valid. For directory listings: it does not count as a use of the entry.
+    /// The cached attributes of an inode, if valid. For directory listings: it does not count as a use of the
+    /// entry.
     #[must_use]
     pub fn attr_listed(&self, ino: InodeNo) -> Option<Attr> {
         let known = self.attr_shard(ino).peek(&ino.get()).copied()?;

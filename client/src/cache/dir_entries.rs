@@ -1,11 +1,12 @@
 //! Directory entry cache, for directories that no other client is changing.
 //!
-//! It holds a prefix of each directory, up to a cookie, in the master's listing order. The prefix is complete if
-//! this client created the directory or listed it to the end. A complete directory is listed without a query and
-//! also answers negative lookups, which matters because a program that fills a directory looks up each name first.
+//! It holds a prefix of each directory, up to a cookie, in the master's listing order. The prefix is complete
+//! if this client created the directory or listed it to the end. A complete directory is listed without a
+//! query and also answers negative lookups, which matters because a program that fills a directory looks up
+//! each name first.
 //!
-//! The directory's version validates the entries. If a mutation by this client raised the version by exactly one,
-//! no other client changed the directory in between.
+//! The directory's version validates the entries. If a mutation by this client raised the version by exactly
+//! one, no other client changed the directory in between.
 
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
@@ -15,8 +16,8 @@ use dfs_proto::{InodeNo, cookie};
 use lru::LruCache;
 use std::collections::BTreeMap;
 
-/// Limit on the entries of all directories; each directory counts as one more. Eviction is LRU, by directory. At about
-/// 130 bytes per entry this is 68 MB.
+/// Limit on the entries of all directories; each directory counts as one more. Eviction is LRU, by directory.
+/// At about 130 bytes per entry this is 68 MB.
 const ENTRIES_MAX: usize = 524_288;
 /// Limit on the entries of one directory. Beyond it, the master lists the rest and looks up each new name.
 pub const ENTRIES_OF_ONE_MAX: usize = 262_144;
@@ -67,7 +68,8 @@ impl Directory {
 
 /// The cached entries of the most recently used directories.
 pub struct DirEntries {
-    /// The cluster's cookie hash key. Without it no listing is served from here, and any key works for lookups.
+    /// The cluster's cookie hash key. Without it no listing is served from here, and any key works for
+    /// lookups.
     hash_key: Option<[u8; 16]>,
     dirs: LruCache<InodeNo, Directory>,
     weight: usize,
@@ -158,9 +160,9 @@ impl DirEntries {
         self.weight -= self.dirs.pop(&dir).map_or(0, |known| known.weight());
     }
 
-    /// Negative lookup: the lease term in which the directory is known to lack this name. The master must reject
-    /// overlong names, and must resolve `.` and `..`, which no listing holds. A caller that starts from a directory's
-    /// file handle looks up `..`.
+    /// Negative lookup: the lease term in which the directory is known to lack this name. The master must
+    /// reject overlong names, and must resolve `.` and `..`, which no listing holds. A caller that starts
+    /// from a directory's file handle looks up `..`.
     #[must_use]
     pub fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<LeaseTerm> {
         if name.len() > NAME_MAX || matches!(name, b"." | b"..") {
@@ -179,8 +181,8 @@ impl DirEntries {
         all.by_ref().take(ENTRIES_LEARNED_MAX).find(|(_, found)| *found == ino).map(|(home, _)| home)
     }
 
-    /// The entries that follow a cookie, in the master's order and without attributes, and the lease term in which they
-    /// are valid. Returns at most `max`, except that entries with the same cookie are never split.
+    /// The entries that follow a cookie, in the master's order and without attributes, and the lease term in
+    /// which they are valid. Returns at most `max`, except that entries with the same cookie are never split.
     #[must_use]
     pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, LeaseTerm)> {
         self.hash_key?;

@@ -1,13 +1,13 @@
-//! In-flight mutations of this client. Other clients can see a mutation's effect before its answer arrives here, so
-//! the cache is bypassed for what it touches until then, and for a while longer if no answer comes.
+//! In-flight mutations of this client. Other clients can see a mutation's effect before its answer arrives
+//! here, so the cache is bypassed for what it touches until then, and for a while longer if no answer comes.
 
 use dfs_proto::InodeNo;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long an abandoned mutation may still take effect. It exceeds both the master's processing time and the retry
-/// period of a request.
+/// How long an abandoned mutation may still take effect. It exceeds both the master's processing time and the
+/// retry period of a request.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
 /// What a mutation touches: inodes, and names together with their directories.

@@ -1,14 +1,14 @@
-//! Metadata cache: attributes and names, valid while a lease lasts. Attributes depend on the inode's lease, a name
-//! on its directory's.
+//! Metadata cache: attributes and names, valid while a lease lasts. Attributes depend on the inode's lease, a
+//! name on its directory's.
 //!
 //! Four rules keep a lookup from returning older data than an earlier one:
 //! * Attributes never replace those of a later [`Attr::version`].
-//! * A query that was in flight when this client finished a mutation of the same inode or directory may have been
-//!   answered from before the mutation, so its response is not cached. Each query takes a [`Ticket`] first, and
-//!   each mutation leaves a stamp when it ends ([`Cache::changed`]). The mutation replaces what was cached while it
-//!   was in flight.
-//! * A response is cached under a lease only if the master read its state no earlier than it granted the lease
-//!   ([`Ticket::at`]).
+//! * A query that was in flight when this client finished a mutation of the same inode or directory may have
+//!   been answered from before the mutation, so its response is not cached. Each query takes a [`Ticket`]
+//!   first, and each mutation leaves a stamp when it ends ([`Cache::changed`]). The mutation replaces what
+//!   was cached while it was in flight.
+//! * A response is cached under a lease only if the master read its state no earlier than it granted the
+//!   lease ([`Ticket::at`]).
 //! * Entries that an in-flight mutation of this client touches are bypassed until it is answered
 //!   (`in_flight_mutations.rs`).
 
@@ -49,7 +49,8 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Records when the master read the state in its response. None: the response is not valid under any lease.
+    /// Records when the master read the state in its response. None: the response is not valid under any
+    /// lease.
     #[must_use]
     pub const fn at(self, seen: Option<Seen>) -> Self {
         Self { seen, ..self }
@@ -106,8 +107,8 @@ struct CachedAttr {
     term: Option<LeaseTerm>,
 }
 
-/// For each inode, how many namespace changes wait for its data to be committed. The cached attributes already
-/// include these changes; the answers to the commits do not.
+/// For each inode, how many namespace changes wait for its data to be committed. The cached attributes
+/// already include these changes; the answers to the commits do not.
 #[derive(Default)]
 struct PendingNameChanges {
     of: Mutex<HashMap<InodeNo, u64>>,
@@ -160,8 +161,8 @@ pub struct Edition {
     pub changes: u64,
 }
 
-/// Marks a mutation as in flight. The cache is bypassed for what it touches until the guard is dropped, after the
-/// answer was cached, and for a while longer if there was no answer.
+/// Marks a mutation as in flight. The cache is bypassed for what it touches until the guard is dropped, after
+/// the answer was cached, and for a while longer if there was no answer.
 pub struct MutationGuard {
     cache: Arc<Cache>,
     mutation_id: u64,
@@ -187,7 +188,8 @@ impl Drop for MutationGuard {
 }
 
 impl Cache {
-    /// A cache of at most `entries` attributes and as many names. `hash_key`: the cluster's cookie hash key, if known.
+    /// A cache of at most `entries` attributes and as many names. `hash_key`: the cluster's cookie hash key,
+    /// if known.
     #[must_use]
     pub fn new(leases: Arc<Leases>, entries: usize, hash_key: Option<[u8; 16]>) -> Self {
         let shard = NonZeroUsize::new(entries / SHARDS).unwrap_or(NonZeroUsize::MIN);
@@ -216,7 +218,8 @@ impl Cache {
         !self.in_flight.is_empty() && self.in_flight.touches(ino, self.leases.now())
     }
 
-    /// Records that this client finished a mutation of the inode or its entries. This makes every earlier ticket stale.
+    /// Records that this client finished a mutation of the inode or its entries. This makes every earlier
+    /// ticket stale.
     pub fn changed(&self, ino: InodeNo) {
         let now = self.clock.fetch_add(1, Ordering::SeqCst) + 1;
         self.stamps[stamp_of(ino)].fetch_max(now, Ordering::SeqCst);
@@ -254,7 +257,8 @@ impl Cache {
         self.stamps[stamp_of(ino)].load(Ordering::SeqCst) > taken
     }
 
-    /// The lease term in which a response is valid: no other client has changed the inode since the master read it.
+    /// The lease term in which a response is valid: no other client has changed the inode since the master
+    /// read it.
     fn term_of(&self, ticket: &Ticket, ino: InodeNo) -> Option<LeaseTerm> {
         self.leases.term_at(ino, ticket.seen?)
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 const RECENT_NAMES: usize = 512;
 
 impl Cache {
-    /// Records a local removal or creation of a name, or both, in a directory under this client's write lease.
-    /// `version`: the directory's new version.
+    /// Records a local removal or creation of a name, or both, in a directory under this client's write
+    /// lease. `version`: the directory's new version.
     pub fn did_names(
         &self,
         dir: InodeNo,

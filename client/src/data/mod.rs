@@ -1,7 +1,7 @@
 //! Data plane: moves file contents between the client and the chunk daemons.
 //!
-//! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads combine
-//! chunks, caches and uncommitted writes ([`read`]).
+//! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads
+//! combine chunks, caches and uncommitted writes ([`read`]).
 
 pub(crate) mod encrypt;
 pub mod read;
@@ -115,8 +115,8 @@ impl DataPlane {
         self.writer.try_write(ino, offset, data)
     }
 
-    /// Buffers data while the lease lasts, and waits while the buffer is full. Returns the number of bytes accepted.
-    /// After an error a prefix may have been buffered.
+    /// Buffers data while the lease lasts, and waits while the buffer is full. Returns the number of bytes
+    /// accepted. After an error a prefix may have been buffered.
     ///
     /// # Errors
     /// As [`DataPlane::try_write`], and ErrorIo when no memory came free within the operation time-out.
@@ -132,8 +132,8 @@ impl DataPlane {
         self.writer.room().await
     }
 
-    /// Waits until everything written to the inode so far is on disk on every replica and committed. Returns the
-    /// attributes after the last commit, or None if there was nothing to commit.
+    /// Waits until everything written to the inode so far is on disk on every replica and committed. Returns
+    /// the attributes after the last commit, or None if there was nothing to commit.
     ///
     /// # Errors
     /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered
@@ -142,10 +142,10 @@ impl DataPlane {
         self.writer.flush(ino).await
     }
 
-    /// Waits until everything written to the inode so far is durable: on disk on every replica, and in the logs of a
-    /// majority of masters. The commit may be only prepared. `plain`: the file's size at the masters, if it has no
-    /// holes up to there and this client keeps its write lease until the commit is confirmed. None: the commit takes
-    /// effect before this returns.
+    /// Waits until everything written to the inode so far is durable: on disk on every replica, and in the
+    /// logs of a majority of masters. The commit may be only prepared. `plain`: the file's size at the
+    /// masters, if it has no holes up to there and this client keeps its write lease until the commit is
+    /// confirmed. None: the commit takes effect before this returns.
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
@@ -153,8 +153,8 @@ impl DataPlane {
         self.writer.sync(ino, plain).await
     }
 
-    /// As [`DataPlane::sync`], for a synchronous write. With `commits` it waits until the data is committed. Its error
-    /// is also reported to the next sync or close.
+    /// As [`DataPlane::sync`], for a synchronous write. With `commits` it waits until the data is committed.
+    /// Its error is also reported to the next sync or close.
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
@@ -162,8 +162,8 @@ impl DataPlane {
         self.writer.settle_write(ino, commits, plain).await
     }
 
-    /// Starts write-back of an inode. True: there is no sign that it might fail, so the caller need not wait. `size`:
-    /// the file is known to have no holes up to this offset. None: it may have holes.
+    /// Starts write-back of an inode. True: there is no sign that it might fail, so the caller need not wait.
+    /// `size`: the file is known to have no holes up to this offset. None: it may have holes.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -205,7 +205,8 @@ impl DataPlane {
         self.writer.dirty(ino)
     }
 
-    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have no holes.
+    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have
+    /// no holes.
     #[must_use]
     pub fn moves_holes(&self, ino: InodeNo, dense: Option<u64>) -> bool {
         self.writer.moves_holes(ino, dense)
@@ -223,22 +224,22 @@ impl DataPlane {
         self.writer.is_durable(ino)
     }
 
-    /// Buffers an attribute change, to be committed soon with the data written before it. False: nothing was buffered,
-    /// for example because there is no such data.
+    /// Buffers an attribute change, to be committed soon with the data written before it. False: nothing was
+    /// buffered, for example because there is no such data.
     #[must_use]
     pub fn set_attrs(&self, ino: InodeNo, cred: &v1::Cred, set: AttrSet) -> bool {
         self.writer.set_attrs(ino, cred, set)
     }
 
-    /// Whether a name change that is ordered after the inode's writes may be acknowledged early: they are certain to be
-    /// stored soon.
+    /// Whether a name change that is ordered after the inode's writes may be acknowledged early: they are
+    /// certain to be stored soon.
     #[must_use]
     pub fn may_be_followed(&self, ino: InodeNo) -> bool {
         self.writer.may_be_followed(ino)
     }
 
-    /// Orders a change after all writes to the inode so far. Calls [`Master::followed`] when they are stored, which
-    /// happens soon.
+    /// Orders a change after all writes to the inode so far. Calls [`Master::followed`] when they are stored,
+    /// which happens soon.
     pub fn follow(&self, ino: InodeNo, place: QueuePosition) {
         self.writer.follow(ino, place);
     }
@@ -258,20 +259,22 @@ impl DataPlane {
         self.writer.kill_priv(ino, writer);
     }
 
-    /// Call this on the inode's last close. Cancels the clearing of privileges for a write whose data never arrived.
+    /// Call this on the inode's last close. Cancels the clearing of privileges for a write whose data never
+    /// arrived.
     pub fn keep_priv(&self, ino: InodeNo) {
         self.writer.keep_priv(ino);
     }
 
-    /// Sets the chunk policy for the inode's future writes from its attributes. 0 means the cluster's default.
+    /// Sets the chunk policy for the inode's future writes from its attributes. 0 means the cluster's
+    /// default.
     pub fn set_policy(&self, ino: InodeNo, attr: &Attr, defaults: crate::master::Defaults) {
         let replicas = if attr.replicas == 0 { defaults.replicas } else { attr.replicas };
         let chunk_size = if attr.chunk_size == 0 { defaults.chunk_size } else { attr.chunk_size };
         self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas: attr.min_replicas });
     }
 
-    /// Reads `[offset, offset + len)` from the version in `attr` or a later one, up to the size in `attr` (which
-    /// includes uncommitted data). Holes read as zeros. Uncommitted writes are visible.
+    /// Reads `[offset, offset + len)` from the version in `attr` or a later one, up to the size in `attr`
+    /// (which includes uncommitted data). Holes read as zeros. Uncommitted writes are visible.
     ///
     /// # Errors
     /// ErrorIo when no replica has the data or none responds within the operation time-out; session errors.
@@ -287,7 +290,8 @@ impl DataPlane {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        // Read the dirty data first: a concurrent commit moves data from there to the layout, never the other way.
+        // Read the dirty data first: a concurrent commit moves data from there to the layout, never the other
+        // way.
         let dirty = self.writer.read(ino, offset, len);
         match &dirty[..] {
             [] => return self.reader.read(ino, state, attr, offset, len).await,
@@ -325,8 +329,8 @@ impl DataPlane {
         self.reader.layout_up_to(ino, version)
     }
 
-    /// The committed slices from the start of `first` on, and the offset up to which the list is complete. It has at least `count`
-    /// slices, or covers `first`.
+    /// The committed slices from the start of `first` on, and the offset up to which the list is complete. It
+    /// has at least `count` slices, or covers `first`.
     pub(crate) async fn slices_from(
         &self,
         ino: InodeNo,
@@ -337,7 +341,8 @@ impl DataPlane {
         self.reader.slices_from(ino, version, first, count).await
     }
 
-    /// Gives buffered writes the time of a resize that will overtake them. False: a commit, attributes or an error are pending.
+    /// Gives buffered writes the time of a resize that will overtake them. False: a commit, attributes or an
+    /// error are pending.
     pub(crate) fn touch_between_commits(&self, ino: InodeNo, mtime: v1::Timestamp) -> bool {
         self.writer.touch_between_commits(ino, mtime)
     }
@@ -348,7 +353,8 @@ impl DataPlane {
         self.reader.asking()
     }
 
-    /// Records an open for reading of a file whose layout is not cached. True: prefetch its neighbours' layouts too.
+    /// Records an open for reading of a file whose layout is not cached. True: prefetch its neighbours'
+    /// layouts too.
     #[must_use]
     pub fn reads_on(&self, ino: InodeNo) -> bool {
         self.reader.reads_on(ino)

@@ -26,8 +26,8 @@ use tonic::{Code, Response, Status};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A connection to the leading master. Its methods fail with `ErrorAccess` without the admin role, and with `ErrorUnavailable` if no
-/// leader answers within the connect timeout.
+/// A connection to the leading master. Its methods fail with `ErrorAccess` without the admin role, and with
+/// `ErrorUnavailable` if no leader answers within the connect timeout.
 #[derive(Clone)]
 pub struct Admin {
     pub(super) env: Env,

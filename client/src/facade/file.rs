@@ -81,8 +81,8 @@ impl FileSystem {
     /// Opens a regular file. Permissions are checked now, not on later reads and writes.
     ///
     /// # Errors
-    /// `ErrorNotFound`, `ErrorExists`, `ErrorAccess`, `ErrorIsDir`; `ErrorLoop` for a symlink; `ErrorInvalid` for
-    /// another file type or contradictory options.
+    /// `ErrorNotFound`, `ErrorExists`, `ErrorAccess`, `ErrorIsDir`; `ErrorLoop` for a symlink; `ErrorInvalid`
+    /// for another file type or contradictory options.
     pub async fn open(&self, path: impl AsRef<[u8]>, options: OpenOptions) -> FsResult<File> {
         let fs = self.clone();
         let owned = path.as_ref().to_vec();
@@ -109,7 +109,8 @@ impl FileSystem {
         path::retry_races(raced, || self.open_inode(path, options)).await
     }
 
-    /// The master lets an owner open a file whatever its mode, because under a mount the kernel has checked that.
+    /// The master lets an owner open a file whatever its mode, because under a mount the kernel has checked
+    /// that.
     pub(super) fn check_owner(&self, attr: &Attr, flags: OpenFlags) -> FsResult<()> {
         let user = self.client.taken_for(&self.cred);
         let wanted = if flags.read { READ } else { 0 } | if flags.write { WRITE } else { 0 };
@@ -150,12 +151,12 @@ impl FileSystem {
 
 /// An open regular file. It has no cursor, so several tasks can use it at once.
 ///
-/// Writes are buffered. Call [`close`](Self::close) to learn whether they were stored. Dropping the handle also
-/// releases the file and stores its writes, in the background; [`FileSystem::sync`] or [`FileSystem::shutdown`] then
-/// reports a failure.
+/// Writes are buffered. Call [`close`](Self::close) to learn whether they were stored. Dropping the handle
+/// also releases the file and stores its writes, in the background; [`FileSystem::sync`] or
+/// [`FileSystem::shutdown`] then reports a failure.
 ///
-/// A write-back error belongs to the file, not the handle. The next write, sync or close through any writable handle
-/// of this session reports it.
+/// A write-back error belongs to the file, not the handle. The next write, sync or close through any writable
+/// handle of this session reports it.
 pub struct File {
     pub(super) fs: FileSystem,
     pub(super) open: Arc<OpenFile>,
@@ -182,8 +183,8 @@ impl File {
     /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
     ///
     /// # Errors
-    /// `ErrorAccess` if the file was not opened for reading; `ErrorInvalid` if `len` is above 1 GiB; `ErrorIo` if no
-    /// replica has the data.
+    /// `ErrorAccess` if the file was not opened for reading; `ErrorInvalid` if `len` is above 1 GiB;
+    /// `ErrorIo` if no replica has the data.
     pub async fn read_at(&self, offset: u64, len: usize) -> FsResult<Bytes> {
         if len > READ_MAX {
             return Err(at(&self.path)(FsError::new(
@@ -200,10 +201,12 @@ impl File {
         read.map_err(at(&self.path))
     }
 
-    /// Writes all of `data` at `offset`. Waits while the write buffer is full. A gap before `offset` reads as zeros.
+    /// Writes all of `data` at `offset`. Waits while the write buffer is full. A gap before `offset` reads as
+    /// zeros.
     ///
     /// # Errors
-    /// `ErrorAccess` if the file was not opened for writing; `ErrorFileTooBig`; the write-back error of an earlier write.
+    /// `ErrorAccess` if the file was not opened for writing; `ErrorFileTooBig`; the write-back error of an
+    /// earlier write.
     pub async fn write_at(&self, offset: u64, data: &[u8]) -> FsResult<()> {
         let privileges = Privileges::of_writer(&self.fs.cred);
         self.fs.client.write(&self.open, offset, data, &privileges).await.map_err(at(&self.path))
@@ -217,8 +220,8 @@ impl File {
         self.fs.client.getattr(self.open.ino).await.map_err(at(&self.path))
     }
 
-    /// Waits until the file's data and this session's earlier namespace changes are durable. Does nothing on a read-only
-    /// handle, so that a reader cannot consume a writer's error.
+    /// Waits until the file's data and this session's earlier namespace changes are durable. Does nothing on
+    /// a read-only handle, so that a reader cannot consume a writer's error.
     ///
     /// # Errors
     /// A write-back error: `ErrorNoSpace`, `ErrorIo` or `ErrorTimedOut`.

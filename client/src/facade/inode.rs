@@ -9,8 +9,8 @@ use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, SetAttr, TreeReport, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
-/// A file or directory that a user has reached by a path. Its methods fail with `ErrorAccess` or `ErrorNotPermitted` if the user lacks
-/// the permission, and with `ErrorStale` once it is deleted.
+/// A file or directory that a user has reached by a path. Its methods fail with `ErrorAccess` or
+/// `ErrorNotPermitted` if the user lacks the permission, and with `ErrorStale` once it is deleted.
 #[derive(Clone)]
 pub struct Inode {
     pub(super) fs: FileSystem,

@@ -1,7 +1,8 @@
 //! The facade: path-based access to the file system, on behalf of one user.
 //!
-//! It is a layer over the inode-based [`Client`]. That API leaves two jobs to the kernel, which the facade does
-//! itself: it resolves paths, and it checks permissions before it uses a cached name or directory listing.
+//! It is a layer over the inode-based [`Client`]. That API leaves two jobs to the kernel, which the facade
+//! does itself: it resolves paths, and it checks permissions before it uses a cached name or directory
+//! listing.
 
 mod admin;
 mod delegation;
@@ -37,35 +38,36 @@ const READ_MAX: usize = 1 << 30;
 /// # Paths
 ///
 /// * A path is a byte string and need not be UTF-8. Names are compared byte for byte.
-/// * A path must start with `/`: there is no working directory. Repeated slashes count as one. A trailing slash
-///   requires a directory.
-/// * Relative or empty paths, the names `.` and `..`, and NUL bytes are refused with `ErrorInvalid`. A name above 255
-///   bytes or a path above 4096 bytes is refused with `ErrorNameTooLong`.
+/// * A path must start with `/`: there is no working directory. Repeated slashes count as one. A trailing
+///   slash requires a directory.
+/// * Relative or empty paths, the names `.` and `..`, and NUL bytes are refused with `ErrorInvalid`. A name
+///   above 255 bytes or a path above 4096 bytes is refused with `ErrorNameTooLong`.
 /// * Symlinks are never followed. A symlink before the last name gives `ErrorNotDir`, and opening one gives
-///   `ErrorLoop`. [`stat`](Self::stat), [`rename`](Self::rename) and [`remove`](Self::remove) act on the link itself.
+///   `ErrorLoop`. [`stat`](Self::stat), [`rename`](Self::rename) and [`remove`](Self::remove) act on the link
+///   itself.
 ///
 /// A path that starts with a directory's path therefore cannot resolve to anything outside that directory.
 ///
 /// # Permissions
 ///
-/// Every call is checked against the user's [`Cred`] as POSIX specifies, including ACLs, root squashing and search
-/// permission on each directory of the path. The cluster trusts the credential: the program must authenticate its
-/// users. No umask applies.
+/// Every call is checked against the user's [`Cred`] as POSIX specifies, including ACLs, root squashing and
+/// search permission on each directory of the path. The cluster trusts the credential: the program must
+/// authenticate its users. No umask applies.
 ///
 /// # Durability
 ///
 /// Other clients see a change when its call returns, but it may not be durable yet. [`File::sync`],
-/// [`File::close`] after writing, and [`sync`](Self::sync) wait until it is. If the masters refuse a namespace change
-/// after its call has returned, the next change in that directory and the next [`sync`](Self::sync) report the error,
-/// whichever user of this session makes the call.
+/// [`File::close`] after writing, and [`sync`](Self::sync) wait until it is. If the masters refuse a
+/// namespace change after its call has returned, the next change in that directory and the next
+/// [`sync`](Self::sync) report the error, whichever user of this session makes the call.
 ///
 /// `open`, `create`, `mkdir`, `rename` and `remove` run to their end even if their future is dropped.
 ///
 /// # Errors
 ///
-/// Besides the errors that each method lists, a call can fail with the path errors above, with `ErrorNotFound`,
-/// `ErrorNotDir` or `ErrorAccess` for a directory of the path, and with `ErrorTimedOut` when the cluster does not
-/// answer within [`ClientConfig::operation_timeout`]. The message names the path.
+/// Besides the errors that each method lists, a call can fail with the path errors above, with
+/// `ErrorNotFound`, `ErrorNotDir` or `ErrorAccess` for a directory of the path, and with `ErrorTimedOut` when
+/// the cluster does not answer within [`ClientConfig::operation_timeout`]. The message names the path.
 #[derive(Clone)]
 pub struct FileSystem {
     client: Client,
@@ -98,16 +100,19 @@ impl FileSystem {
     /// Connects to a cluster and acts as the user of this process. Requires a Tokio runtime.
     ///
     /// # Errors
-    /// No master accepts the session within [`ClientConfig::connect_timeout`]; the message says what each answered.
+    /// No master accepts the session within [`ClientConfig::connect_timeout`]; the message says what each
+    /// answered.
     pub async fn connect(config: ClientConfig) -> FsResult<Self> {
         let client = Client::connect(Env::real(), config).await?;
         Ok(Self::from_client(client, crate::vfs::process_cred()))
     }
 
-    /// As [`connect`](Self::connect), with the settings of `/etc/dfs/client.toml`, `DFS_MASTERS` and `DFS_AUTHORITY`.
+    /// As [`connect`](Self::connect), with the settings of `/etc/dfs/client.toml`, `DFS_MASTERS` and
+    /// `DFS_AUTHORITY`.
     ///
     /// # Errors
-    /// `ErrorInvalid` if the settings are unusable or name no master, and those of [`connect`](Self::connect).
+    /// `ErrorInvalid` if the settings are unusable or name no master, and those of
+    /// [`connect`](Self::connect).
     pub async fn connect_default() -> FsResult<Self> {
         let config = settings::load(&Env::real(), None)
             .map_err(|error| FsError::new(ErrorCode::ErrorInvalid, error.to_string()))?;
@@ -143,8 +148,8 @@ impl FileSystem {
 
     /// Lists one page of a directory. Pass `None` for the first page, then each page's [`ListPage::next`].
     ///
-    /// `limit` is clamped to 1..=1024. A page can be shorter, and is longer if names at its end share a hash. Each name
-    /// that exists throughout the listing appears exactly once.
+    /// `limit` is clamped to 1..=1024. A page can be shorter, and is longer if names at its end share a hash.
+    /// Each name that exists throughout the listing appears exactly once.
     ///
     /// # Errors
     /// `ErrorNotDir`; `ErrorAccess` without read permission.
@@ -214,8 +219,8 @@ impl FileSystem {
     /// Removes a file, a symlink or an empty directory. An open file stays usable until it is closed.
     ///
     /// # Errors
-    /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent; `ErrorNotPermitted` in
-    /// a sticky directory; `ErrorInvalid` for the root.
+    /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent;
+    /// `ErrorNotPermitted` in a sticky directory; `ErrorInvalid` for the root.
     pub async fn remove(&self, path: impl AsRef<[u8]>) -> FsResult<()> {
         let fs = self.clone();
         let owned = path.as_ref().to_vec();
@@ -254,8 +259,8 @@ impl FileSystem {
 
     /// Creates or truncates a file, writes `contents`, and waits until they are durable.
     ///
-    /// Readers can see the partly written file, and it stays empty or partly written if the future is dropped. To replace a
-    /// file atomically, write to another name and rename it.
+    /// Readers can see the partly written file, and it stays empty or partly written if the future is
+    /// dropped. To replace a file atomically, write to another name and rename it.
     ///
     /// # Errors
     /// Those of [`create`](Self::create), [`File::write_at`] and [`File::close`].
@@ -273,8 +278,8 @@ impl FileSystem {
         self.client.sync().await
     }
 
-    /// Flushes everything and ends the session, for all clones and open files. Call it before the program exits, or
-    /// buffered writes and acknowledged namespace changes can be lost.
+    /// Flushes everything and ends the session, for all clones and open files. Call it before the program
+    /// exits, or buffered writes and acknowledged namespace changes can be lost.
     ///
     /// # Errors
     /// Something could not be stored within the operation time-out. The session ends regardless.
@@ -283,7 +288,8 @@ impl FileSystem {
     }
 }
 
-/// Runs an operation in a task. One that was cancelled halfway would leave a file open, or the cache without its result.
+/// Runs an operation in a task. One that was cancelled halfway would leave a file open, or the cache without
+/// its result.
 async fn to_completion<T: Send + 'static>(
     operation: impl Future<Output = FsResult<T>> + Send + 'static,
 ) -> FsResult<T> {

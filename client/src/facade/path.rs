@@ -1,4 +1,5 @@
-//! Path resolution: validates a path and walks it from the root, checking search permission on each directory.
+//! Path resolution: validates a path and walks it from the root, checking search permission on each
+//! directory.
 
 use super::FileSystem;
 use bytes::Bytes;
@@ -69,8 +70,9 @@ impl FileSystem {
 
     /// Checks that `dir` is a directory on which the user has a permission.
     ///
-    /// All users share the client's caches, and a cache hit checks nothing, so this must precede every lookup and
-    /// listing. The mode bits can grant the permission locally; the master evaluates ACLs and decides every denial.
+    /// All users share the client's caches, and a cache hit checks nothing, so this must precede every lookup
+    /// and listing. The mode bits can grant the permission locally; the master evaluates ACLs and decides
+    /// every denial.
     pub(super) async fn require(&self, dir: &Attr, permission: u32) -> FsResult<()> {
         directory(dir)?;
         let user = self.client.taken_for(&self.cred);

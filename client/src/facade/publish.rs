@@ -1,4 +1,5 @@
-//! Atomic writes: a file is filled while it has no name, and is then published. If its writer dies first, it disappears.
+//! Atomic writes: a file is filled while it has no name, and is then published. If its writer dies first, it
+//! disappears.
 
 use super::path::{self, at};
 use super::{File, FileSystem, Inode, to_completion};
@@ -70,7 +71,8 @@ impl File {
     /// Copies a range of another file to `offset`, by reference.
     ///
     /// # Errors
-    /// `ErrorAccess` unless the source is open for reading and this file for writing. `ErrorConflict` if the source is too short.
+    /// `ErrorAccess` unless the source is open for reading and this file for writing. `ErrorConflict` if the
+    /// source is too short.
     pub async fn clone_range(&self, offset: u64, source: &Self, range: Range<u64>) -> FsResult<()> {
         if !source.open.flags.read || !self.open.flags.write {
             return Err(ErrorCode::ErrorAccess.into());
@@ -100,8 +102,9 @@ impl File {
         .await
     }
 
-    /// Makes a file from [`Inode::create_unnamed`] durable, and gives it a path. With `replace`, it takes the place and the
-    /// permissions of a file that the user may write. The name is durable on return if [`crate::ClientConfig::sync_names`] is set.
+    /// Makes a file from [`Inode::create_unnamed`] durable, and gives it a path. With `replace`, it takes the
+    /// place and the permissions of a file that the user may write. The name is durable on return if
+    /// [`crate::ClientConfig::sync_names`] is set.
     ///
     /// # Errors
     /// `ErrorExists`, `ErrorIsDir`, `ErrorQuota`, and as [`FileSystem::rename`]. The path is then unchanged.
@@ -116,7 +119,8 @@ impl File {
         self.keep_version().await
     }
 
-    /// Gives this file the content of another by reference, and keeps its inode and its locks. A shorter content takes two steps.
+    /// Gives this file the content of another by reference, and keeps its inode and its locks. A shorter
+    /// content takes two steps.
     ///
     /// # Errors
     /// As [`File::clone_range`].

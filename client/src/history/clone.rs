@@ -30,7 +30,8 @@ impl Target {
 }
 
 impl History<'_> {
-    /// Gives a file the content of one of its versions. The file keeps its inode and permissions, and gains a version.
+    /// Gives a file the content of one of its versions. The file keeps its inode and permissions, and gains a
+    /// version.
     ///
     /// # Errors
     /// `ErrorAccess`, `ErrorQuota`, and the session's.
@@ -84,7 +85,8 @@ impl History<'_> {
         cloned.and(self.client.release(from).await)
     }
 
-    /// Makes sure that a live directory exposes what is restored into it to no user that `source` excluded. Creates it if it is missing.
+    /// Makes sure that a live directory exposes what is restored into it to no user that `source` excluded.
+    /// Creates it if it is missing.
     pub(super) async fn prepare_directory(
         self,
         source: &Attr,
@@ -110,7 +112,8 @@ impl History<'_> {
         Ok(dir)
     }
 
-    /// A user who may rename a directory could otherwise make root hand it over, or fill it with another user's files.
+    /// A user who may rename a directory could otherwise make root hand it over, or fill it with another
+    /// user's files.
     pub(super) fn check_owner(self, source: &Attr, live: &Attr) -> FsResult<()> {
         if source.uid == live.uid
             || super::diff::is_same_inode(source, live)
@@ -121,7 +124,8 @@ impl History<'_> {
         Err(FsError::new(ErrorCode::ErrorExists, "a directory of another owner has this name now"))
     }
 
-    /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name exists.
+    /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name
+    /// exists.
     pub(super) async fn clone_to(self, source: &Attr, target: &Target, replaces: bool) -> FsResult<InodeNo> {
         let client = self.client;
         let cred = self.cred;
@@ -178,7 +182,8 @@ impl History<'_> {
         client.link(cred, ino, dir, &target.name).await.map(drop)
     }
 
-    /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a full one may be.
+    /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a
+    /// full one may be.
     async fn fits_in_place_of(self, ino: InodeNo, target: &Target) -> FsResult<bool> {
         let space = self.client.statfs_at(target.dir).await?;
         let old = self.find(target).await?.map_or(0, |old| old.size);
@@ -187,7 +192,8 @@ impl History<'_> {
             && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
     }
 
-    /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the rest of the restore.
+    /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the
+    /// rest of the restore.
     ///
     /// # Errors
     /// The session's. What the user may not set is skipped.

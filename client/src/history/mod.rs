@@ -1,7 +1,8 @@
 //! Comparing and restoring snapshots, versions and trash entries.
 //!
-//! A restore is a sequence of ordinary operations that clone file data by reference. It therefore obeys the caller's permissions,
-//! quotas and leases. It replaces each file atomically, but not the whole tree; an interrupted restore can be repeated.
+//! A restore is a sequence of ordinary operations that clone file data by reference. It therefore obeys the
+//! caller's permissions, quotas and leases. It replaces each file atomically, but not the whole tree; an
+//! interrupted restore can be repeated.
 
 mod clone;
 mod diff;

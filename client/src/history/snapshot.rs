@@ -35,7 +35,8 @@ impl History<'_> {
         matches!(self.differs(source, &live).await, Ok(false))
     }
 
-    /// Steps from a live directory to a name in it, without following symlinks. Recreates the directory after `source` if it is gone.
+    /// Steps from a live directory to a name in it, without following symlinks. Recreates the directory after
+    /// `source` if it is gone.
     ///
     /// # Errors
     /// `ErrorNotDir`, `ErrorAccess`, and the session's.

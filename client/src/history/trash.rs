@@ -1,4 +1,5 @@
-//! Restoring from the trash: rebuilds removed paths, overwrites nothing, and purges the entries that it has restored.
+//! Restoring from the trash: rebuilds removed paths, overwrites nothing, and purges the entries that it has
+//! restored.
 
 use super::{History, PARALLEL, Restored, Target, is_dir};
 use bytes::Bytes;
@@ -80,7 +81,8 @@ impl Directories<'_> {
 }
 
 impl History<'_> {
-    /// The user's trash entries at and below a path, oldest first. Paths are absolute and normalised; that of the root is empty.
+    /// The user's trash entries at and below a path, oldest first. Paths are absolute and normalised; that of
+    /// the root is empty.
     ///
     /// # Errors
     /// As [`crate::Client::query_tree`].
@@ -108,7 +110,8 @@ impl History<'_> {
     /// Restores what was removed at and below `path`, at and below `to`.
     ///
     /// # Errors
-    /// `ErrorNotFound` if no entry matches, and the session's. The outcome lists the paths that failed; their entries stay.
+    /// `ErrorNotFound` if no entry matches, and the session's. The outcome lists the paths that failed; their
+    /// entries stay.
     pub async fn restore_trash(self, path: &[u8], to: &[u8], selection: Selection) -> FsResult<Restored> {
         let entries = self.trash(path).await?;
         let (selected, older) = select(&entries, selection);
@@ -153,7 +156,8 @@ impl History<'_> {
                 done.extend(outcome.note(&path, result)?.flatten());
             }
         }
-        // The directories above the path may be in the trash too. Their entries stay for the rest of their trees.
+        // The directories above the path may be in the trash too. Their entries stay for the rest of their
+        // trees.
         if let Some((top, _)) = directories.created.first().filter(|(top, _)| !sources.contains_key(top)) {
             for entry in self.trash(top).await?.iter().rev() {
                 if let Some(attr) = entry.attr.filter(is_dir) {

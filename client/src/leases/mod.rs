@@ -7,9 +7,9 @@
 //!                                     └── the deadline passes: treated as none until the master answers again
 //! ```
 //!
-//! Each lease gets a number when it begins, its *term* (unrelated to Raft's terms). A cache entry carries the term
-//! under which it was stored and is valid while the inode's lease has that term. Ending a lease thus invalidates
-//! all of its entries in one step.
+//! Each lease gets a number when it begins, its *term* (unrelated to Raft's terms). A cache entry carries the
+//! term under which it was stored and is valid while the inode's lease has that term. Ending a lease thus
+//! invalidates all of its entries in one step.
 //!
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
@@ -101,8 +101,8 @@ struct HeldLease {
     version: u64,
     /// The version after the last asynchronous resize.
     resized: u64,
-    /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in `wanted`, with
-    /// the kind to keep. Otherwise two clients would pass the lease back and forth forever.
+    /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in
+    /// `wanted`, with the kind to keep. Otherwise two clients would pass the lease back and forth forever.
     reserved: bool,
     wanted: Option<Option<Kind>>,
     /// Set for a write lease that a caller waited for. It defers a recall as `reserved` does.
@@ -111,7 +111,8 @@ struct HeldLease {
     returning_to: Option<Option<Kind>>,
     /// The kernel wrote back pages under it, so data may be buffered even under a read lease.
     has_kernel_writes: bool,
-    /// This client created the inode under this lease, and no other client has accessed it since. An open counts as an access.
+    /// This client created the inode under this lease, and no other client has accessed it since. An open
+    /// counts as an access.
     is_unshared: bool,
     /// This client has renamed the inode under this lease.
     was_renamed: bool,
@@ -207,8 +208,8 @@ impl Leases {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The master has confirmed a message that was sent at `sent` (since boot). Leases are valid for `ttl` from then,
-    /// less a margin.
+    /// The master has confirmed a message that was sent at `sent` (since boot). Leases are valid for `ttl`
+    /// from then, less a margin.
     pub fn confirmed(&self, sent: Duration, ttl: Duration) {
         let until = (sent + ttl).saturating_sub(MARGIN.min(ttl / 3));
         self.deadline.fetch_max(millis(until), Ordering::SeqCst);
@@ -221,7 +222,8 @@ impl Leases {
         Duration::from_millis(self.deadline.load(Ordering::SeqCst).saturating_sub(now))
     }
 
-    /// Records a lease granted with an answer that the master read at `since`. Returns a lease to evict, if there are too many.
+    /// Records a lease granted with an answer that the master read at `since`. Returns a lease to evict, if
+    /// there are too many.
     pub fn granted(&self, ino: InodeNo, kind: Kind, grant: u64, since: Seen) -> Option<(InodeNo, Kind)> {
         let term = LeaseTerm(self.next_term.fetch_add(1, Ordering::Relaxed));
         let mut shard = self.shard(ino);
@@ -257,7 +259,8 @@ impl Leases {
         self.valid_lease(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
     }
 
-    /// The term of the write lease under which the master read state at `seen`, even if that lease has timed out or is being returned.
+    /// The term of the write lease under which the master read state at `seen`, even if that lease has timed
+    /// out or is being returned.
     pub(crate) fn write_tenure_at(&self, ino: InodeNo, seen: Seen) -> Option<LeaseTerm> {
         self.shard(ino)
             .peek(&ino)
@@ -278,14 +281,16 @@ impl Leases {
         }
     }
 
-    /// Corrects the version after one of this client's own changes: `taken` was predicted, and `version` is the actual one.
+    /// Corrects the version after one of this client's own changes: `taken` was predicted, and `version` is
+    /// the actual one.
     pub fn corrected(&self, ino: InodeNo, taken: u64, version: u64) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.version = if held.version == taken { version } else { held.version.max(version) };
         }
     }
 
-    /// The version that an inode had when its lease was lost with the session, if data may still be buffered from then.
+    /// The version that an inode had when its lease was lost with the session, if data may still be buffered
+    /// from then.
     #[must_use]
     pub fn lost_at(&self, ino: InodeNo) -> Option<u64> {
         if self.lost_count.load(Ordering::SeqCst) == 0 {
@@ -357,8 +362,8 @@ impl Leases {
         if held.returning_to.is_none() { Some(held.kind) } else { None }
     }
 
-    /// Takes the write lease on an inode that this client is about to create with a reserved number, on this stream. No
-    /// other client knows of the inode. Returns the same as [`Leases::granted`].
+    /// Takes the write lease on an inode that this client is about to create with a reserved number, on this
+    /// stream. No other client knows of the inode. Returns the same as [`Leases::granted`].
     pub fn born(&self, ino: InodeNo, stream: u64) -> Option<(InodeNo, Kind)> {
         let surplus = self.granted(ino, Kind::Write, 0, Seen { stream, clock: 0 });
         self.made_unseen(ino);
@@ -397,8 +402,8 @@ impl Leases {
         self.kind(ino) == Some(Kind::Write) && self.lost_at(ino).is_none() && !self.left().is_zero()
     }
 
-    /// Runs `act` if the client holds a write lease, in `term` if one is given. The lease cannot end while `act` runs.
-    /// `act` must not access the lease table.
+    /// Runs `act` if the client holds a write lease, in `term` if one is given. The lease cannot end while
+    /// `act` runs. `act` must not access the lease table.
     pub fn writing<T>(&self, ino: InodeNo, term: Option<LeaseTerm>, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
@@ -411,9 +416,9 @@ impl Leases {
         Some(done)
     }
 
-    /// Runs `act` to buffer the kernel's write-back of a shared mapping. Any lease suffices, even one that is being
-    /// returned, which then ends only after the commit. The lease cannot end while `act` runs. `act` must not access
-    /// the lease table.
+    /// Runs `act` to buffer the kernel's write-back of a shared mapping. Any lease suffices, even one that is
+    /// being returned, which then ends only after the commit. The lease cannot end while `act` runs. `act`
+    /// must not access the lease table.
     pub fn keeping<T>(&self, ino: InodeNo, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
@@ -437,7 +442,8 @@ impl Leases {
         }
     }
 
-    /// Picks about `count` leases to return because the master is short of memory, the least recently used first.
+    /// Picks about `count` leases to return because the master is short of memory, the least recently used
+    /// first.
     pub fn shed(&self, count: usize) -> Vec<(InodeNo, Kind)> {
         let mut chosen = Vec::new();
         if count == 0 {
@@ -517,15 +523,15 @@ impl Leases {
         Some(held.kind)
     }
 
-    /// The term of the inode's lease, even if it is being returned. Data buffered under it stays visible until the
-    /// lease is gone.
+    /// The term of the inode's lease, even if it is being returned. Data buffered under it stays visible
+    /// until the lease is gone.
     #[must_use]
     pub fn tenure(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.shard(ino).peek(&ino).map(|held| held.term)
     }
 
-    /// Records a recall and returns the kind that is held. `Err(Some)`: nothing is held under this grant, which the
-    /// client must report to the master. `Err(None)`: the lease is already being returned that far.
+    /// Records a recall and returns the kind that is held. `Err(Some)`: nothing is held under this grant,
+    /// which the client must report to the master. `Err(None)`: the lease is already being returned that far.
     pub fn recalled(&self, ino: InodeNo, grant: u64, keep: Option<Kind>) -> Result<Kind, Option<u64>> {
         let mut shard = self.shard(ino);
         let Some(held) = shard.peek_mut(&ino).filter(|held| held.grant == grant) else {
@@ -548,8 +554,8 @@ impl Leases {
         }
     }
 
-    /// Drops a lease that both the master and this client know has ended: the inode lost its last name and is not open.
-    /// A recalled lease is still returned, because the master waits for it.
+    /// Drops a lease that both the master and this client know has ended: the inode lost its last name and is
+    /// not open. A recalled lease is still returned, because the master waits for it.
     pub fn forget(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
         if shard.peek(&ino).is_some_and(|held| held.returning_to.is_none() && held.wanted.is_none()) {
@@ -557,7 +563,8 @@ impl Leases {
         }
     }
 
-    /// Starts returning a lease voluntarily, and returns its term. None: there is no lease, or it is already being returned.
+    /// Starts returning a lease voluntarily, and returns its term. None: there is no lease, or it is already
+    /// being returned.
     pub fn surrender(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.returning_to.is_none())?;
@@ -565,18 +572,18 @@ impl Leases {
         Some(held.term)
     }
 
-    /// The grant number of a lease that is being returned entirely, for the master. Its cached data is invalid, but a
-    /// commit must precede the return.
+    /// The grant number of a lease that is being returned entirely, for the master. Its cached data is
+    /// invalid, but a commit must precede the return.
     #[must_use]
     pub fn flushing(&self, ino: InodeNo) -> Option<u64> {
         let held = self.shard(ino).peek(&ino).copied()?;
         (held.returning_to == Some(None)).then_some(held.grant)
     }
 
-    /// Finishes returning the lease of this term, or downgrading it to `keep`, if it is `clean`. Nothing is cached or
-    /// buffered beyond `keep` any more. `clean` must not access the lease table. Returns the grant number for the
-    /// master. None: a stricter recall has arrived meanwhile, or the lease was lost with its session; a later lease is
-    /// returned by its own recall.
+    /// Finishes returning the lease of this term, or downgrading it to `keep`, if it is `clean`. Nothing is
+    /// cached or buffered beyond `keep` any more. `clean` must not access the lease table. Returns the grant
+    /// number for the master. None: a stricter recall has arrived meanwhile, or the lease was lost with its
+    /// session; a later lease is returned by its own recall.
     ///
     /// # Errors
     /// It is not clean.
@@ -604,8 +611,8 @@ impl Leases {
         Ok(Some(grant))
     }
 
-    /// Downgrades a write lease that no caller waits for to a read lease, if it is `clean`. `clean` must not access the
-    /// lease table. Returns the grant number for the master.
+    /// Downgrades a write lease that no caller waits for to a read lease, if it is `clean`. `clean` must not
+    /// access the lease table. Returns the grant number for the master.
     pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;

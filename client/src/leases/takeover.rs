@@ -22,7 +22,8 @@ impl Leases {
         Some(saved)
     }
 
-    /// Adds the leases of a snapshot as read leases. These cover the kernel's caches, and nothing is buffered.
+    /// Adds the leases of a snapshot as read leases. These cover the kernel's caches, and nothing is
+    /// buffered.
     pub(crate) fn restore(&self, saved: &takeover::Leases) {
         self.deadline.store(saved.deadline_ms, Ordering::SeqCst);
         for (ino, version) in saved.inos.iter().copied().map(InodeNo).zip(&saved.versions) {

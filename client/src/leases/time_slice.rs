@@ -1,5 +1,5 @@
-//! Time slices: a client that had to wait for a write lease keeps it for a moment while it uses it, in spite of a recall. Many
-//! operations then share one hand-over, with its flush and its round trips. No I/O.
+//! Time slices: a client that had to wait for a write lease keeps it for a moment while it uses it, in spite
+//! of a recall. Many operations then share one hand-over, with its flush and its round trips. No I/O.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ const fn limits(first_use: u64, length: u64, length_for_reader: u64, idle: u64) 
 pub(super) const FILE: Limits = limits(20, 20, 20, 2);
 /// A directory costs more to hand over: its next holder lists it and acquires its entries.
 pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
-/// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many writers.
+/// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many
+/// writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// After fewer uses, the program is more likely waiting for the other client than competing with it.
 const BUSY: u32 = 4;

@@ -1,5 +1,5 @@
-//! Request classification: predicates on requests and replies that the session uses for ordering and retries. No
-//! I/O.
+//! Request classification: predicates on requests and replies that the session uses for ordering and retries.
+//! No I/O.
 
 use dfs_proto::v1::{self, Reply, Request, answer::Body, hold, mutation, request};
 
@@ -108,7 +108,8 @@ pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
     op.as_ref()
 }
 
-/// Whether a request is idempotent: it may be resent in a new session although the old one may have applied it.
+/// Whether a request is idempotent: it may be resent in a new session although the old one may have applied
+/// it.
 pub(super) fn harmless_twice(request: &Request) -> bool {
     let Some(request::Op::Mutation(change)) = &request.op else { return true };
     // A commit cannot be applied twice, but the client must know its outcome before it moves appended data.

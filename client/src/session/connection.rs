@@ -1,5 +1,5 @@
-//! Connection task: connects to the leader, sends queued requests, delivers answers, and reconnects when the stream
-//! breaks.
+//! Connection task: connects to the leader, sends queued requests, delivers answers, and reconnects when the
+//! stream breaks.
 
 use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
@@ -28,8 +28,8 @@ const WELCOME: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_millis(2 * limits::KEEP_ALIVE_MS + 1_000);
 /// How often the connection task checks for silence and due keep-alives.
 const TICK: Duration = Duration::from_millis(500);
-/// How long the client waits for an address before it also dials the next one. An address that does not answer, such as
-/// a machine that is off, must not cost a whole connection time-out.
+/// How long the client waits for an address before it also dials the next one. An address that does not
+/// answer, such as a machine that is off, must not cost a whole connection time-out.
 const STAGGER: Duration = Duration::from_millis(250);
 /// A stream that ended sooner is not replaced at once.
 const SHORT: Duration = Duration::from_secs(1);
@@ -146,8 +146,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Dials an address, and other masters if that one is slow or fails. Returns the first established connection, or the
-/// last failure.
+/// Dials an address, and other masters if that one is slow or fails. Returns the first established
+/// connection, or the last failure.
 async fn dial(
     shared: &Arc<Shared>,
     first: String,
@@ -227,7 +227,8 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
     if let Err(cause) = shared.of_this_history(&first) {
-        // Everything that this master says is stale, including that the session is unknown. Log that once, not every second.
+        // Everything that this master says is stale, including that the session is unknown. Log that once,
+        // not every second.
         if route.is_news(address) {
             tracing::warn!(%address, %cause, "ignoring this master");
         }
@@ -322,8 +323,9 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     }
 }
 
-/// The outbound half of a stream. The connection polls for a frame when it can send one, and the frame takes everything
-/// that is queued. Batches thus form without an extra task, and without a timer unless no caller waits.
+/// The outbound half of a stream. The connection polls for a frame when it can send one, and the frame takes
+/// everything that is queued. Batches thus form without an extra task, and without a timer unless no caller
+/// waits.
 struct Outbound {
     shared: Arc<Shared>,
     stream: u64,

@@ -64,7 +64,8 @@ impl LeaderDiscovery {
         }
     }
 
-    /// Merges the list of masters from a non-leader. That master may have been removed, so no address is dropped.
+    /// Merges the list of masters from a non-leader. That master may have been removed, so no address is
+    /// dropped.
     pub fn merge_masters(&mut self, masters: &[String]) {
         let known = self.masters.clone();
         self.set(known.into_iter().chain(masters.iter().cloned()));
@@ -83,7 +84,8 @@ impl LeaderDiscovery {
         }
     }
 
-    /// The next address and how long to wait before it is tried. `random` spreads clients that lost the same master.
+    /// The next address and how long to wait before it is tried. `random` spreads clients that lost the same
+    /// master.
     pub fn next(&mut self, random: u64) -> (String, Duration) {
         if let Some(leader) = self.redirect.take() {
             if self.redirects < REDIRECTS_MAX {
@@ -158,15 +160,17 @@ impl LeaderDiscovery {
             ErrorCode::ErrorVersion | ErrorCode::ErrorWrongCluster | ErrorCode::ErrorAccess => {
                 Tried::Refused(error)
             }
-            // The credential is not accepted, but not revoked either. The operator can still correct that, so buffered data stays.
+            // The credential is not accepted, but not revoked either. The operator can still correct that, so
+            // buffered data stays.
             ErrorCode::ErrorNotPermitted if !self.had_session => Tried::Refused(error),
             _ => Tried::Failed(error.to_string()),
         };
         self.tried.insert(address.to_owned(), tried);
     }
 
-    /// The error for a client that no master will ever accept. At the first connect, every master must have been tried,
-    /// and all that answered must have refused permanently. Later, every master must have refused permanently.
+    /// The error for a client that no master will ever accept. At the first connect, every master must have
+    /// been tried, and all that answered must have refused permanently. Later, every master must have refused
+    /// permanently.
     pub fn hopeless(&self) -> Option<FsError> {
         let tried: Vec<_> = self.masters.iter().filter_map(|address| self.tried.get(address)).collect();
         let refused = |tried: &&Tried| matches!(tried, Tried::Refused(_));

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// Frame delays vary. The estimate is ahead of the master only if it was ahead of every frame for this long.
 const LONG: Duration = Duration::from_secs(5);
 
-/// Never runs backwards, and is never behind a time that the master has reported. While it is ahead of the master,
-/// it runs at half speed.
+/// Never runs backwards, and is never behind a time that the master has reported. While it is ahead of the
+/// master, it runs at half speed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MasterClock {
     then: Timestamp,

@@ -1,13 +1,14 @@
 //! Client session: one long-lived stream to the leading master, shared by all calls of this client.
 //!
 //! A call adds its request to the session state (`state.rs`), wakes the stream and waits for the answer.
-//! `connection.rs` keeps the stream alive, and `leader_discovery.rs` picks the master to try. A lost stream, a new
-//! leader or a restarted cluster only pauses a call: the session resends its request until the operation time-out.
+//! `connection.rs` keeps the stream alive, and `leader_discovery.rs` picks the master to try. A lost stream,
+//! a new leader or a restarted cluster only pauses a call: the session resends its request until the
+//! operation time-out.
 //!
-//! If the master expires the session because it was silent for too long, the client opens a new one and signals
-//! [`Master::session_changed`]. Files stay open, and uncontested locks stay held (`fencing/`). An unanswered
-//! mutation is resent with the old session's identity: the master returns the recorded answer or applies it now.
-//! Commits are fenced, and the data plane repeats them.
+//! If the master expires the session because it was silent for too long, the client opens a new one and
+//! signals [`Master::session_changed`]. Files stay open, and uncontested locks stay held (`fencing/`). An
+//! unanswered mutation is resent with the old session's identity: the master returns the recorded answer or
+//! applies it now. Commits are fenced, and the data plane repeats them.
 
 mod async_meta;
 mod classify;
@@ -49,8 +50,8 @@ use std::time::Duration;
 use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-/// A session with the leading master. Dropping it closes the connection, and the master expires the session later;
-/// [`Session::goodbye`] ends it at once.
+/// A session with the leading master. Dropping it closes the connection, and the master expires the session
+/// later; [`Session::goodbye`] ends it at once.
 pub struct Session {
     shared: Arc<Shared>,
 }
@@ -59,10 +60,11 @@ impl Session {
     /// Connects to the leader among the masters.
     ///
     /// # Errors
-    /// After `connect_timeout`, with the addresses tried and the causes; sooner when every master that answers refuses
-    /// for good, and at once when no master is configured.
+    /// After `connect_timeout`, with the addresses tried and the causes; sooner when every master that
+    /// answers refuses for good, and at once when no master is configured.
     ///
-    /// The receiver yields the session's events. The caller responds with [`Session::give_back`] and [`Session::tell`].
+    /// The receiver yields the session's events. The caller responds with [`Session::give_back`] and
+    /// [`Session::tell`].
     pub async fn connect(
         env: Env,
         config: &ClientConfig,
@@ -148,7 +150,8 @@ impl Session {
         dfs_proto::FeatureLevel::of(self.shared.level.load(Ordering::Relaxed))
     }
 
-    /// Whether another client recently caused a recall of this directory's write lease. A new lease would not last long.
+    /// Whether another client recently caused a recall of this directory's write lease. A new lease would not
+    /// last long.
     #[must_use]
     pub fn is_contested(&self, dir: InodeNo) -> bool {
         self.shared.state().leasing.is_contested(dir.get(), Instant::now())
@@ -160,7 +163,8 @@ impl Session {
         self.shared.prepares.load(Ordering::Relaxed)
     }
 
-    /// The cluster's key for hashing names into cookies (`dfs_proto::cookie`). None: the master withholds it from this client.
+    /// The cluster's key for hashing names into cookies (`dfs_proto::cookie`). None: the master withholds it
+    /// from this client.
     #[must_use]
     pub fn hash_key(&self) -> Option<[u8; 16]> {
         self.shared.hash_key.get().copied()
@@ -220,15 +224,16 @@ impl Session {
         &self.shared.leases
     }
 
-    /// Informs the master that the caches under a read lease are invalidated. The client returns the lease after it
-    /// commits the pages that the kernel wrote back under it.
+    /// Informs the master that the caches under a read lease are invalidated. The client returns the lease
+    /// after it commits the pages that the kernel wrote back under it.
     pub fn flush_first(&self, ino: InodeNo) {
         self.shared.state().leasing.flush_first(ino);
         self.shared.wake();
     }
 
-    /// Returns the lease of this term, or downgrades it to `keep`. The caller has committed the buffered writes and
-    /// invalidated the caches. `clean` confirms that nothing is buffered, and must not access the lease table.
+    /// Returns the lease of this term, or downgrades it to `keep`. The caller has committed the buffered
+    /// writes and invalidated the caches. `clean` confirms that nothing is buffered, and must not access the
+    /// lease table.
     ///
     /// # Errors
     /// It is not clean: bytes have come.
@@ -244,8 +249,8 @@ impl Session {
         Ok(())
     }
 
-    /// Downgrades the write lease of a file that is not open here to a read lease, if it is `clean`. The next frame
-    /// informs the master.
+    /// Downgrades the write lease of a file that is not open here to a read lease, if it is `clean`. The next
+    /// frame informs the master.
     pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
         self.shared.state().write_no_more(ino, clean);
     }
@@ -298,8 +303,8 @@ impl Session {
                 Err(TryAcquireError::NoPermits) => {}
             }
         }
-        // The inode may not be created until the master is back, and the window may be full until then. The caller does
-        // not wait for that.
+        // The inode may not be created until the master is back, and the window may be full until then. The
+        // caller does not wait for that.
         let shared = Arc::clone(&self.shared);
         let cred = cred.clone();
         tokio::spawn(async move {
@@ -320,8 +325,9 @@ impl Session {
         Ok(())
     }
 
-    /// Submits an asynchronous operation whose outcome is certain, under write leases on every inode that it touches.
-    /// The caller may acknowledge it at once. Returns its position. None: the caller must wait for the master.
+    /// Submits an asynchronous operation whose outcome is certain, under write leases on every inode that it
+    /// touches. The caller may acknowledge it at once. Returns its position. None: the caller must wait for
+    /// the master.
     #[must_use]
     pub fn change_behind(
         &self,
@@ -333,7 +339,8 @@ impl Session {
         self.submit_async(cred, change, made, pending_op, None)
     }
 
-    /// As [`Session::change_behind`]. With `previous_rights`, a change of mode or owner outlasts a lost lease.
+    /// As [`Session::change_behind`]. With `previous_rights`, a change of mode or owner outlasts a lost
+    /// lease.
     pub(crate) fn submit_async(
         &self,
         cred: &Cred,
@@ -378,7 +385,8 @@ impl Session {
         answer.unwrap_or_else(Response::nothing)
     }
 
-    /// The data that an asynchronous operation follows is committed, with these attributes as the result, or is lost.
+    /// The data that an asynchronous operation follows is committed, with these attributes as the result, or
+    /// is lost.
     pub fn followed(&self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         let outcome = self.shared.state().followed(place, committed);
         self.shared.settle(outcome);
@@ -392,13 +400,14 @@ impl Session {
         self.shared.catch_up(|state| state.async_meta.tracker.all(), self.shared.deadline()).await
     }
 
-    /// Call this before an operation that may be asynchronous. It reports a deferred error of these directories, once.
-    /// Then it waits while too many asynchronous operations are unanswered. `takes_away`: the operation may remove a
-    /// name or data.
+    /// Call this before an operation that may be asynchronous. It reports a deferred error of these
+    /// directories, once. Then it waits while too many asynchronous operations are unanswered. `takes_away`:
+    /// the operation may remove a name or data.
     ///
     /// # Errors
-    /// Why the change was not made. When the session is broken, or the master does not answer within the operation time-out. For what takes
-    /// something away, too, why another change was not made meanwhile: the program may rely on that.
+    /// Why the change was not made. When the session is broken, or the master does not answer within the
+    /// operation time-out. For what takes something away, too, why another change was not made meanwhile: the
+    /// program may rely on that.
     pub async fn before_change(&self, dirs: &[InodeNo], takes_away: bool) -> FsResult<()> {
         let (crowd, error_count) = {
             let mut state = self.shared.state();
@@ -472,7 +481,8 @@ impl Session {
         self.call(cred, request::Op::Mutation(v1::Mutation { op: Some(change) })).await
     }
 
-    /// As [`Session::change`]. Calls `overdue` if there is no answer within `bound` after sending, and keeps waiting.
+    /// As [`Session::change`]. Calls `overdue` if there is no answer within `bound` after sending, and keeps
+    /// waiting.
     pub async fn change_within(
         &self,
         cred: &Cred,
@@ -506,8 +516,8 @@ impl Session {
         self.call(cred, request::Op::Hold(v1::Hold { op: Some(hold) })).await
     }
 
-    /// Fetches the attributes of an inode whose data is about to be committed. Does not wait for the operations that
-    /// wait for this data.
+    /// Fetches the attributes of an inode whose data is about to be committed. Does not wait for the
+    /// operations that wait for this data.
     pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Response {
         let after = |state: &mut SessionState, op: &request::Op| state.before_commit(op, ino.get());
         self.try_call(cred, op, after).await.unwrap_or_else(Response::nothing)
@@ -549,8 +559,8 @@ impl Session {
         };
         let deadline = shared.deadline();
         if classify::gives_up_locks(&op) {
-            // Nothing else releases the lock, and requests that wait for it may fill the window. The request therefore
-            // bypasses the window and is sent eventually, whatever result the program gets.
+            // Nothing else releases the lock, and requests that wait for it may fill the window. The request
+            // therefore bypasses the window and is sent eventually, whatever result the program gets.
             let (reply, answer) = oneshot::channel();
             shared.take(cred, op, Some(reply), deadline, false)?;
             shared.wake();

@@ -63,7 +63,8 @@ impl Session {
         &self.shared.monitoring
     }
 
-    /// Whether opens are audited and the leader lags behind. An open then waits for it, which bounds the queue of reports.
+    /// Whether opens are audited and the leader lags behind. An open then waits for it, which bounds the
+    /// queue of reports.
     pub(super) fn has_report_backlog(&self) -> bool {
         self.monitoring().reports_opens.load(Ordering::Relaxed)
             && self.shared.window.available_permits() < limits::SESSION_WINDOW / 2

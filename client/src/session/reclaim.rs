@@ -11,10 +11,11 @@ pub(super) struct ReclaimSet {
     several_writers: BTreeSet<u64>,
     /// By inode and owner; the ranges of one owner never overlap and are in order.
     locks: BTreeMap<(u64, u64), Vec<Range>>,
-    /// Locks granted after their callers stopped waiting, while their owners had other requests pending in the same range.
+    /// Locks granted after their callers stopped waiting, while their owners had other requests pending in
+    /// the same range.
     unwanted: Vec<Lock>,
-    /// Locks granted to callers that may have stopped waiting, by sequence number, with the owner's previous state of
-    /// the range.
+    /// Locks granted to callers that may have stopped waiting, by sequence number, with the owner's previous
+    /// state of the range.
     handed: BTreeMap<u64, (Lock, Vec<Lock>)>,
 }
 
@@ -49,7 +50,8 @@ impl Range {
 }
 
 impl ReclaimSet {
-    /// Counts one more open. `reader`, `writer`: the opener's credential, if the open is for reading or for writing.
+    /// Counts one more open. `reader`, `writer`: the opener's credential, if the open is for reading or for
+    /// writing.
     pub fn opened(&mut self, ino: u64, reader: Option<&Cred>, writer: Option<&Cred>) {
         let open = self.opens.entry(ino).or_insert_with(|| OpenFile { ino, ..OpenFile::default() });
         open.count += 1;
@@ -122,7 +124,8 @@ impl ReclaimSet {
         self.handed.retain(|_, (lock, _)| (lock.ino, lock.owner) != (ino, owner));
     }
 
-    /// Records a granted lock and the state that it replaced, in case the caller has stopped waiting: [`Self::taken_back`].
+    /// Records a granted lock and the state that it replaced, in case the caller has stopped waiting:
+    /// [`Self::taken_back`].
     pub fn hand_over(&mut self, seq: u64, lock: Lock, before: Vec<Lock>) {
         self.handed.insert(seq, (lock, before));
     }
@@ -132,8 +135,8 @@ impl ReclaimSet {
         self.handed.remove(&seq);
     }
 
-    /// The caller had stopped waiting. Returns the lock and the state to restore, except where the owner has set other
-    /// locks since. None: no lock was granted.
+    /// The caller had stopped waiting. Returns the lock and the state to restore, except where the owner has
+    /// set other locks since. None: no lock was granted.
     pub fn taken_back(&mut self, seq: u64) -> Option<(Lock, Vec<Lock>)> {
         self.handed.remove(&seq)
     }
@@ -210,7 +213,8 @@ impl ReclaimSet {
         self.unwanted.clear();
     }
 
-    /// Records a granted lock that no caller waits for. Its release waits for the outcome of another request in its range.
+    /// Records a granted lock that no caller waits for. Its release waits for the outcome of another request
+    /// in its range.
     pub fn is_unwanted(&mut self, lock: Lock) {
         self.unwanted.push(lock);
     }
@@ -220,8 +224,8 @@ impl ReclaimSet {
         self.unwanted.extract_if(.., |lock| overlap(later, lock)).collect()
     }
 
-    /// The requests that restore a lock's range to the recorded state. They undo a lock that was granted to a program
-    /// that no longer waits for it.
+    /// The requests that restore a lock's range to the recorded state. They undo a lock that was granted to a
+    /// program that no longer waits for it.
     pub fn restore(&self, lock: &Lock) -> Vec<Lock> {
         let mut steps = Vec::new();
         let mut step = |start: u64, end: u64, kind: i32, pid: u32| {

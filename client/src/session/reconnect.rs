@@ -1,8 +1,8 @@
 //! Reconnect and expiry: how a session survives lost streams, elections and silence, and how it ends.
 //!
-//! On a new stream the client reclaims what the session holds and resends every unanswered request. A session that
-//! was silent for too long expires with its leases; its requests and uncontested locks continue in the next
-//! session.
+//! On a new stream the client reclaims what the session holds and resends every unanswered request. A session
+//! that was silent for too long expires with its leases; its requests and uncontested locks continue in the
+//! next session.
 
 use super::async_meta::replay::Replay;
 use super::classify::{
@@ -35,8 +35,9 @@ impl SessionState {
         }
     }
 
-    /// Fails the requests whose deadline has passed. The master may still apply one that was sent, but the session does
-    /// not resend it. A blocking lock request waits for the holder indefinitely, but for a master at most `silence`.
+    /// Fails the requests whose deadline has passed. The master may still apply one that was sent, but the
+    /// session does not resend it. A blocking lock request waits for the holder indefinitely, but for a
+    /// master at most `silence`.
     pub fn overdue(
         &mut self,
         now: Instant,
@@ -68,7 +69,8 @@ impl SessionState {
             let Some(pending) = self.requests.pending.get_mut(&seq) else { continue };
             let may_be_done = pending.sent && self.connection.welcomed;
             if pending.request.op.as_ref().is_some_and(gives_up_locks) {
-                // Keep the request. Otherwise the session would reclaim the locks for as long as this client has the file open.
+                // Keep the request. Otherwise the session would reclaim the locks for as long as this client
+                // has the file open.
                 pending.deadline = None;
                 callers.extend(pending.reply.take());
             } else if may_be_done && opens_file(&pending.request) {
@@ -85,7 +87,8 @@ impl SessionState {
             }
         }
         if self.connection.welcomed {
-            // Queued requests wait for other files' data, which has its own deadline. Their time-out starts when they are sent.
+            // Queued requests wait for other files' data, which has its own deadline. Their time-out starts
+            // when they are sent.
             for deadline in self.async_meta.queue.iter_mut().filter_map(|pending| pending.deadline.as_mut()) {
                 *deadline = silence.map_or(*deadline, |bound| now + bound);
             }
@@ -158,7 +161,8 @@ impl SessionState {
         self.identity.chunk_size = welcome.chunk_size;
         self.keep_alive.ttl = Duration::from_millis(welcome.ttl_ms);
         self.leasing.leases.confirmed(self.keep_alive.hello_at, self.keep_alive.ttl);
-        // The master dropped the lock waits of the lost stream, so cancelled requests and their cancellations are finished.
+        // The master dropped the lock waits of the lost stream, so cancelled requests and their cancellations
+        // are finished.
         let over: Vec<u64> = self
             .requests
             .pending
@@ -175,11 +179,12 @@ impl SessionState {
         self.connection.welcomed = true;
     }
 
-    /// The master expired the session, because it was silent for too long. A mutation that was sent may or may not have
-    /// been applied. The client resends it in the new session with the old session's identity; the master has kept that
-    /// session's answers and applies it at most once. A commit without data fails: it sets attributes that were
-    /// acknowledged long ago under a lease that is now lost, so the client must first check whether they may still be
-    /// set. The next hello reclaims the open files for the new session, and asks for the locks.
+    /// The master expired the session, because it was silent for too long. A mutation that was sent may or
+    /// may not have been applied. The client resends it in the new session with the old session's identity;
+    /// the master has kept that session's answers and applies it at most once. A commit without data fails:
+    /// it sets attributes that were acknowledged long ago under a lease that is now lost, so the client must
+    /// first check whether they may still be set. The next hello reclaims the open files for the new session,
+    /// and asks for the locks.
     pub fn expired(&mut self, nonce: u64) -> Outcome {
         let ended = EarlierSession { session: self.identity.session, nonce: self.identity.nonce };
         self.identity.session = 0;
@@ -198,7 +203,8 @@ impl SessionState {
                 unmade.push(*seq);
                 continue;
             }
-            // An asynchronous operation may use inode numbers of the old session, so it names that session, sent or not.
+            // An asynchronous operation may use inode numbers of the old session, so it names that session,
+            // sent or not.
             let is_acknowledged = pending.pending_op.is_some();
             if !is_acknowledged && (!pending.sent || harmless_twice(&pending.request)) {
                 continue;

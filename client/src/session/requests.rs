@@ -7,12 +7,12 @@
 //!                          └──── stream lost ─────┘   same sequence numbers, in their order
 //! ```
 //!
-//! A request is kept until it is answered, times out, or its session expires. After a reconnect it is sent again
-//! under the same sequence number, and the master answers a repeated mutation from its deduplication record
-//! (invariant I6). A failover of the masters is therefore a pause, not an error.
+//! A request is kept until it is answered, times out, or its session expires. After a reconnect it is sent
+//! again under the same sequence number, and the master answers a repeated mutation from its deduplication
+//! record (invariant I6). A failover of the masters is therefore a pause, not an error.
 //!
-//! `lowest_unanswered` covers only mutations. The master records no other answers, and a lock request that waits
-//! for hours must not force it to keep every later answer.
+//! `lowest_unanswered` covers only mutations. The master records no other answers, and a lock request that
+//! waits for hours must not force it to keep every later answer.
 
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
@@ -43,7 +43,8 @@ pub(super) type Answered = oneshot::Sender<Response>;
 #[derive(Debug)]
 pub struct Response {
     pub result: FsResult<Body>,
-    /// When the master read the state behind the result. None: the result must not be cached, or the master did not answer.
+    /// When the master read the state behind the result. None: the result must not be cached, or the master
+    /// did not answer.
     pub seen: Option<Seen>,
     /// The master has answered: a mutation was applied, or never will be.
     pub answered: bool,
@@ -60,7 +61,8 @@ impl Response {
 pub(super) struct Completion {
     pub reply: Answered,
     pub response: Response,
-    /// The sequence number of the request, if it was granted a lock. The lock is undone if the caller has stopped waiting.
+    /// The sequence number of the request, if it was granted a lock. The lock is undone if the caller has
+    /// stopped waiting.
     pub got: Option<u64>,
 }
 
@@ -197,8 +199,8 @@ impl SessionState {
         })
     }
 
-    /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or the
-    /// master is silent.
+    /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or
+    /// the master is silent.
     pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo) -> bool {
         let may = self.connection.welcomed
             && self.async_meta.tracker.has_recent_frame(Instant::now())
@@ -277,8 +279,8 @@ impl SessionState {
             .min(self.async_meta.replay.oldest_needed().unwrap_or(u64::MAX))
     }
 
-    /// Handles a frame. Granted leases take effect before callers get the answers that carry them; recalls take effect
-    /// afterwards.
+    /// Handles a frame. Granted leases take effect before callers get the answers that carry them; recalls
+    /// take effect afterwards.
     pub fn received(&mut self, frame: MasterFrame) -> Outcome {
         let mut outcome = Outcome::default();
         let now = Instant::now();
@@ -526,8 +528,8 @@ impl SessionState {
         }
     }
 
-    /// Undoes a granted lock whose caller has stopped waiting. The owner may have requested another lock in that range,
-    /// and must keep that one.
+    /// Undoes a granted lock whose caller has stopped waiting. The owner may have requested another lock in
+    /// that range, and must keep that one.
     fn take_back_lock(&mut self, lock: v1::Lock) {
         let mut locks = self.requests.pending.values().filter_map(|later| lock_in(&later.request));
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
@@ -542,7 +544,8 @@ impl SessionState {
         }
     }
 
-    /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False: none was granted.
+    /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False:
+    /// none was granted.
     pub fn was_not_taken(&mut self, seq: u64) -> bool {
         let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
         if !before.iter().all(|old| self.lock_locally(old).is_some()) {
@@ -654,7 +657,8 @@ impl SessionState {
         self.connection.gathers && !self.has_news() && !self.requests.unsent.iter().any(is_awaited)
     }
 
-    /// The barrier that a request must wait for. Also registers the delegated opens that the request relies on.
+    /// The barrier that a request must wait for. Also registers the delegated opens that the request relies
+    /// on.
     pub fn before(&mut self, op: &request::Op) -> Barrier {
         self.register_opens(Opens::needed_for(op));
         self.async_meta.tracker.before(op)

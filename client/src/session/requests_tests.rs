@@ -150,7 +150,8 @@ fn requests_that_an_expired_session_did_not_answer_are_resent_in_later_sessions(
         let commit = v1::Commit { slices, set: Some(v1::SetAttr::default()), ..v1::Commit::default() };
         request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(commit)) })
     };
-    // The chunk fences a commit with data. One without data could overwrite attributes that other clients have set since.
+    // The chunk fences a commit with data. One without data could overwrite attributes that other clients
+    // have set since.
     let (with_bytes, _b) = submit(&mut state, commit(vec![v1::CommitSlice::default()]));
     let (without, mut e) = submit(&mut state, commit(vec![]));
     let (asked, _c) = submit(&mut state, query());
@@ -514,7 +515,8 @@ fn delegated_opens_are_registered_before_a_removal_and_on_reconnect() {
     assert!(!state.handles.close_delegated(InodeNo(10)), "the open is registered now");
 }
 
-/// Programs have thousands of files open for reading, such as libraries that each of them maps, and one removes a name.
+/// Programs have thousands of files open for reading, such as libraries that each of them maps, and one
+/// removes a name.
 #[test]
 fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let mut state = connected();

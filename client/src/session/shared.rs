@@ -22,12 +22,12 @@ use tokio::time::Instant;
 const SWEEP: Duration = Duration::from_millis(200);
 /// If the sweeper wakes later than this, the process was paused.
 const LATE: Duration = Duration::from_secs(1);
-/// How long the session batches requests that no caller waits for, and how many at most. A frame costs both sides more
-/// than its contents, and costs the masters a log entry with its sync.
+/// How long the session batches requests that no caller waits for, and how many at most. A frame costs both
+/// sides more than its contents, and costs the masters a log entry with its sync.
 const BATCH_DELAY: Duration = Duration::from_millis(4);
 const BATCH_MAX: usize = 64;
-/// How long a request waits once the masters have been silent for a whole operation time-out. Otherwise programs that
-/// queue in the kernel on one directory would add up their time-outs.
+/// How long a request waits once the masters have been silent for a whole operation time-out. Otherwise
+/// programs that queue in the kernel on one directory would add up their time-outs.
 const HOPELESS: Duration = Duration::from_millis(200);
 
 /// What callers, the connection task and the sweeper share.
@@ -72,8 +72,9 @@ pub struct Shared {
     waiting: AtomicUsize,
 }
 
-/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature level 1
-/// does not name it, but its welcome has the key that the identity is derived from, unless it squashes root.
+/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature
+/// level 1 does not name it, but its welcome has the key that the identity is derived from, unless it
+/// squashes root.
 fn history_of(first: &MasterFrame) -> String {
     match first.welcome.as_ref().filter(|welcome| first.history.is_empty() && !welcome.hash_key.is_empty()) {
         Some(welcome) => history::of_hash_key(&welcome.hash_key),
@@ -131,7 +132,8 @@ impl Shared {
         self.broken().unwrap_or_else(|| ErrorCode::ErrorUnavailable.into())
     }
 
-    /// Waits until the asynchronous operations up to a barrier are answered. Without a deadline it waits indefinitely.
+    /// Waits until the asynchronous operations up to a barrier are answered. Without a deadline it waits
+    /// indefinitely.
     pub async fn catch_up(
         &self,
         after: impl FnOnce(&mut SessionState) -> Barrier,
@@ -265,7 +267,8 @@ impl Shared {
         Ok(state.submit(cred, op, reply, deadline, counted))
     }
 
-    /// Schedules requests that no caller waits for. They are sent as a batch after a short delay, or when the batch is full.
+    /// Schedules requests that no caller waits for. They are sent as a batch after a short delay, or when the
+    /// batch is full.
     pub fn wake_soon(self: &Arc<Self>) {
         let (much, first) = {
             let mut state = self.state();
@@ -327,12 +330,12 @@ impl Shared {
         (state.connection.stream, hello)
     }
 
-    /// Refuses a leader of another cluster history (I11), before the client acts on anything that it sends. The
-    /// session, its open files and its unanswered requests stay as they are for the right master.
+    /// Refuses a leader of another cluster history (I11), before the client acts on anything that it sends.
+    /// The session, its open files and its unanswered requests stay as they are for the right master.
     ///
-    /// Also refuses a leader whose term is lower than that of a leader that welcomed this client: its cluster has since
-    /// been restored or has another leader. Terms rise across restores too (`docs/operations/recover.md`), so no
-    /// legitimate leader is refused.
+    /// Also refuses a leader whose term is lower than that of a leader that welcomed this client: its cluster
+    /// has since been restored or has another leader. Terms rise across restores too
+    /// (`docs/operations/recover.md`), so no legitimate leader is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
         let ours = self.state().identity.history.clone();
         let theirs = history_of(first);
@@ -406,7 +409,8 @@ impl Shared {
         Ok(())
     }
 
-    /// The master's time, extrapolated with the boot clock: setting this machine's clock must not move file times.
+    /// The master's time, extrapolated with the boot clock: setting this machine's clock must not move file
+    /// times.
     pub fn now(&self) -> Timestamp {
         lock(&self.time).now(self.env.clock.boot())
     }
@@ -423,7 +427,8 @@ impl Shared {
         }
     }
 
-    /// Handles a frame. True: the stream is over, because the master no longer leads or the session was suspended.
+    /// Handles a frame. True: the stream is over, because the master no longer leads or the session was
+    /// suspended.
     pub fn received(&self, mut frame: MasterFrame) -> bool {
         if frame.directives.is_some() || frame.welcome.is_some() {
             self.monitoring.follow(frame.directives.take().unwrap_or_default());
@@ -508,7 +513,8 @@ impl Shared {
             }
         }
         self.caught_up.notify_waiters();
-        // The answers may have caused requests of the session's own. Answers arrive constantly, so they must not end a batch.
+        // The answers may have caused requests of the session's own. Answers arrive constantly, so they must
+        // not end a batch.
         if !self.only_gathers() {
             self.wake();
         }

@@ -28,13 +28,14 @@ const CONTESTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 /// The protocol state of a session. It does no I/O.
 ///
-/// `Shared` owns it behind one mutex, because one frame reads or changes all parts in a single step: a lease must not
-/// be returned between an operation's check of it and that operation's entry into the queue. Three parties take the
-/// mutex, and none awaits under it: callers that submit requests, the connection task that builds and receives frames,
-/// and the sweeper that enforces deadlines. What must happen after the mutex is released (waking callers, recalling
-/// leases) is returned as an [`Outcome`].
+/// `Shared` owns it behind one mutex, because one frame reads or changes all parts in a single step: a lease
+/// must not be returned between an operation's check of it and that operation's entry into the queue. Three
+/// parties take the mutex, and none awaits under it: callers that submit requests, the connection task that
+/// builds and receives frames, and the sweeper that enforces deadlines. What must happen after the mutex is
+/// released (waking callers, recalling leases) is returned as an [`Outcome`].
 ///
-/// A method that needs one part belongs to that part. Transitions that span several are methods of this struct:
+/// A method that needs one part belongs to that part. Transitions that span several are methods of this
+/// struct:
 ///
 /// | file | transitions |
 /// |---|---|
@@ -173,7 +174,8 @@ impl AsyncOps {
         place
     }
 
-    /// Records that an acknowledged operation failed. Commits are left to the write path, which resends their data.
+    /// Records that an acknowledged operation failed. Commits are left to the write path, which resends their
+    /// data.
     pub fn undo(&mut self, request: &Request, error: &FsError, outcome: &mut Outcome) {
         if let (Some(made), Some(change)) = (request.behind, change_in(request))
             && !matches!(change, mutation::Op::Commit(_))
@@ -202,7 +204,8 @@ pub(super) struct OpensAndLocks {
     pub reclaim: ReclaimSet,
     /// Opens that the master does not know of.
     pub delegated_opens: DelegatedOpens,
-    /// Asynchronous opens that the master refused. Their closes must not be sent: they would close other opens.
+    /// Asynchronous opens that the master refused. Their closes must not be sent: they would close other
+    /// opens.
     pub refused_opens: DelegatedOpens,
     /// Files whose locks this client decides locally.
     pub delegated_locks: DelegatedLocks,

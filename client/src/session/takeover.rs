@@ -27,8 +27,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 impl SessionState {
-    /// Whether the session can be suspended. The snapshot has no pending requests, so none may be a mutation. Queries
-    /// can be dropped, and the next hello replaces all opens, locks and leases.
+    /// Whether the session can be suspended. The snapshot has no pending requests, so none may be a mutation.
+    /// Queries can be dropped, and the next hello replaces all opens, locks and leases.
     fn check_idle(&self) -> Result<(), &'static str> {
         let ops = &self.async_meta;
         // After a failure, the invalidation of the operation's effects may not have begun.
@@ -66,7 +66,8 @@ impl Session {
         let mut state = shared.state();
         state.check_idle()?;
         let leases = shared.leases.snapshot().ok_or("leases are being returned")?;
-        // Both under the mutex: the connection task applies no frame after the snapshot, and does not reconnect.
+        // Both under the mutex: the connection task applies no frame after the snapshot, and does not
+        // reconnect.
         state.connection.disconnected("the session is being handed over".to_owned());
         shared.suspended.send_replace(true);
         for open in state.handles.delegated_opens.take(Opens::All) {

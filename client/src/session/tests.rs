@@ -248,7 +248,8 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
         None => Act::Send(world.answer(frame)),
     })
     .await;
-    // One stale master would accept the session. Another does not know it and would make the client abandon it.
+    // One stale master would accept the session. Another does not know it and would make the client abandon
+    // it.
     test.master("old:1", |_, _| welcome_of(5, 7)).await;
     test.master("old:2", |_, _| {
         let Act::Send(mut frame) = refuse(ErrorCode::ErrorSessionExpired, "") else { panic!("it is sent") };

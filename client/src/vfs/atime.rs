@@ -1,5 +1,5 @@
-//! Access times: relatime semantics (mount(8)), sent lazily in batches. An update recalls no lease and advances no
-//! version.
+//! Access times: relatime semantics (mount(8)), sent lazily in batches. An update recalls no lease and
+//! advances no version.
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A read moves the access time at least this often, in seconds.
 const DAY: i64 = 86_400;
-/// The maximum number of inodes with a pending access time. Beyond it, reads do not update the time until the next
-/// batch is sent.
+/// The maximum number of inodes with a pending access time. Beyond it, reads do not update the time until the
+/// next batch is sent.
 const WAITING_MAX: usize = 16_384;
 /// The maximum number of updates in one message.
 const BATCH_MAX: usize = 1024;
@@ -63,8 +63,8 @@ impl Atimes {
     }
 }
 
-/// Whether a read at `now` moves the access time: it is not later than the last change, or a day old. It never does
-/// after `chattr +A`.
+/// Whether a read at `now` moves the access time: it is not later than the last change, or a day old. It
+/// never does after `chattr +A`.
 fn moves(attr: &Attr, now: Timestamp) -> bool {
     if attr.flags & FLAG_NOATIME != 0 || !InodeNo(attr.ino).is_live() {
         return false;
@@ -80,9 +80,9 @@ fn is_old(atime: Timestamp, now: Timestamp) -> bool {
 }
 
 impl Client {
-    /// Whether a file open for reading has an access time that is a day old and stays so until a read reaches this
-    /// client. A caller that serves reads itself must pass the next one on. Otherwise a file that is read every day
-    /// would look unused.
+    /// Whether a file open for reading has an access time that is a day old and stays so until a read reaches
+    /// this client. A caller that serves reads itself must pass the next one on. Otherwise a file that is
+    /// read every day would look unused.
     #[must_use]
     pub fn wants_a_read(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
@@ -98,8 +98,8 @@ impl Client {
         atime.is_some_and(|atime| is_old(atime, inner.master.now()))
     }
 
-    /// Whether the next read through a file may update its access time. Only then does a caller have to check for its
-    /// own reasons to call [`OpenFile::leave_atime`].
+    /// Whether the next read through a file may update its access time. Only then does a caller have to check
+    /// for its own reasons to call [`OpenFile::leave_atime`].
     #[must_use]
     pub fn read_may_update_atime(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
@@ -109,8 +109,8 @@ impl Client {
             && inner.cache.attr(file.ino).is_none_or(is_due)
     }
 
-    /// Records that a directory is read, if that updates its access time and `counts` agrees. This is for a caller
-    /// that sets `nodiratime` in order to decide for each listing.
+    /// Records that a directory is read, if that updates its access time and `counts` agrees. This is for a
+    /// caller that sets `nodiratime` in order to decide for each listing.
     pub fn record_listing(&self, dir: InodeNo, counts: impl FnOnce() -> bool) {
         let inner = &self.inner;
         let Some(attr) = inner.cache.last_attr(dir).filter(|_| !inner.config.noatime) else { return };
@@ -134,7 +134,8 @@ impl ClientState {
         }
     }
 
-    /// Sends the pending access times. This is best effort: those in a failed message are lost, and the failure is logged.
+    /// Sends the pending access times. This is best effort: those in a failed message are lost, and the
+    /// failure is logged.
     pub async fn send_touches(&self) {
         for batch in self.atimes.all().chunks(BATCH_MAX) {
             let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec() });

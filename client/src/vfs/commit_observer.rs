@@ -1,7 +1,7 @@
 //! Commit observer: intercepts the data plane's commits on their way to the session.
 //!
-//! * It updates the attribute cache before the data plane drops the committed data, so the size that a program sees
-//!   never falls back to an older value.
+//! * It updates the attribute cache before the data plane drops the committed data, so the size that a
+//!   program sees never falls back to an older value.
 //! * Data buffered under a write lease is committed under that lease. If the lease was lost, the data is
 //!   recovered first (`recovery/`).
 
@@ -94,7 +94,8 @@ impl Master for CommitObserver {
         match &response.result {
             Ok(answer::Body::Entry(v1::Entry { attr: Some(attr), .. })) => {
                 if is_leased {
-                    // The cache records no version from a response that arrives after the leases have timed out.
+                    // The cache records no version from a response that arrives after the leases have timed
+                    // out.
                     self.session.leases().was_brought_to(ino, attr.version);
                 }
                 self.cache.committed(&ticket.at(response.seen), attr);

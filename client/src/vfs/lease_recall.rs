@@ -1,5 +1,5 @@
-//! Lease recall and return: commits the data buffered under a lease, invalidates the client's and the kernel's
-//! caches, and then returns the lease to the master. This module also acquires leases.
+//! Lease recall and return: commits the data buffered under a lease, invalidates the client's and the
+//! kernel's caches, and then returns the lease to the master. This module also acquires leases.
 
 use super::{Client, ClientState, own_cred, unexpected};
 use crate::data::DataPlane;
@@ -30,22 +30,24 @@ const FLUSHES: usize = 3;
 /// How often a write-back callback checks whether all data is committed.
 const CLEAN_POLL: Duration = Duration::from_millis(2);
 
-/// How long the kernel's write-back under a read lease may delay other clients. It takes a few milliseconds, unless the
-/// waiting client truncates the file: then its kernel writes none of the file back, and it cannot yield either.
+/// How long the kernel's write-back under a read lease may delay other clients. It takes a few milliseconds,
+/// unless the waiting client truncates the file: then its kernel writes none of the file back, and it cannot
+/// yield either.
 const WRITE_BACK: Duration = Duration::from_millis(200);
 
-/// How long a getattr callback waits for the answer to a commit. The master sends that answer before the callback.
+/// How long a getattr callback waits for the answer to a commit. The master sends that answer before the
+/// callback.
 const COMMIT_RESPONSE_WAIT: Duration = Duration::from_millis(500);
 
-/// How many files and directories are invalidated concurrently when the master is silent. A directory that is being
-/// listed waits for a moment, but takes no thread.
+/// How many files and directories are invalidated concurrently when the master is silent. A directory that is
+/// being listed waits for a moment, but takes no thread.
 const FILES_AT_ONCE: usize = 64;
 const DIRS_AT_ONCE: usize = 16_384;
 
 /// A cache above this client, such as the kernel's, that must be invalidated when a lease ends.
 pub trait Kernel: Send + Sync + 'static {
-    /// Invalidates an inode's cached attributes, file data, directory listing and names. Returns when none of them can
-    /// be used any more.
+    /// Invalidates an inode's cached attributes, file data, directory listing and names. Returns when none of
+    /// them can be used any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
 }
 
@@ -57,7 +59,8 @@ impl Client {
     }
 }
 
-/// Handles the session's events, such as lease recalls and getattr callbacks, for as long as the client lives.
+/// Handles the session's events, such as lease recalls and getattr callbacks, for as long as the client
+/// lives.
 pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedReceiver<SessionEvent>) {
     let mut was_valid = true;
     // An interval keeps ticking however often events arrive.
@@ -104,14 +107,15 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                 }
                 SessionEvent::Tell(callback) => {
                     let ino = InodeNo(callback.ino);
-                    // If the commit's answer does not arrive in time, the requester sees from the version that the
-                    // reply is older.
+                    // If the commit's answer does not arrive in time, the requester sees from the version
+                    // that the reply is older.
                     let version_cached = inner.cache.knows(ino, callback.version);
-                    // Other clients see namespace operations that wait for data once the data is stored, if that does
-                    // not take long.
+                    // Other clients see namespace operations that wait for data once the data is stored, if
+                    // that does not take long.
                     let applied = async {
                         let applied = inner.session.caught_up_with(ino);
-                        // A directory that is being filled always has pending operations, and every path walk through it asks.
+                        // A directory that is being filled always has pending operations, and every path walk
+                        // through it asks.
                         let result = if inner.is_known_dir(ino) {
                             applied.now_or_never()
                         } else {
@@ -124,7 +128,8 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                         matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok(((), true)));
                     let attr = inner.attr_with_buffered_changes(ino).await;
                     inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
-                    // The other client will probably open the file next, and would then wait for the whole write-back.
+                    // The other client will probably open the file next, and would then wait for the whole
+                    // write-back.
                     if !inner.files.is_open(ino) && inner.data.dirty(ino).is_some() {
                         inner.data.hurry();
                     }
@@ -164,25 +169,27 @@ impl ClientState {
             tokio::time::sleep(TICK / 10).await;
             return self.session.leases().forget(ino);
         }
-        // Other clients must see the acknowledged operations. If the session has ended, no client waits for the lease any more.
+        // Other clients must see the acknowledged operations. If the session has ended, no client waits for
+        // the lease any more.
         if held == Kind::Write
             && term.is_some()
             && let Err(error) = self.session.leased_changes_made(ino).await
         {
             tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
-        // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered and
-        // committed before other clients proceed. No other writes are buffered after the recall.
+        // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered
+        // and committed before other clients proceed. No other writes are buffered after the recall.
         if keep.is_none()
             && let Some(kernel) = self.kernel.get()
         {
             let is_dir = self.is_known_dir(ino);
             let mut forgotten = kernel.forget(ino);
             while tokio::time::timeout(WRITE_BACK, &mut forgotten).await.is_err() {
-                // This client may have started a truncate since. The kernel writes none of the file back until the
-                // truncate is answered, and the answer may wait for this lease. Under a write lease the truncate waits
-                // for no other client, and the mutations in flight are commits of the pages being written back: other
-                // clients must wait for the last one. A directory has no write-back.
+                // This client may have started a truncate since. The kernel writes none of the file back
+                // until the truncate is answered, and the answer may wait for this lease. Under a write lease
+                // the truncate waits for no other client, and the mutations in flight are commits of the
+                // pages being written back: other clients must wait for the last one. A directory has no
+                // write-back.
                 if held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
                     tokio::spawn(forgotten);
                     break;
@@ -216,7 +223,8 @@ impl ClientState {
         }
     }
 
-    /// Commits what the kernel wrote back under a read lease, but delays other clients only for a limited time.
+    /// Commits what the kernel wrote back under a read lease, but delays other clients only for a limited
+    /// time.
     async fn flush_for_a_while(&self, ino: InodeNo) {
         if self.data.dirty(ino).is_none() || self.session.leases().lost_at(ino).is_some() {
             return;
@@ -234,7 +242,8 @@ impl ClientState {
         }
     }
 
-    /// Whether the masters have applied everything that this client has acknowledged, after waiting for at most `patience`.
+    /// Whether the masters have applied everything that this client has acknowledged, after waiting for at
+    /// most `patience`.
     async fn write_back_within(&self, patience: Duration) -> bool {
         let settle = async {
             while !self.data.is_clean() {
@@ -255,8 +264,8 @@ impl ClientState {
         leases.is_current(ino, term).then_some(attr)
     }
 
-    /// The master has been silent for so long that it may have expired the session. Invalidates the kernel's pages,
-    /// which have no time-out.
+    /// The master has been silent for so long that it may have expired the session. Invalidates the kernel's
+    /// pages, which have no time-out.
     fn drop_pages_of_all(&self) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         tracing::warn!("no response from the master for too long; not using the cache until it responds");
@@ -269,8 +278,8 @@ impl ClientState {
         self.cache.last_attr(ino).is_some_and(|attr| attr.kind() == v1::Kind::Dir)
     }
 
-    /// Acquires a read lease if the inode is not leased yet: first through a getattr, then by queueing for it. None:
-    /// there was an error, or the lease was recalled at once.
+    /// Acquires a read lease if the inode is not leased yet: first through a getattr, then by queueing for
+    /// it. None: there was an error, or the lease was recalled at once.
     pub(super) async fn take_read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let leases = self.session.leases();
         if let Some(term) = leases.term(ino) {
@@ -317,7 +326,8 @@ impl ClientState {
     }
 }
 
-/// Invalidates the kernel's caches. Files and directories run separately, so that pages do not wait for names.
+/// Invalidates the kernel's caches. Files and directories run separately, so that pages do not wait for
+/// names.
 fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>) -> [JoinHandle<()>; 2] {
     [(files, FILES_AT_ONCE), (dirs, DIRS_AT_ONCE)].map(|(inos, at_once)| {
         let kernel = Arc::clone(kernel);
@@ -326,8 +336,9 @@ fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>)
     })
 }
 
-/// Returns the lease of an inode that is gone, or will be when other clients close it, because its cached state is
-/// useless. Other clients may then access it. The lease stays while the masters have a prepared commit for the inode.
+/// Returns the lease of an inode that is gone, or will be when other clients close it, because its cached
+/// state is useless. Other clients may then access it. The lease stays while the masters have a prepared
+/// commit for the inode.
 pub(super) fn surrender(session: &Session, data: &DataPlane, ino: InodeNo) {
     if !data.is_undecided(ino) {
         let_go(session, data, ino);

@@ -1,11 +1,11 @@
 //! Virtual file system (VFS) layer: POSIX operations on inodes, offered by [`Client`].
 //!
-//! `ops/` has one file for each family of system calls; the files beside it hold the mechanisms that they share. An
-//! operation goes to the session (metadata) or the data plane (file contents).
+//! `ops/` has one file for each family of system calls; the files beside it hold the mechanisms that they
+//! share. An operation goes to the session (metadata) or the data plane (file contents).
 //!
-//! This layer enforces crash ordering. An operation whose effect on an inode is visible after a crash (a new size
-//! or time, a rename, a link, a copy by reference) takes effect only after the data that this client has buffered
-//! for the inode.
+//! This layer enforces crash ordering. An operation whose effect on an inode is visible after a crash (a new
+//! size or time, a rename, a link, a copy by reference) takes effect only after the data that this client has
+//! buffered for the inode.
 
 mod async_meta;
 mod atime;
@@ -60,8 +60,8 @@ const COURTESY: Duration = Duration::from_secs(2);
 
 /// An inode-based client of one cluster. Clones are cheap and share one session.
 ///
-/// Calls that the cache can answer do not check directory permissions, because the kernel does so for a mount. A
-/// program that acts for several users should use [`crate::FileSystem`].
+/// Calls that the cache can answer do not check directory permissions, because the kernel does so for a
+/// mount. A program that acts for several users should use [`crate::FileSystem`].
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientState>,
@@ -95,8 +95,9 @@ impl Client {
     /// Connects to the cluster.
     ///
     /// # Errors
-    /// After `connect_timeout` at the latest, with one line that names the addresses tried and what each answered; at
-    /// once when every master that answers refuses this client for good (another protocol version or cluster, or its credential).
+    /// After `connect_timeout` at the latest, with one line that names the addresses tried and what each
+    /// answered; at once when every master that answers refuses this client for good (another protocol
+    /// version or cluster, or its credential).
     pub fn connect(env: Env, config: ClientConfig) -> BoxFuture<'static, FsResult<Self>> {
         // Boxing compiles the background tasks here, not again in each program that connects.
         Box::pin(Self::begin(env, config))
@@ -262,7 +263,8 @@ fn secured(config: &ClientConfig, env: Env) -> FsResult<Env> {
     config.secured(env).map_err(|error| FsError::new(ErrorCode::ErrorInvalid, error.to_string()))
 }
 
-/// The credential for the client's own requests. Keeping its caches coherent is not done on behalf of any user.
+/// The credential for the client's own requests. Keeping its caches coherent is not done on behalf of any
+/// user.
 fn own_cred() -> Cred {
     Cred::default()
 }
@@ -349,7 +351,8 @@ impl ClientState {
         }
     }
 
-    /// Applies the storage policy in the file's attributes (replication factor and chunk size) to its later writes.
+    /// Applies the storage policy in the file's attributes (replication factor and chunk size) to its later
+    /// writes.
     pub fn follow_policy(&self, attr: &Attr) {
         self.data.set_policy(InodeNo(attr.ino), attr, self.master.defaults());
     }

@@ -28,8 +28,8 @@ pub struct OpenFlags {
 pub enum Privileges {
     /// A writer with `CAP_FSETID` keeps them, unless the masters squash this client's root.
     Keep,
-    /// Any other user's write clears them. The credential matters: set-group-id without execute permission stays for
-    /// members of the group.
+    /// Any other user's write clears them. The credential matters: set-group-id without execute permission
+    /// stays for members of the group.
     EndedBy(Cred),
 }
 
@@ -98,7 +98,8 @@ pub(super) struct FileState {
     home: OnceLock<InodeNo>,
     /// One of the opens is for writing.
     pub written: AtomicBool,
-    /// The size up to which its quotas let it grow under the current write lease; the maximum if no quota is near.
+    /// The size up to which its quotas let it grow under the current write lease; the maximum if no quota is
+    /// near.
     pub credit: AtomicU64,
     pub keeps_versions: AtomicBool,
     /// It was written since its last version was kept.
@@ -144,8 +145,8 @@ pub(super) enum AfterClose {
     Nothing,
 }
 
-/// The inodes that are open, and how often. An inode leaves when its last open has been flushed and closed, so bytes
-/// that are not committed belong to an inode in here.
+/// The inodes that are open, and how often. An inode leaves when its last open has been flushed and closed,
+/// so bytes that are not committed belong to an inode in here.
 #[derive(Default)]
 pub(super) struct OpenFiles {
     open: Mutex<HashMap<InodeNo, (Arc<FileState>, usize)>>,
@@ -188,8 +189,8 @@ impl OpenFiles {
         Arc::clone(state)
     }
 
-    /// Counts one open less and returns what is left. After the last close, `last` runs before the inode can be opened
-    /// again; it must not access this table.
+    /// Counts one open less and returns what is left. After the last close, `last` runs before the inode can
+    /// be opened again; it must not access this table.
     pub fn closed(&self, ino: InodeNo, last: impl FnOnce()) -> AfterClose {
         let mut open = self.lock();
         // An inode that is not in the table was already closed.

@@ -1,4 +1,5 @@
-//! Quota credit: near a quota, a write may extend a file only up to the size that the leader has reserved for its write lease.
+//! Quota credit: near a quota, a write may extend a file only up to the size that the leader has reserved for
+//! its write lease.
 
 use super::{ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, answer, hold};
@@ -17,7 +18,8 @@ impl ClientState {
     pub(super) async fn take_credit(&self, ino: InodeNo, size: u64) -> FsResult<()> {
         while let Some(file) = self.files.state(ino).filter(|file| !file.has_credit(size)) {
             self.settle_lost(ino).await?;
-            // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting client.
+            // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting
+            // client.
             if !self.session.leases().may_write(ino) {
                 self.take_write_lease(ino).await?;
             }

@@ -1,8 +1,8 @@
 //! Attributes of removed directories, FIFOs, sockets and devices.
 //!
-//! The kernel opens these without calling the file system, so the master cannot know that a program still holds
-//! one. This client keeps the attributes, and nothing else, for its own programs' `fstat`, `fchmod` and similar
-//! calls.
+//! The kernel opens these without calling the file system, so the master cannot know that a program still
+//! holds one. This client keeps the attributes, and nothing else, for its own programs' `fstat`, `fchmod` and
+//! similar calls.
 
 use crate::data::write::attrs::AttrSet;
 use dfs_proto::InodeNo;

@@ -1,9 +1,9 @@
 //! Statahead: predicts which directories a tree walk will list next, so that the client can prefetch them.
 //!
-//! `find`, `ls -R`, `grep -r` and `rsync` list one directory after another and wait for the master each time. A
-//! program that has listed two sibling directories is expected to list the following ones, and one that descended
-//! into a sibling is expected to descend into the others. A wrong guess is cheap, because the number of prefetched
-//! but unlisted directories is bounded.
+//! `find`, `ls -R`, `grep -r` and `rsync` list one directory after another and wait for the master each time.
+//! A program that has listed two sibling directories is expected to list the following ones, and one that
+//! descended into a sibling is expected to descend into the others. A wrong guess is cheap, because the
+//! number of prefetched but unlisted directories is bounded.
 
 use dfs_proto::InodeNo;
 use lru::LruCache;
@@ -60,7 +60,8 @@ impl Statahead {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False: there was none.
+    /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False:
+    /// there was none.
     pub async fn arrives(&self, dir: InodeNo) -> bool {
         let prefetched = self.lock().ahead.remove(&dir);
         let Some((_, mut coming)) = prefetched else { return false };

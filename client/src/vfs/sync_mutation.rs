@@ -1,5 +1,5 @@
-//! Synchronous mutations: sends a change to the master, and keeps the client's and the kernel's caches from serving
-//! the old state while it is in flight.
+//! Synchronous mutations: sends a change to the master, and keeps the client's and the kernel's caches from
+//! serving the old state while it is in flight.
 
 use super::ClientState;
 use crate::cache::{MutationGuard, Ticket, Touched};
@@ -8,8 +8,8 @@ use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a sent mutation may stay unanswered before the client invalidates the affected inodes in the kernel. It is
-/// longer than a mutation takes on a disk that is slow to sync.
+/// How long a sent mutation may stay unanswered before the client invalidates the affected inodes in the
+/// kernel. It is longer than a mutation takes on a disk that is slow to sync.
 const UNANSWERED: Duration = Duration::from_millis(100);
 
 /// A mutation that has finished, or whose outcome is unknown.
@@ -20,8 +20,8 @@ pub(super) struct Made {
 }
 
 impl ClientState {
-    /// Sends a mutation and waits for it. The cache serves the touched entries again when the first of the pair is
-    /// dropped, which must be after the answer is cached.
+    /// Sends a mutation and waits for it. The cache serves the touched entries again when the first of the
+    /// pair is dropped, which must be after the answer is cached.
     pub(super) async fn change(
         &self,
         cred: &Cred,
@@ -31,7 +31,8 @@ impl ClientState {
         let ticket = self.cache.ticket();
         let inos = touched.inos.clone();
         let mut underway = {
-            // An asynchronous operation is either acknowledged before this mutation or sees that it is in flight.
+            // An asynchronous operation is either acknowledged before this mutation or sees that it is in
+            // flight.
             let _order = self.async_meta.order();
             MutationGuard::begin(&self.cache, touched)
         };

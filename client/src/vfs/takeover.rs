@@ -1,5 +1,6 @@
-//! Client takeover: moves a client's session, open files, locks, leases and unreported errors to another process on the
-//! same machine. Caches and buffered data do not move. `docs/design/takeover.md` describes the whole procedure.
+//! Client takeover: moves a client's session, open files, locks, leases and unreported errors to another
+//! process on the same machine. Caches and buffered data do not move. `docs/design/takeover.md` describes the
+//! whole procedure.
 
 use super::{Client, OpenFile, OpenFlags, own_cred, secured};
 use crate::ClientConfig;
@@ -17,8 +18,8 @@ impl Client {
         self.inner.session.is_connected()
     }
 
-    /// Commits buffered data, asynchronous metadata operations and access times. Errors stay pending for the programs
-    /// that they concern. The caller bounds the wait.
+    /// Commits buffered data, asynchronous metadata operations and access times. Errors stay pending for the
+    /// programs that they concern. The caller bounds the wait.
     pub async fn write_back_all(&self) {
         self.inner.data.write_back().await;
         if self.inner.session.caught_up().await.is_ok() {
@@ -26,11 +27,13 @@ impl Client {
         }
     }
 
-    /// Disconnects the session without ending it, and returns a snapshot for [`Client::restore`]. No call may be in
-    /// progress, except waits for locks. Afterwards either this client or the restored one may resume, never both.
+    /// Disconnects the session without ending it, and returns a snapshot for [`Client::restore`]. No call may
+    /// be in progress, except waits for locks. Afterwards either this client or the restored one may resume,
+    /// never both.
     ///
     /// # Errors
-    /// What the client is busy with. It is then unchanged; [`Client::write_back_all`] helps it to become idle.
+    /// What the client is busy with. It is then unchanged; [`Client::write_back_all`] helps it to become
+    /// idle.
     pub fn suspend(&self) -> Result<takeover::ClientSnapshot, &'static str> {
         let inner = &self.inner;
         let committed = || {
@@ -59,8 +62,8 @@ impl Client {
         self.inner.session.resume();
     }
 
-    /// A suspended client with the state of a snapshot. It sends nothing before [`Client::resume`]. The caller restores
-    /// each open file with [`Client::restore_open`].
+    /// A suspended client with the state of a snapshot. It sends nothing before [`Client::resume`]. The
+    /// caller restores each open file with [`Client::restore_open`].
     ///
     /// # Errors
     /// The snapshot has no session, or the CA certificate cannot be read.

@@ -41,7 +41,8 @@ pub fn split<T: Message>(stream: Box<dyn Stream>) -> (FrameSender, Incoming<T>) 
 pub struct FrameSender(Arc<Mutex<Writer>>);
 
 impl FrameSender {
-    /// Returns when the kernel has the frame. If the call is cancelled meanwhile, the next frame or keep-alive completes it.
+    /// Returns when the kernel has the frame. If the call is cancelled meanwhile, the next frame or
+    /// keep-alive completes it.
     ///
     /// # Errors
     /// The connection has ended.

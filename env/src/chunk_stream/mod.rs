@@ -1,6 +1,6 @@
-//! Read and append streams to a chunk daemon. They carry the messages of `chunk.proto` in a framing that is leaner than gRPC
-//! (docs/formats/chunk-stream.md): a payload is not copied into or out of its message, and the sending thread writes to the socket.
-//! If the daemon does not accept that framing, the stream uses gRPC.
+//! Read and append streams to a chunk daemon. They carry the messages of `chunk.proto` in a framing that is
+//! leaner than gRPC (docs/formats/chunk-stream.md): a payload is not copied into or out of its message, and
+//! the sending thread writes to the socket. If the daemon does not accept that framing, the stream uses gRPC.
 
 mod frames;
 mod stall;
@@ -25,7 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-/// The first bytes in each direction. They are as many as in HTTP/2's preface, so an older daemon refuses them at once.
+/// The first bytes in each direction. They are as many as in HTTP/2's preface, so an older daemon refuses
+/// them at once.
 pub type Preface = [u8; 24];
 /// The first byte of each preface. That of HTTP/2 is `P`.
 pub const FIRST_BYTE: u8 = b'd';

@@ -8,7 +8,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 /// The period of the checks, and of keep-alives.
 pub const TICK: Duration = Duration::from_millis(2500);
 
-/// Fails one direction of a connection that waits without progress. A pause of the process, or of the caller, counts as one tick.
+/// Fails one direction of a connection that waits without progress. A pause of the process, or of the caller,
+/// counts as one tick.
 pub struct StallTimer {
     ticks: Interval,
     quiet: u32,

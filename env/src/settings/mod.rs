@@ -79,7 +79,8 @@ impl Overrides {
     /// # Errors
     /// The text is not TOML, or a key or value is invalid.
     pub fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Error> {
-        // Only `T` knows its keys and their types, so its errors guide the next attempt. Each adds a new fact about a key of `T`.
+        // Only `T` knows its keys and their types, so its errors guide the next attempt. Each adds a new fact
+        // about a key of `T`.
         let mut source = Source { text, variables: &self.0, strings: Vec::new(), durations: Vec::new() };
         loop {
             let error = match T::deserialize(Deserializer::from(source.table()?)) {

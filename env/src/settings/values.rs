@@ -31,7 +31,8 @@ pub(super) fn duration(text: &str, unit_ms: u32) -> Result<u64, String> {
     u64::try_from(nanos / unit).map_err(|_| format!("{text:?} is too long"))
 }
 
-/// The parser is the only constructor of a TOML integer, and the result borrows its digits. A process reads few settings, so they leak.
+/// The parser is the only constructor of a TOML integer, and the result borrows its digits. A process reads
+/// few settings, so they leak.
 pub(super) fn integer(number: u64) -> DeValue<'static> {
     DeValue::parse(number.to_string().leak()).expect("decimal digits").into_inner()
 }
@@ -64,7 +65,8 @@ pub fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer.deserialize_any(List(PhantomData))
 }
 
-/// The masters' addresses, as a list or separated by commas, with the default port added. For `deserialize_with`.
+/// The masters' addresses, as a list or separated by commas, with the default port added. For
+/// `deserialize_with`.
 ///
 /// # Errors
 /// The value is neither a list of strings nor a string.

@@ -1,4 +1,5 @@
-//! Credential files: the masters' addresses, the authorities' certificates, and an identity's certificates and key, as TOML.
+//! Credential files: the masters' addresses, the authorities' certificates, and an identity's certificates
+//! and key, as TOML.
 
 use super::Subject;
 use crate::Env;

@@ -1,5 +1,6 @@
-//! The accepting side of mutual TLS. A connection is *on probation* until its peer is accepted, which bounds its time, its input
-//! and the number of such connections. A refused peer stays on probation: it can learn the reason, or use a join token.
+//! The accepting side of mutual TLS. A connection is *on probation* until its peer is accepted, which bounds
+//! its time, its input and the number of such connections. A refused peer stays on probation: it can learn
+//! the reason, or use a join token.
 
 use super::mutual::Keys;
 use super::{Identified, MutualTls, PeerIdentity, verify};

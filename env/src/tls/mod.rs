@@ -1,7 +1,8 @@
-//! TLS 1.3 over any [`Net`]. [`MutualTls`] authenticates both ends; [`Tls`], for `tls = true` without authentication, only servers.
+//! TLS 1.3 over any [`Net`]. [`MutualTls`] authenticates both ends; [`Tls`], for `tls = true` without
+//! authentication, only servers.
 //!
-//! With [`Tls`], each master and chunk daemon signs its own certificate at startup, with the authority that is derived from the
-//! cluster key. Clients hold the authority's certificate, which is public.
+//! With [`Tls`], each master and chunk daemon signs its own certificate at startup, with the authority that
+//! is derived from the cluster key. Clients hold the authority's certificate, which is public.
 
 /// Implements `AsyncWrite` for a stream whose `poll_open` completes the handshake.
 macro_rules! write_when_open {
@@ -123,7 +124,8 @@ impl Env {
         Ok(Self { net: Arc::new(tls), ..self })
     }
 
-    /// The same with TLS on its network, as clients speak it that have this certificate of the cluster's authority, PEM.
+    /// The same with TLS on its network, as clients speak it that have this certificate of the cluster's
+    /// authority, PEM.
     ///
     /// # Errors
     /// As [`Tls::of_client`].
@@ -141,7 +143,8 @@ pub fn authority_pem(key: &ClusterKey) -> io::Result<String> {
     authority(key, &[]).map(|(certificate, _)| certificate.pem())
 }
 
-/// Prefers AES-128-GCM, the mandatory cipher of TLS 1.3. It is as strong as the certificates, and faster than AES-256.
+/// Prefers AES-128-GCM, the mandatory cipher of TLS 1.3. It is as strong as the certificates, and faster than
+/// AES-256.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

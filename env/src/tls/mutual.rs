@@ -1,4 +1,5 @@
-//! Mutual TLS: a [`Net`] that presents a credential and verifies its peers'. The credential can be replaced while it runs.
+//! Mutual TLS: a [`Net`] that presents a credential and verifies its peers'. The credential can be replaced
+//! while it runs.
 
 use super::listener::Authenticating;
 use super::verify::{self, KeyPossession};
@@ -137,7 +138,8 @@ impl MutualTls {
         self.keys.borrow().credential.clone()
     }
 
-    /// Uses another credential. Accepted connections end if their peer's authority is not among its authorities.
+    /// Uses another credential. Accepted connections end if their peer's authority is not among its
+    /// authorities.
     ///
     /// # Errors
     /// The credential cannot be used for TLS.

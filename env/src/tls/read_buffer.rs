@@ -1,5 +1,5 @@
-//! The buffer between a socket and rustls, which would make up to five system calls for each record. It holds no memory while its
-//! connection is idle.
+//! The buffer between a socket and rustls, which would make up to five system calls for each record. It holds
+//! no memory while its connection is idle.
 
 use crate::net::Stream;
 use bytes::{Buf, BytesMut};

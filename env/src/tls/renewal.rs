@@ -1,4 +1,5 @@
-//! Certificate renewal: asks the leader for new certificates for the same key, and stores them in the credential file.
+//! Certificate renewal: asks the leader for new certificates for the same key, and stores them in the
+//! credential file.
 
 use super::private_file::PrivateFile;
 use super::{Credential, MutualTls};
@@ -78,7 +79,8 @@ impl Renewer {
     /// Renews the credential if the leader finds it due, and returns whether it did.
     ///
     /// # Errors
-    /// No leader answers, or the file cannot be replaced. In that case this process still uses the new certificates.
+    /// No leader answers, or the file cannot be replaced. In that case this process still uses the new
+    /// certificates.
     pub async fn renew(&mut self) -> io::Result<bool> {
         if let Some(issued) = self.ask_leader().await?.certificates {
             self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;

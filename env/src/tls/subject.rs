@@ -32,7 +32,8 @@ pub enum Identified {
     As { subject: Subject, public_key: Vec<u8> },
 }
 
-/// Set by the handshake, before the first request is read. A listener that does not authenticate leaves it empty.
+/// Set by the handshake, before the first request is read. A listener that does not authenticate leaves it
+/// empty.
 pub type PeerIdentity = Arc<OnceLock<Identified>>;
 
 impl Subject {

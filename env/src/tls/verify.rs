@@ -1,8 +1,9 @@
-//! Certificate verification, in two steps. The handshake checks that the peer holds the key of its first certificate.
-//! [`client`] or [`server`] then checks the issuer, before any request passes. A server can so tell a peer why it is refused,
-//! which a TLS alert cannot.
+//! Certificate verification, in two steps. The handshake checks that the peer holds the key of its first
+//! certificate. [`client`] or [`server`] then checks the issuer, before any request passes. A server can so
+//! tell a peer why it is refused, which a TLS alert cannot.
 //!
-//! A peer presents one certificate for its key from each authority, and then the authorities' own. One valid certificate suffices.
+//! A peer presents one certificate for its key from each authority, and then the authorities' own. One valid
+//! certificate suffices.
 
 use super::{Identified, Subject};
 use dfs_proto::access::id_of_key;
@@ -81,7 +82,8 @@ pub(super) fn server(
     now_ms: u64,
 ) -> Result<Role, &'static str> {
     match check(chain, authorities, KeyUsage::server_auth(), now_ms) {
-        // A server with `tls = true` and no authentication has signed this itself, so it holds the cluster key.
+        // A server with `tls = true` and no authentication has signed this itself, so it holds the cluster
+        // key.
         Ok((None, _)) => Ok(Role::Master),
         Ok((Some(uri), _)) => Subject::parse(&uri).map(|subject| subject.role).ok_or(FOREIGN),
         Err(Invalid::Expired) => Err("the server's certificate has expired"),

@@ -15,7 +15,8 @@ use serde_json::json;
 
 const SHARE_SECONDS_MAX: u64 = 30 * 86_400;
 
-/// Always an attachment, so that no navigation renders it. An `<img>` ignores that, and runs no script of an SVG.
+/// Always an attachment, so that no navigation renders it. An `<img>` ignores that, and runs no script of an
+/// SVG.
 async fn send(inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Response> {
     let file = inode.read().await?;
     let size = inode.attr().size;

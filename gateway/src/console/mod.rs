@@ -1,4 +1,5 @@
-//! The web console: the static page in `gateway/assets`, and the JSON calls that it makes. Those calls are not a stable interface.
+//! The web console: the static page in `gateway/assets`, and the JSON calls that it makes. Those calls are
+//! not a stable interface.
 //!
 //! No user's text is ever put into HTML here. The page's scripts insert it only as text nodes.
 

@@ -53,7 +53,8 @@ impl Store<'_> {
         })
     }
 
-    /// As in Amazon's first region, creating one's own bucket again succeeds. Some clients do that before each upload.
+    /// As in Amazon's first region, creating one's own bucket again succeeds. Some clients do that before
+    /// each upload.
     pub async fn create_bucket(&self, input: dto::CreateBucketInput) -> Result<dto::CreateBucketOutput> {
         let path = format!("/{}", input.bucket);
         if found(self.fs.stat(&path).await)?.is_none() {

@@ -1,6 +1,7 @@
 //! Bounds the chunks of an `aws-chunked` body, because `s3s` holds each one in memory.
 //!
-//! A signed chunk above the limit is refused. An unsigned one is split, because some clients send the whole object as one.
+//! A signed chunk above the limit is refused. An unsigned one is split, because some clients send the whole
+//! object as one.
 
 use crate::http::{self, Request, text_header};
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Refuses what `s3s` would accept: unsigned `x-amz-*` headers, Signature Version 2, forms, and options that it would silently ignore.
+//! Refuses what `s3s` would accept: unsigned `x-amz-*` headers, Signature Version 2, forms, and options that
+//! it would silently ignore.
 
 use crate::http::{self, Parameters, Request, Response, text_header};
 use hyper::{Method, StatusCode, header};
@@ -63,7 +64,8 @@ pub fn access_key(request: &Request) -> S3Result<String> {
             _ => return Err(s3_error!(InvalidArgument, "Only one authentication mechanism is allowed.")),
         };
     for (name, value) in headers {
-        // The payload's hash is part of the signature anyway. The library leaves a value that is not UTF-8 out of it.
+        // The payload's hash is part of the signature anyway. The library leaves a value that is not UTF-8
+        // out of it.
         let needs_signature =
             name == header::HOST || (name.as_str().starts_with("x-amz-") && name != "x-amz-content-sha256");
         if needs_signature
@@ -76,7 +78,8 @@ pub fn access_key(request: &Request) -> S3Result<String> {
     Ok(credential.split('/').next().unwrap_or_default().to_owned())
 }
 
-/// The library rejects a region such as s3cmd's default "US". This error makes the client sign again with a valid one.
+/// The library rejects a region such as s3cmd's default "US". This error makes the client sign again with a
+/// valid one.
 pub fn invalid_region(request: &Request) -> Option<Response> {
     let region =
         field(text_header(request.headers(), header::AUTHORIZATION)?, "Credential=")?.split('/').nth(2)?;

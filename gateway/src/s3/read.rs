@@ -22,7 +22,8 @@ pub fn matches(list: &str, object: &Object) -> bool {
         .any(|tag| tag == "*" || tag == object.etag().value())
 }
 
-/// Evaluates the conditions in the order of RFC 9110, 13.2.2. False: not modified. `prefix`: of the headers' names.
+/// Evaluates the conditions in the order of RFC 9110, 13.2.2. False: not modified. `prefix`: of the headers'
+/// names.
 pub fn is_wanted(object: &Object, headers: &HeaderMap, prefix: &str) -> Result<bool> {
     let tag = |name| text_header(headers, format!("{prefix}{name}")).map(|list| matches(list, object));
     let is_older = |name| {

@@ -1,4 +1,5 @@
-//! The object record: what S3 stores beside a file's data, as JSON in an extended attribute (docs/formats/gateway.md).
+//! The object record: what S3 stores beside a file's data, as JSON in an extended attribute
+//! (docs/formats/gateway.md).
 
 use super::errors::{Result, refuse};
 use crate::files;
@@ -175,7 +176,8 @@ impl Object {
         super::time(if self.inode.is_file() { self.inode.attr().mtime } else { self.inode.attr().btime })
     }
 
-    /// Its versions with their ids, the current one first. Content that has not been kept as a version has the id "null".
+    /// Its versions with their ids, the current one first. Content that has not been kept as a version has
+    /// the id "null".
     pub async fn versions(&self) -> FsResult<Vec<(String, Inode)>> {
         let live = self.inode.attr();
         let mut kept =

@@ -1,4 +1,5 @@
-//! The storage of multipart uploads: `BUCKET/.dfs-uploads-UID/UPLOAD/PART`. It is in the cluster, so any gateway can continue an upload.
+//! The storage of multipart uploads: `BUCKET/.dfs-uploads-UID/UPLOAD/PART`. It is in the cluster, so any
+//! gateway can continue an upload.
 
 use super::record::Record;
 use crate::files::found;
@@ -14,7 +15,8 @@ use std::time::Duration;
 const SWEEP_INTERVAL_S: u64 = 3600;
 /// The most uploads of one user in one bucket.
 const UPLOADS_MAX: u32 = 10_000;
-/// How often a step is repeated because a concurrent request has removed the empty directory, or added a part.
+/// How often a step is repeated because a concurrent request has removed the empty directory, or added a
+/// part.
 const ATTEMPTS: usize = 8;
 const PARALLEL_REMOVALS: usize = 32;
 
@@ -55,7 +57,8 @@ impl<'s> Staging<'s> {
                 match self.fs.mkdir(&self.path, 0o700).await {
                     Err(error) if error.code != ErrorCode::ErrorExists => return Err(error),
                     Err(_) => {}
-                    // Parts need neither the trash nor versions. They only cost space if this is not permitted.
+                    // Parts need neither the trash nor versions. They only cost space if this is not
+                    // permitted.
                     Ok(_) => {
                         for change in [Op::SetTrash(SetTrash { seconds: Some(0) }), Op::SetVersions(0)] {
                             let _optional = self.dir().await?.change_tree(change).await;

@@ -31,7 +31,8 @@ pub async fn seal(draft: &Draft, record: &mut Record, content: Content) -> FsRes
 }
 
 impl Store<'_> {
-    /// A draft in the deepest directory of the key that exists. The others are created only when the upload is complete.
+    /// A draft in the deepest directory of the key that exists. The others are created only when the upload
+    /// is complete.
     pub async fn draft(&self, bucket: &str, key: &str) -> Result<Draft> {
         self.bucket(bucket).await?;
         let path = key::path(bucket, key)?;
@@ -47,7 +48,8 @@ impl Store<'_> {
         refuse!(NoSuchBucket)
     }
 
-    /// Checks If-Match. The lock makes the check and the change atomic among conditional requests, also through other gateways.
+    /// Checks If-Match. The lock makes the check and the change atomic among conditional requests, also
+    /// through other gateways.
     async fn lock_matching(&self, bucket: &str, key: &str, etags: &str) -> Result<Option<FileLock>> {
         let inode = self.object(bucket, key, None).await?.inode;
         let lock = match inode.try_lock(false).await {

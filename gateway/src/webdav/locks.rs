@@ -1,5 +1,5 @@
-//! WebDAV locks. A token is known only to this gateway and this identity. Each lock also holds the cluster's lock on its files, which
-//! excludes mounts, other identities and other gateways.
+//! WebDAV locks. A token is known only to this gateway and this identity. Each lock also holds the cluster's
+//! lock on its files, which excludes mounts, other identities and other gateways.
 
 use super::{Share, bytes};
 use crate::files::{self, is_within};
@@ -185,7 +185,8 @@ impl DavLockSystem for Share {
         ready(refreshed.ok_or(())).boxed()
     }
 
-    /// The library sets `is_condition` only to evaluate a token of the If header. It ignores the lock in an error.
+    /// The library sets `is_condition` only to evaluate a token of the If header. It ignores the lock in an
+    /// error.
     fn check(
         &self,
         path: &DavPath,

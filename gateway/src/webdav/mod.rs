@@ -111,7 +111,8 @@ impl Share {
             .map(s3s::Body::http_body_unsync)
     }
 
-    /// Has the library check a request's conditions and locks, and stops it at its first change. Returns its response if it refuses.
+    /// Has the library check a request's conditions and locks, and stops it at its first change. Returns its
+    /// response if it refuses.
     async fn refusal(&self, head: &Parts) -> Option<Response> {
         let passed = Arc::new(AtomicBool::new(false));
         let share = Self { dry_run: Some(Arc::clone(&passed)), ..self.clone() };

@@ -1,4 +1,5 @@
-//! Delegation: access keys, and short-lived certificates with which a gateway acts as the identity of its caller.
+//! Delegation: access keys, and short-lived certificates with which a gateway acts as the identity of its
+//! caller.
 
 use super::AccessControl;
 use dfs_env::tls::Subject;

@@ -93,7 +93,8 @@ impl AccessControl {
         .await
     }
 
-    /// Within a change: adds an identity for a key, and certifies it. A repeat with the same key and name adds nothing.
+    /// Within a change: adds an identity for a key, and certifies it. A repeat with the same key and name
+    /// adds nothing.
     pub(super) fn add(
         &self,
         rule: IdentityRow,
@@ -152,7 +153,8 @@ impl AccessControl {
         Ok(certificates)
     }
 
-    /// Revokes the identities of a name, and returns how many were not revoked before. Those that were created offline may share one.
+    /// Revokes the identities of a name, and returns how many were not revoked before. Those that were
+    /// created offline may share one.
     pub async fn revoke(&self, name: &str) -> Result<u32, Status> {
         check_name(name).map_err(Status::invalid_argument)?;
         let revoke = |access: &mut v1::AccessRow, changed: &mut Vec<IdentityRow>| {

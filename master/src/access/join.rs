@@ -1,4 +1,5 @@
-//! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the group once it runs.
+//! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the
+//! group once it runs.
 
 use super::{AccessControl, internal};
 use crate::encryption::random_key;
@@ -16,7 +17,8 @@ use tonic::Status;
 
 const DAY_MS: u64 = 86_400_000;
 const LIFETIME_MAX_DAYS: u64 = 7;
-/// The most rows. A row stays for a day after its token has expired, which is how long the leader waits for a joined master.
+/// The most rows. A row stays for a day after its token has expired, which is how long the leader waits for a
+/// joined master.
 const TOKENS_MAX: usize = 256;
 /// The most characters of a host name in an identity's name.
 const HOST_MAX: usize = 40;

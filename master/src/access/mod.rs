@@ -1,6 +1,7 @@
 //! Access control on the leader: identities, join tokens, certificates and revocation.
 //!
-//! A certificate proves who a peer is. The identity's row decides whether it is still valid, and what it may do.
+//! A certificate proves who a peer is. The identity's row decides whether it is still valid, and what it may
+//! do.
 
 pub(crate) mod authority;
 mod delegation;

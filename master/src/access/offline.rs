@@ -1,4 +1,5 @@
-//! What a master's keys allow without a running cluster: authenticated connections, and the first credentials.
+//! What a master's keys allow without a running cluster: authenticated connections, and the first
+//! credentials.
 
 use crate::chunks::nodes::millis;
 use crate::leader::authority::MasterAuthority;

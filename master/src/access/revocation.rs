@@ -1,4 +1,5 @@
-//! Revocation: ends the sessions of revoked and expired identities, and publishes their ids to the chunk daemons.
+//! Revocation: ends the sessions of revoked and expired identities, and publishes their ids to the chunk
+//! daemons.
 
 use super::AccessControl;
 use crate::leader::store_failed;

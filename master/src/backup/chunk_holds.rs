@@ -1,4 +1,5 @@
-//! Backup retention on the leader: begins a hold for each backup, bounds it afterwards, and releases it when it expires.
+//! Backup retention on the leader: begins a hold for each backup, bounds it afterwards, and releases it when
+//! it expires.
 //!
 //! What a hold covers is decided in [`crate::state::retention`].
 
@@ -16,7 +17,8 @@ use tonic::Status;
 /// How often the holds are checked.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Begins a hold that lasts `keep_s` seconds; none for 0. The caller has the term's backup permit, and exports the state afterwards.
+/// Begins a hold that lasts `keep_s` seconds; none for 0. The caller has the term's backup permit, and
+/// exports the state afterwards.
 pub async fn begin(backups: &Backups, keep_s: u64) -> Result<Option<BackupHold>, Status> {
     if keep_s == 0 || defect::has(Defect::BackupNotHeld) {
         return Ok(None);

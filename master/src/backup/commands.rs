@@ -1,8 +1,9 @@
 //! Operator commands of `dfs-master`: backup, restore, recover and forget-newer.
 //!
-//! The backup command fetches the state from the leader over the network and authenticates with the cluster key. It does not read
-//! the data directory: a running master locks it, and only the leader is sure to have every acknowledged change. So any machine
-//! with the key can take a backup. For an encrypted cluster it also needs the wrapping key, to verify the file.
+//! The backup command fetches the state from the leader over the network and authenticates with the cluster
+//! key. It does not read the data directory: a running master locks it, and only the leader is sure to have
+//! every acknowledged change. So any machine with the key can take a backup. For an encrypted cluster it also
+//! needs the wrapping key, to verify the file.
 
 use super::in_bucket::BackupStore;
 use super::restore::Restore;
@@ -38,8 +39,9 @@ fn failed(text: impl std::fmt::Display) -> StartError {
     StartError::Failed(text.to_string().replace('\n', " "))
 }
 
-/// Writes a backup of the running cluster's state to a new file, and returns a summary line. The file is either complete,
-/// verified and durable, or absent. The cluster keeps the backup's chunks for the default time.
+/// Writes a backup of the running cluster's state to a new file, and returns a summary line. The file is
+/// either complete, verified and durable, or absent. The cluster keeps the backup's chunks for the default
+/// time.
 ///
 /// # Errors
 /// `Usage` when the file exists; `Failed` when no leader gives a whole backup or the file cannot be written.
@@ -137,7 +139,8 @@ struct Draft {
 }
 
 impl Draft {
-    /// Creates a uniquely named file beside `out`, since another process may be writing a backup of the same name.
+    /// Creates a uniquely named file beside `out`, since another process may be writing a backup of the same
+    /// name.
     fn new(env: &Env, out: &Path) -> Result<Self, StartError> {
         let mut path = out.as_os_str().to_owned();
         path.push(format!(".{:016x}.part", env.random()));
@@ -157,7 +160,8 @@ impl Draft {
         env.blocking(move || file.write_all(&data)).await.map_err(wrong)
     }
 
-    /// Syncs and verifies the file, and gives it its final name. Returns the index of the last log entry that it covers.
+    /// Syncs and verifies the file, and gives it its final name. Returns the index of the last log entry that
+    /// it covers.
     async fn finish(
         self,
         env: &Env,
@@ -234,7 +238,8 @@ pub async fn restore(
     ))
 }
 
-/// As [`restore`], from a tier's bucket: its newest backup, or the one with this id. The download goes to the temporary directory.
+/// As [`restore`], from a tier's bucket: its newest backup, or the one with this id. The download goes to the
+/// temporary directory.
 ///
 /// # Errors
 /// As [`restore`]; `Failed` also when the bucket cannot be read or has no such backup.
@@ -274,7 +279,8 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
     }
 }
 
-/// Turns this stopped master into a group of one with its own data, after the others are lost. Returns a summary line.
+/// Turns this stopped master into a group of one with its own data, after the others are lost. Returns a
+/// summary line.
 ///
 /// # Errors
 /// `Usage` without the confirmation; see `quorum_recovery.rs`.
@@ -295,7 +301,8 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
     ))
 }
 
-/// Tells the cluster to delete the chunks created after the backup that it was restored from. Returns a summary line.
+/// Tells the cluster to delete the chunks created after the backup that it was restored from. Returns a
+/// summary line.
 ///
 /// # Errors
 /// `Failed` when no leader does it.
@@ -307,7 +314,8 @@ pub async fn forget_newer(env: &Env, config: &Config) -> Result<String, StartErr
     Ok("chunks made after the backup are being deleted".to_owned())
 }
 
-/// Sends a signed command to the leader; `call` gets the time and the signature. Returns the leader's address and the response.
+/// Sends a signed command to the leader; `call` gets the time and the signature. Returns the leader's address
+/// and the response.
 async fn order<T>(
     env: &Env,
     config: &Config,
@@ -322,7 +330,8 @@ async fn order<T>(
         tries += 1;
         match timeout(ANSWER, call(client, now_ms, proof)).await {
             Ok(Ok(answer)) => return Ok((address, answer)),
-            // The leader changed, or another caller sent the same command in the same millisecond: sign it again.
+            // The leader changed, or another caller sent the same command in the same millisecond: sign it
+            // again.
             Ok(Err(status))
                 if matches!(status.code(), Code::Unauthenticated | Code::Aborted)
                     && tries < SIGN_ATTEMPTS =>

@@ -1,4 +1,5 @@
-//! The backup file: the state as of one log entry, in the checkpoint format. Entries continue to be applied during the export.
+//! The backup file: the state as of one log entry, in the checkpoint format. Entries continue to be applied
+//! during the export.
 
 use crate::encryption::{self, WrappingKey};
 use crate::raft::replica::{ReplicaState, StateExport};

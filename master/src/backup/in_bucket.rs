@@ -1,4 +1,5 @@
-//! Backups in a bucket (docs/formats/forms.md): the numbered parts of an encrypted backup file, and a manifest that is written last.
+//! Backups in a bucket (docs/formats/forms.md): the numbered parts of an encrypted backup file, and a
+//! manifest that is written last.
 
 use super::export::Export;
 use crate::encryption::backup::MAGIC;
@@ -104,7 +105,8 @@ impl BackupStore {
         Ok(all)
     }
 
-    /// The newest complete backup with this id and history. It refuses to choose between histories: the newer one may be an empty cluster.
+    /// The newest complete backup with this id and history. It refuses to choose between histories: the newer
+    /// one may be an empty cluster.
     pub async fn newest(&self, id: Option<u64>, history: Option<&str>, now_ms: u64) -> FsResult<BackupName> {
         let matches = |found: &BackupName| {
             id.is_none_or(|id| id == found.backup.id)

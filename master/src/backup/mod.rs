@@ -1,7 +1,8 @@
 //! Backup and disaster recovery.
 //!
-//! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`retention.rs`). The subcommands of `dfs-master`
-//! (`commands.rs`) fetch a backup, restore one (`restore.rs`), or recover from the loss of a quorum (`quorum_recovery.rs`).
+//! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`retention.rs`). The
+//! subcommands of `dfs-master` (`commands.rs`) fetch a backup, restore one (`restore.rs`), or recover from
+//! the loss of a quorum (`quorum_recovery.rs`).
 
 pub(crate) mod chunk_holds;
 pub mod commands;

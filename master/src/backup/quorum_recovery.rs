@@ -5,10 +5,11 @@
 //!        ──> IDENTITY first, then the rest, moved into before-recovery/ ──> RECOVERY restored (`restore`) ──> served
 //! ```
 //!
-//! Every log entry is applied, even one that may not have been committed: its proposer never saw it fail. Entries
-//! that only the lost masters had are lost. Recovery therefore works like a restore and has the same effects: it skips every
-//! number that those entries may have assigned, ends all sessions, and shows chunk daemons and other masters a later group. A
-//! crash at any point leaves a directory that no master uses and that a repeated recovery resumes.
+//! Every log entry is applied, even one that may not have been committed: its proposer never saw it fail.
+//! Entries that only the lost masters had are lost. Recovery therefore works like a restore and has the same
+//! effects: it skips every number that those entries may have assigned, ends all sessions, and shows chunk
+//! daemons and other masters a later group. A crash at any point leaves a directory that no master uses and
+//! that a repeated recovery resumes.
 
 use super::file::{self, Backup};
 use super::restore::{Restore, Restored};
@@ -24,11 +25,12 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Turns a stopped master's data directory into that of a group of one. `restore` identifies the master; its file is unused.
+/// Turns a stopped master's data directory into that of a group of one. `restore` identifies the master; its
+/// file is unused.
 ///
 /// # Errors
-/// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the others; `Failed` when
-/// another process uses it, or it cannot be read or written.
+/// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the
+/// others; `Failed` when another process uses it, or it cannot be read or written.
 pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Restored, StartError> {
     let dir = restore.dir.clone();
     let failed = |error: io::Error| {

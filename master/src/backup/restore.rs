@@ -6,9 +6,9 @@
 //!
 //! A crash before the last step leaves a directory that no master uses. A repeated restore starts over.
 //!
-//! The new term and the index of the state's entry are the clock's time in milliseconds. Chunk daemons remember the highest term
-//! that they have seen, and no group goes through a term in a millisecond. `state::restored` describes the changes to the state
-//! itself.
+//! The new term and the index of the state's entry are the clock's time in milliseconds. Chunk daemons
+//! remember the highest term that they have seen, and no group goes through a term in a millisecond.
+//! `state::restored` describes the changes to the state itself.
 
 use super::file;
 use crate::encryption::WrappingKey;
@@ -66,8 +66,8 @@ impl Restore {
     /// Runs the restore.
     ///
     /// # Errors
-    /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when the directory
-    /// cannot be written. Then there is nothing in it that was not there before.
+    /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when
+    /// the directory cannot be written. Then there is nothing in it that was not there before.
     pub async fn run(self, env: &Env) -> Result<Restored, StartError> {
         let this = self.clone();
         let begun = env.blocking(move || Ok(this.begin())).await;
@@ -174,7 +174,8 @@ impl Restore {
         cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))
     }
 
-    /// Terms and ids derive from the clock. If it is behind, daemons and masters would mistake the new history for an old one.
+    /// Terms and ids derive from the clock. If it is behind, daemons and masters would mistake the new
+    /// history for an old one.
     fn check_clock(&self, backup_seconds: i64, backup_term: u64) -> io::Result<()> {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {

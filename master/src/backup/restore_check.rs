@@ -1,7 +1,8 @@
 //! Restore verification: checks that the chunk daemons still have the chunks that the backup refers to.
 //!
-//! No master runs at that time, so this asks the daemons directly. It reads the last committed byte of each chunk: first from the
-//! daemons that the backup lists for it, then from the others, since a replica may have moved.
+//! No master runs at that time, so this asks the daemons directly. It reads the last committed byte of each
+//! chunk: first from the daemons that the backup lists for it, then from the others, since a replica may have
+//! moved.
 
 use super::inventory::{Inventory, Needed};
 use dfs_env::Env;

@@ -1,4 +1,5 @@
-//! Backup streaming: the leader sends a consistent copy of the state, in signed parts, to a caller that has the cluster key.
+//! Backup streaming: the leader sends a consistent copy of the state, in signed parts, to a caller that has
+//! the cluster key.
 
 use super::chunk_holds;
 use super::export::Export;
@@ -26,7 +27,8 @@ pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time, as rows that change meanwhile are kept in memory.
+/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time, as rows that change
+/// meanwhile are kept in memory.
 pub fn start(
     backups: Arc<Backups>,
     call_ms: u64,
@@ -46,7 +48,8 @@ pub fn start(
     Ok(ReceiverStream::new(outgoing))
 }
 
-/// Sends a backup until it is complete, the caller disconnects or stops reading, or this master loses leadership.
+/// Sends a backup until it is complete, the caller disconnects or stops reading, or this master loses
+/// leadership.
 async fn run(
     backups: &Arc<Backups>,
     call_ms: u64,

@@ -1,7 +1,8 @@
-//! The upkeep of tiers: takes the scheduled backups, expires old ones, and then deletes the objects that nothing needs.
+//! The upkeep of tiers: takes the scheduled backups, expires old ones, and then deletes the objects that
+//! nothing needs.
 //!
-//! A backup is listed in the tiers' row before its export begins, and from then on retains the objects that it may refer to. It
-//! retains no local chunk: data that has moved to a tier must leave the disks.
+//! A backup is listed in the tiers' row before its export begins, and from then on retains the objects that
+//! it may refer to. It retains no local chunk: data that has moved to a tier must leave the disks.
 
 use super::export::Export;
 use super::in_bucket::{BackupName, BackupStore};
@@ -20,10 +21,12 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 /// The pause after a pass over one tier, whether it succeeded or failed.
 const REST: Duration = Duration::from_secs(5);
-/// How often a bucket is listed without a known cause, and how long after an election a former leader's uploads may go on.
+/// How often a bucket is listed without a known cause, and how long after an election a former leader's
+/// uploads may go on.
 const LIST_EVERY: Duration = Duration::from_secs(6 * 3600);
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
-/// The least pause before an interim backup, and the same as a multiple of the time that the last backup took.
+/// The least pause before an interim backup, and the same as a multiple of the time that the last backup
+/// took.
 const INTERIM_PAUSE: Duration = Duration::from_secs(10);
 const INTERIM_FACTOR: u32 = 10;
 
@@ -112,14 +115,16 @@ async fn yields_to_a_copy(backups: &Backups, tier: &TierRow, store: &BackupStore
     Ok(true)
 }
 
-/// Whether a backup has this cluster's owner, although this cluster has not taken it: the masters' directories were copied.
+/// Whether a backup has this cluster's owner, although this cluster has not taken it: the masters'
+/// directories were copied.
 fn is_of_a_copy(tier: &TierRow, last_backup: u64, backup: &TierBackup) -> bool {
     let clashes = |own: &TierBackup| own.id == backup.id && own.taken_ms != backup.taken_ms;
     backup.owner == tier.owner && (backup.id > last_backup || tier.backups.iter().any(clashes))
 }
 
-/// Whether a backup in the bucket has left the row. That is final, because ids are not reused. A former owner's backups that are newer
-/// than the restored one were never in the row; they go once they are older than all that are.
+/// Whether a backup in the bucket has left the row. That is final, because ids are not reused. A former
+/// owner's backups that are newer than the restored one were never in the row; they go once they are older
+/// than all that are.
 fn is_expired(tier: &TierRow, last_backup: u64, backup: &TierBackup) -> bool {
     if backup.owner == tier.owner {
         return backup.id <= last_backup && tier.backups.iter().all(|kept| kept.id != backup.id);

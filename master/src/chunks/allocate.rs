@@ -27,7 +27,8 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
         let mut random = || manager.leader.master.env.random();
         let places = manager.placement.place(&candidates, &[], replicas, capacity, &mut random);
         let places = match (places, alloc.placements.first()) {
-            // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas than the first.
+            // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas
+            // than the first.
             (Ok(places), Some(first)) if places.len() < first.nodes.len() => break,
             (Err(_), Some(_)) => break,
             (Ok(places), _) if places.len() >= quorum || defect::has(Defect::QuorumIgnored) => places,
@@ -43,7 +44,8 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
     Ok(())
 }
 
-/// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of daemons.
+/// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of
+/// daemons.
 fn no_quorum(
     manager: &ChunkManager,
     candidates: &[Candidate],
@@ -61,9 +63,10 @@ fn no_quorum(
     )
 }
 
-/// The error for a failed allocation. `ERROR_NO_SPACE` means that waiting does not help, and applications get it soon. So it
-/// requires that no absent daemon may have space, and that neither the trash nor garbage collection can free any. For files removed before
-/// an election, that is known only once all sessions have reclaimed their opens.
+/// The error for a failed allocation. `ERROR_NO_SPACE` means that waiting does not help, and applications get
+/// it soon. So it requires that no absent daemon may have space, and that neither the trash nor garbage
+/// collection can free any. For files removed before an election, that is known only once all sessions have
+/// reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
     manager.lacks_space.fetch_or(are_full, Ordering::Relaxed);
@@ -93,8 +96,8 @@ fn yield_orphans(manager: &ChunkManager) -> bool {
     files > 0
 }
 
-/// The candidate daemons. Right after an election they are still reconnecting, so this waits for them: otherwise a new chunk
-/// would start with too few replicas.
+/// The candidate daemons. Right after an election they are still reconnecting, so this waits for them:
+/// otherwise a new chunk would start with too few replicas.
 async fn await_candidates(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
     let sample = manager.nodes.sample(min_free_space(capacity), &mut || manager.leader.master.env.random());
     if let Some(sample) = sample.filter(|sample| sample.suffices(replicas)) {

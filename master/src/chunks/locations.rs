@@ -1,4 +1,5 @@
-//! Chunk locations: adds to a response what the replicated state lacks: daemon addresses, access tokens, data keys and free space.
+//! Chunk locations: adds to a response what the replicated state lacks: daemon addresses, access tokens, data
+//! keys and free space.
 
 use super::manager::ChunkManager;
 use super::placement::Health;

@@ -22,12 +22,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 
-/// What chunk management needs from the namespace. Each call takes and releases the lock of the session tables at most once.
+/// What chunk management needs from the namespace. Each call takes and releases the lock of the session
+/// tables at most once.
 pub trait SessionView: Send + Sync {
     /// Whether a session is open, and so may still append to its chunks.
     fn exists(&self, session: SessionId) -> bool;
 
-    /// Whether inodes are hidden until a chunk is sealed, because it has prepared commits of an ended session.
+    /// Whether inodes are hidden until a chunk is sealed, because it has prepared commits of an ended
+    /// session.
     fn hides(&self, chunk: ChunkId) -> bool;
 
     /// Reveals the inodes that waited for a chunk's seal. `now` is read under the lock.
@@ -42,10 +44,11 @@ pub trait SessionView: Send + Sync {
 
 /// The leader's state for chunk management: the daemons, and the queues of the chunk jobs.
 ///
-/// The term owns it. The chunk jobs, the daemons' streams and the namespace hold references. None of it is replicated: a new leader
-/// rebuilds it from the daemons' reports and the chunk scanner.
+/// The term owns it. The chunk jobs, the daemons' streams and the namespace hold references. None of it is
+/// replicated: a new leader rebuilds it from the daemons' reports and the chunk scanner.
 ///
-/// Lock order: every field guards itself with a leaf lock, which is never held across an await or a call to `sessions`.
+/// Lock order: every field guards itself with a leaf lock, which is never held across an await or a call to
+/// `sessions`.
 pub struct ChunkManager {
     pub leader: Arc<LeaderState>,
     pub sessions: Arc<dyn SessionView>,
@@ -121,7 +124,8 @@ impl ChunkManager {
         self.leader.kv()
     }
 
-    /// The id of the data key for new chunks. 0: encryption is off, or the store failed; the state machine checks it again.
+    /// The id of the data key for new chunks. 0: encryption is off, or the store failed; the state machine
+    /// checks it again.
     pub fn current_key(&self) -> u32 {
         self.leader.master.cluster().map_or(0, |cluster| cluster.data_key)
     }
@@ -136,7 +140,8 @@ impl ChunkManager {
         self.leader.now()
     }
 
-    /// Handles a chunk that was left unsealed: resumes a seal that had begun, or starts one if the chunk's session has ended.
+    /// Handles a chunk that was left unsealed: resumes a seal that had begun, or starts one if the chunk's
+    /// session has ended.
     pub fn resume_seal(&self, session: SessionId, chunk: ChunkId) {
         let fenced = match state::chunk_state(&*self.kv(), chunk) {
             Ok(state) => state.is_some_and(|state| state.phase() != v1::chunk_state::Phase::Open),

@@ -1,9 +1,10 @@
 //! Replica placement: chooses the daemons for a chunk's replicas.
 //!
-//! Replicas go to distinct racks while there are any, then to distinct hosts, then to distinct daemons. Among equals the choice
-//! is random and weighted by free space and disk load, so a new daemon fills faster without taking every write. Suspect, dead and draining
-//! daemons get nothing. A doubted daemon is chosen only if the chunk would otherwise have too few replicas, and a distrusted one
-//! only if it would have a single replica. With fewer daemons than the replication factor, a chunk gets one replica on each.
+//! Replicas go to distinct racks while there are any, then to distinct hosts, then to distinct daemons. Among
+//! equals the choice is random and weighted by free space and disk load, so a new daemon fills faster without
+//! taking every write. Suspect, dead and draining daemons get nothing. A doubted daemon is chosen only if the
+//! chunk would otherwise have too few replicas, and a distrusted one only if it would have a single replica.
+//! With fewer daemons than the replication factor, a chunk gets one replica on each.
 
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::{ByteLen, NodeId};
@@ -96,8 +97,8 @@ pub fn fill(free: ByteLen, total: ByteLen) -> u64 {
     1000 - u64::try_from(free).unwrap_or(1000)
 }
 
-/// The free space that a daemon needs to get a chunk. Few chunks are ever filled, so space for one record is enough. The weights
-/// make nearly full daemons a rare choice.
+/// The free space that a daemon needs to get a chunk. Few chunks are ever filled, so space for one record is
+/// enough. The weights make nearly full daemons a rare choice.
 #[must_use]
 pub fn min_free_space(capacity: ByteLen) -> ByteLen {
     capacity.min(ByteLen(RECORD_DISK_BYTES))
@@ -114,8 +115,9 @@ pub enum NoPlace {
 
 /// Chooses daemons.
 pub trait Placement: Send + Sync + 'static {
-    /// Chooses distinct daemons for `replicas` more replicas of one chunk: at least one, in write order. `beside`: the failure
-    /// domains of the replicas that stay, whose daemons are not candidates. `random` is called for each choice.
+    /// Chooses distinct daemons for `replicas` more replicas of one chunk: at least one, in write order.
+    /// `beside`: the failure domains of the replicas that stay, whose daemons are not candidates. `random` is
+    /// called for each choice.
     ///
     /// # Errors
     /// When no daemon is up, or none has space.
@@ -188,7 +190,8 @@ pub fn crowding<'d>(domain: &Domain, others: impl Iterator<Item = &'d Domain>) -
     })
 }
 
-/// Chooses a daemon for each of `count` fragments, evenly over hosts and then racks. None: there are too few candidates.
+/// Chooses a daemon for each of `count` fragments, evenly over hosts and then racks. None: there are too few
+/// candidates.
 pub fn place_fragments(
     mut candidates: Vec<Candidate>,
     count: usize,

@@ -1,5 +1,5 @@
-//! Replica reconciliation: compares a daemon's chunk report with the applied state, then closes, re-adds or deletes each replica
-//! that differs.
+//! Replica reconciliation: compares a daemon's chunk report with the applied state, then closes, re-adds or
+//! deletes each replica that differs.
 
 use super::manager::ChunkManager;
 use super::nodes::{self, OrderError};
@@ -18,8 +18,8 @@ use tokio::time::Instant;
 /// How long a job waits for a chunk that is being repaired before it goes to the end of the queue.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
 
-/// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that cannot be closed is
-/// missing or corrupt.
+/// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that
+/// cannot be closed is missing or corrupt.
 pub(super) async fn reconcile_replica(
     manager: &ChunkManager,
     node: NodeId,
@@ -39,7 +39,8 @@ pub(super) async fn reconcile_replica(
         // Closing it at the length in this state would cut off bytes that are kept for a newer backup.
         Phase::Sealed if chunk.live == 0 && replicas::is_kept(manager, id) => return Ok(After::Done),
         Phase::Sealed if listed && chunk.committed == 0 => {
-            // Nothing depends on the response, and a hung daemon must not block the jobs for the other replicas.
+            // Nothing depends on the response, and a hung daemon must not block the jobs for the other
+            // replicas.
             drop(claim);
             discard(manager, node, &chunk).await;
             return Ok(After::Done);
@@ -79,7 +80,8 @@ pub(super) async fn reconcile_replica(
     Ok(After::Done)
 }
 
-/// Orders a daemon to truncate its replica of an empty sealed chunk. There is no retry: leftovers go when the chunk is dropped.
+/// Orders a daemon to truncate its replica of an empty sealed chunk. There is no retry: leftovers go when the
+/// chunk is dropped.
 async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
     let id = ChunkId(chunk.chunk);
     match cut_one(manager, id, Epoch(chunk.epoch), ByteLen(0), node).await {
@@ -90,8 +92,8 @@ async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
     }
 }
 
-/// Has an open chunk sealed if a daemon lacks committed bytes of it. Asks the daemon again, because its report may predate the
-/// last commits.
+/// Has an open chunk sealed if a daemon lacks committed bytes of it. Asks the daemon again, because its
+/// report may predate the last commits.
 async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) -> After {
     let id = ChunkId(chunk.chunk);
     let again = After::Another(Job::Reconcile { node, chunk: id });
@@ -113,8 +115,8 @@ fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
     Replicas::new(chunk, &holders, &faults).is_whole()
 }
 
-/// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's claim. The replicas of a
-/// detached daemon are checked when it returns.
+/// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's
+/// claim. The replicas of a detached daemon are checked when it returns.
 pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) -> After {
     let again = After::Another(Job::Delete { node, chunk: id });
     let Some(_claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else { return again };
@@ -136,7 +138,8 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
     }
 }
 
-/// Whether the listed daemons confirm now that they have their replicas. True without asking if the chunk is not needed.
+/// Whether the listed daemons confirm now that they have their replicas. True without asking if the chunk is
+/// not needed.
 async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let needed = read(manager, id).filter(|chunk| replicas::is_needed(manager, chunk));
     let Some(chunk) = needed else { return true };
@@ -147,11 +150,12 @@ async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: Chunk
     !relied.is_empty() && !futures::future::join_all(asked).await.contains(&false)
 }
 
-/// Whether a daemon's replica is garbage: its chunk was dropped, or is sealed, does not list it and is safe without it.
+/// Whether a daemon's replica is garbage: its chunk was dropped, or is sealed, does not list it and is safe
+/// without it.
 fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let kv = manager.kv();
-    // Read in this order. An id that was not yet allocated at the first read is not ours. A reserved id may become a chunk at any
-    // moment; an unreserved one never does.
+    // Read in this order. An id that was not yet allocated at the first read is not ours. A reserved id may
+    // become a chunk at any moment; an unreserved one never does.
     let read = state::cluster_row(&*kv)
         .and_then(|cluster| Ok((cluster, state::is_reserved(&*kv, id)?, state::chunk_state(&*kv, id)?)));
     match read {
@@ -178,7 +182,8 @@ pub enum Report {
     Job(Job),
     /// The cluster never had this chunk. The replica is ignored.
     Unknown,
-    /// A listed replica is corrupt. An unsealed chunk must be sealed, because only sealed chunks are repaired.
+    /// A listed replica is corrupt. An unsealed chunk must be sealed, because only sealed chunks are
+    /// repaired.
     Damaged,
     /// A sealed replica on an unlisted daemon, of a chunk that this state has not sealed yet.
     Stray,
@@ -200,7 +205,8 @@ pub fn evaluate(
         };
     };
     let listed = chunk.nodes.contains(&node.get());
-    // A replica that was short when the report began may have been filled and sealed since, so the daemon is asked again.
+    // A replica that was short when the report began may have been filled and sealed since, so the daemon is
+    // asked again.
     let short = found.length < chunk.committed;
     match chunk.phase() {
         Phase::Open | Phase::Fenced if listed && found.damaged => Report::Damaged,

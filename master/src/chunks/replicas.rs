@@ -1,4 +1,5 @@
-//! Replica checks that the chunk jobs share: whether a chunk is still needed, and whether a daemon has an intact replica of it.
+//! Replica checks that the chunk jobs share: whether a chunk is still needed, and whether a daemon has an
+//! intact replica of it.
 
 use super::manager::ChunkManager;
 use super::nodes::{self, OrderError};
@@ -96,7 +97,8 @@ pub fn is_held(manager: &ChunkManager, id: ChunkId) -> bool {
     })
 }
 
-/// Whether a chunk is kept though no file uses it, because a newer backup than the one that was restored may need it.
+/// Whether a chunk is kept though no file uses it, because a newer backup than the one that was restored may
+/// need it.
 pub fn is_kept(manager: &ChunkManager, id: ChunkId) -> bool {
     let kv = manager.kv();
     match state::cluster_row(&*kv).and_then(|cluster| Ok((cluster, state::chunk_state(&*kv, id)?))) {
@@ -111,8 +113,9 @@ pub fn is_kept(manager: &ChunkManager, id: ChunkId) -> bool {
 
 /// Whether a chunk's replicas must be repaired and moved: a file has data in it, or it is kept for a backup.
 ///
-/// This excludes a chunk that [`is_kept`] for a newer backup than the restored one: its replicas may be longer than this state
-/// knows. A copy would be too short, and closing the replicas for the copy would truncate them.
+/// This excludes a chunk that [`is_kept`] for a newer backup than the restored one: its replicas may be
+/// longer than this state knows. A copy would be too short, and closing the replicas for the copy would
+/// truncate them.
 pub fn is_needed(manager: &ChunkManager, chunk: &ChunkState) -> bool {
     if chunk.is_fragment() {
         return read(manager, ChunkId(chunk.fragment_of))

@@ -1,7 +1,9 @@
-//! Chunk report processing: reconciles each daemon's reports with the applied state, in order and at a bounded rate.
+//! Chunk report processing: reconciles each daemon's reports with the applied state, in order and at a
+//! bounded rate.
 //!
-//! After an election all daemons report all replicas at once, which is minutes of work in a large cluster. A long report is therefore
-//! *deferred* to a task, and the daemon's stream goes on with heartbeats and order results. The tasks take turns, one slice each.
+//! After an election all daemons report all replicas at once, which is minutes of work in a large cluster. A
+//! long report is therefore *deferred* to a task, and the daemon's stream goes on with heartbeats and order
+//! results. The tasks take turns, one slice each.
 
 use super::manager::ChunkManager;
 use super::reconcile::{Report, evaluate};
@@ -29,7 +31,8 @@ const DEFERRED_MAX: usize = 1024;
 /// How many of a daemon's listed chunks are read at once.
 const MISSING_PAGE: usize = 256;
 
-/// The reports of one stream. Dropping it discards the deferred ones: the daemon reports everything again when it reconnects.
+/// The reports of one stream. Dropping it discards the deferred ones: the daemon reports everything again
+/// when it reconnects.
 pub struct ReportQueue {
     reconciler: Arc<Reconciler>,
     /// The last chunk that the first, full report has named so far. None: all of it has arrived.
@@ -62,7 +65,8 @@ impl ReportQueue {
         Self { reconciler, received: Some(ChunkId(0)), deferred: None, task: JoinSet::new() }
     }
 
-    /// Reconciles or defers a message. None: that is impossible now. The daemon reports each replica only once, so the stream must end.
+    /// Reconciles or defers a message. None: that is impossible now. The daemon reports each replica only
+    /// once, so the stream must end.
     pub async fn accept(&mut self, report: ChunkReport) -> Option<()> {
         let part = Part::next(report, &mut self.received);
         let reconciler = &self.reconciler;
@@ -135,7 +139,8 @@ impl Reconciler {
         }
     }
 
-    /// The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
+    /// The state must not be older than the report: a chunk allocated by an earlier leader would look
+    /// unknown.
     async fn confirm(&self) -> Option<()> {
         if self.manager.leader.master.confirm().await.is_err() {
             tracing::warn!(node = nodes::hex(self.node), "cannot reconcile a chunk daemon's report now");
@@ -174,8 +179,8 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
     let mut unknown = 0;
     for replica in found {
         let id = ChunkId(replica.chunk);
-        // A chunk that a rewrite is building is checked afterwards. Read the reservation first: it may become a chunk at any
-        // moment.
+        // A chunk that a rewrite is building is checked afterwards. Read the reservation first: it may become
+        // a chunk at any moment.
         let read =
             state::is_reserved(&*kv, id).and_then(|reserved| Ok((reserved, state::chunk_state(&*kv, id)?)));
         let chunk = match read {
@@ -187,7 +192,8 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
             }
         };
         match evaluate(node, replica, chunk.as_ref(), &cluster) {
-            // A write may have been lost while the disk hung. An order checks that the whole replica is durable.
+            // A write may have been lost while the disk hung. An order checks that the whole replica is
+            // durable.
             Report::Fine if manager.repairs.is_away(id, node) => {
                 manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
             }
@@ -219,8 +225,8 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
     Some(unknown)
 }
 
-/// Compares a part of the full report with the daemon's listed chunks. A replica that seems missing may have been created after the
-/// report, so an order checks it.
+/// Compares a part of the full report with the daemon's listed chunks. A replica that seems missing may have
+/// been created after the report, so an order checks it.
 fn find_missing(
     manager: &ChunkManager,
     node: NodeId,

@@ -1,5 +1,5 @@
-//! Chunk rewrite: builds a new chunk from pieces of others, for compaction, defragmentation and conversion. Each daemon
-//! builds its own replica.
+//! Chunk rewrite: builds a new chunk from pieces of others, for compaction, defragmentation and conversion.
+//! Each daemon builds its own replica.
 //!
 //! ```text
 //!   Reserve (Raft) ──▶ Gather orders, one to each new replica ──▶ all durable and equal ──▶ files are updated (Raft)
@@ -39,8 +39,8 @@ pub enum RewriteError {
     DataLost,
 }
 
-/// A new chunk that is durable on all its daemons, while the state has only reserved its id. The caller must give it up or settle
-/// it. Until then it is not compacted itself.
+/// A new chunk that is durable on all its daemons, while the state has only reserved its id. The caller must
+/// give it up or settle it. Until then it is not compacted itself.
 pub struct RewrittenChunk<'t> {
     manager: &'t ChunkManager,
     pub id: ChunkId,
@@ -125,7 +125,8 @@ pub async fn reserve_placed(
 }
 
 impl RewrittenChunk<'_> {
-    /// Releases the id, and only then deletes the replicas. A daemon that is still building its replica reports it later.
+    /// Releases the id, and only then deletes the replicas. A daemon that is still building its replica
+    /// reports it later.
     pub async fn give_up(self) -> Result<(), NotLeading> {
         let release = v1::ReleaseChunks {
             chunks: self
@@ -146,8 +147,8 @@ impl RewrittenChunk<'_> {
         Ok(())
     }
 
-    /// Finishes the rewrite once files use the chunk. Reports about it were ignored while its id was only reserved, so this
-    /// rechecks the replicas.
+    /// Finishes the rewrite once files use the chunk. Reports about it were ignored while its id was only
+    /// reserved, so this rechecks the replicas.
     pub fn settle(self) {
         for (node, chunk) in self.files() {
             self.manager.jobs.add(Job::Reconcile { node, chunk }, false);
@@ -180,8 +181,8 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
         let faults = manager.repairs.faults(ChunkId(chunk.chunk));
         // Replicas on draining daemons count as good until they are replaced.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !faults.contains_key(&holder.node);
-        // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So the new chunk needs the
-        // write quorum, however few replicas the source lists.
+        // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So
+        // the new chunk needs the write quorum, however few replicas the source lists.
         let quorum = write_quorum::required(manager, 0, what.replicas);
         holders.iter().filter(is_good).count().max(quorum)
     };

@@ -1,6 +1,7 @@
 //! The chunk work queue: pending seals and replica checks, each queued at most once.
 //!
-//! It has two queues, so that seals, which clients wait for, never queue behind daemons that are slow to delete.
+//! It has two queues, so that seals, which clients wait for, never queue behind daemons that are slow to
+//! delete.
 
 use dfs_env::Seldom;
 use dfs_proto::{ChunkId, NodeId};
@@ -15,8 +16,8 @@ pub(super) enum After {
     Another(Job),
 }
 
-/// The most queued jobs in one queue. The chunk scanner finds a seal that did not fit. A replica job that did not fit is found by
-/// the daemon's next chunk report.
+/// The most queued jobs in one queue. The chunk scanner finds a seal that did not fit. A replica job that did
+/// not fit is found by the daemon's next chunk report.
 const JOBS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// A job for one chunk.
@@ -24,7 +25,8 @@ const JOBS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 pub enum Job {
     /// Seal it.
     Seal(ChunkId),
-    /// Check a daemon's replica of a sealed chunk: it is not closed yet, is not listed, or is listed but missing.
+    /// Check a daemon's replica of a sealed chunk: it is not closed yet, is not listed, or is listed but
+    /// missing.
     Reconcile { node: NodeId, chunk: ChunkId },
     /// Delete a daemon's replica, if it is still not listed by then.
     Delete { node: NodeId, chunk: ChunkId },
@@ -131,8 +133,8 @@ impl Jobs {
         self.inner().known[QueueKind::Replicas as usize].len() >= JOBS_MAX / 2
     }
 
-    /// Whether a daemon must resend its chunk report: some of its jobs did not fit into the queue, which has space now. True only
-    /// once.
+    /// Whether a daemon must resend its chunk report: some of its jobs did not fit into the queue, which has
+    /// space now. True only once.
     pub fn wants_report(&self, node: NodeId) -> bool {
         !self.is_backlogged() && self.inner().overflowed.remove(&node)
     }

@@ -1,4 +1,5 @@
-//! A stripe: a chunk that has a form, with the health of its local files. These are its fragments, or else the chunk's own replicas.
+//! A stripe: a chunk that has a form, with the health of its local files. These are its fragments, or else
+//! the chunk's own replicas.
 
 use super::manager::ChunkManager;
 use super::placement::{Health, Holder};
@@ -103,7 +104,8 @@ impl Stripe {
         self.locator(manager).sign(master.token_key().as_ref().unwrap_or(&master.key))
     }
 
-    /// The daemons to read from: the holders, in the order of their fragments, and others for the tier if no holder is up.
+    /// The daemons to read from: the holders, in the order of their fragments, and others for the tier if no
+    /// holder is up.
     pub fn servers(&self, manager: &ChunkManager) -> Vec<NodeId> {
         let mut holders: Vec<&Holder> = self.members.iter().filter_map(Member::best).collect();
         if self.chunk.form().has_replicas() {

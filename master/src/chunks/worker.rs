@@ -1,4 +1,5 @@
-//! The queue worker: runs the seals, replica checks and deletions of the chunk queue, a bounded number at a time.
+//! The queue worker: runs the seals, replica checks and deletions of the chunk queue, a bounded number at a
+//! time.
 
 use super::manager::ChunkManager;
 use super::reconcile::{delete, reconcile_replica};

@@ -1,5 +1,5 @@
-//! The write quorum (I12) where placement cannot enforce it: rewrites, copies by reference, and clients that allocate chunks without
-//! knowing a file's quorum.
+//! The write quorum (I12) where placement cannot enforce it: rewrites, copies by reference, and clients that
+//! allocate chunks without knowing a file's quorum.
 
 use super::manager::ChunkManager;
 use crate::leader::store_failed;
@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// How often the commit of one file is refused before its writer gets an error, and for how long refusals count.
+/// How often the commit of one file is refused before its writer gets an error, and for how long refusals
+/// count.
 const RETRIES: u32 = 8;
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The most files of one session whose refusals are counted. Further ones fail at once.
@@ -31,7 +32,8 @@ pub fn daemons_are_away(manager: &ChunkManager) -> bool {
     manager.nodes.too_few_respond(required(manager, 0, manager.leader.replicas))
 }
 
-/// Whether `copies` replicas satisfy the own `min_replicas` of every file with data in `sources`. False if that cannot be established.
+/// Whether `copies` replicas satisfy the own `min_replicas` of every file with data in `sources`. False if
+/// that cannot be established.
 pub async fn satisfies_files(
     manager: &ChunkManager,
     sources: &[v1::ChunkState],
@@ -68,7 +70,8 @@ fn highest_setting(kv: &dyn state::Kv, chunk: ChunkId, limit: usize) -> std::io:
     Ok((highest, files.len()))
 }
 
-/// Refuses a copy by reference of bytes that have fewer replicas than the target's quorum. The kernel then copies the bytes.
+/// Refuses a copy by reference of bytes that have fewer replicas than the target's quorum. The kernel then
+/// copies the bytes.
 pub fn check_copy(manager: &ChunkManager, copy: &v1::CopyRange) -> FsResult<()> {
     let kv = manager.kv();
     let failed = |error| store_failed("reading the source of a copy", &error);
@@ -86,13 +89,14 @@ pub fn check_copy(manager: &ChunkManager, copy: &v1::CopyRange) -> FsResult<()> 
     Err(FsError::new(ErrorCode::ErrorNotSupported, text))
 }
 
-/// For each file of one session: how often its commits were refused for its quorum, and when last. A leaf lock.
+/// For each file of one session: how often its commits were refused for its quorum, and when last. A leaf
+/// lock.
 #[derive(Default)]
 pub struct Retries(Mutex<BTreeMap<u64, (u32, Duration)>>);
 
 impl Retries {
-    /// Turns a refusal that has repeated too often into an error. A client that does not know the file's quorum would otherwise send
-    /// the bytes to chunks with too few replicas for ever.
+    /// Turns a refusal that has repeated too often into an error. A client that does not know the file's
+    /// quorum would otherwise send the bytes to chunks with too few replicas for ever.
     pub fn limit(&self, ino: u64, answer: &mut v1::Answer, now: Duration) {
         let Some(Body::Failure(failure)) = &mut answer.body else { return };
         if !write_quorum::is_commit_refusal(failure) {

@@ -56,8 +56,8 @@ impl EncryptionConfig {
         Ok(Self { encrypt, source })
     }
 
-    /// The present contents of the wrapping key file, for a master that joins. None: no file is configured. A key that comes from a
-    /// command is meant to stay off the disks, so the new master needs that command.
+    /// The present contents of the wrapping key file, for a master that joins. None: no file is configured. A
+    /// key that comes from a command is meant to stay off the disks, so the new master needs that command.
     ///
     /// # Errors
     /// When the file cannot be read or is invalid.

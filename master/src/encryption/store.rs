@@ -14,13 +14,15 @@ pub struct KeyStore {
     pub config: EncryptionConfig,
     /// A leaf lock.
     keys: Mutex<Keys>,
-    /// Set when the master was elected without the wrapping key. It must then stop, so that another one leads.
+    /// Set when the master was elected without the wrapping key. It must then stop, so that another one
+    /// leads.
     fatal: watch::Sender<Option<KeyError>>,
 }
 
 #[derive(Default)]
 struct Keys {
-    /// All that were loaded since the start: the operator may replace the file before the data keys are wrapped again.
+    /// All that were loaded since the start: the operator may replace the file before the data keys are
+    /// wrapped again.
     wrapping: BTreeMap<Fingerprint, WrappingKey>,
     data: BTreeMap<u32, Bytes>,
 }

@@ -32,7 +32,8 @@ pub fn random_key(env: &Env) -> [u8; KEY_LEN] {
 }
 
 impl WrappingKey {
-    /// Parses one key of 64 hex digits from each line that is neither blank nor a comment. None: there is none, or a line is invalid.
+    /// Parses one key of 64 hex digits from each line that is neither blank nor a comment. None: there is
+    /// none, or a line is invalid.
     pub(super) fn parse_all(text: &[u8]) -> Option<Vec<Self>> {
         let parse = |line: &str| hex::FromHex::from_hex(line).ok().map(Self);
         let text = str::from_utf8(text).ok()?.trim_start_matches('\u{feff}');

@@ -1,4 +1,5 @@
-//! The check of erasure-coded and tiered chunks. It follows that of their local files, whose faults are recorded by then.
+//! The check of erasure-coded and tiered chunks. It follows that of their local files, whose faults are
+//! recorded by then.
 
 use super::lost_files::Lost;
 use super::{AT_ONCE, PAGE, Replies, Stop, report};

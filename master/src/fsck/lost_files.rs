@@ -1,4 +1,5 @@
-//! The lost file report: one line, with the path, for each file that has data in a chunk without a complete, reachable replica.
+//! The lost file report: one line, with the path, for each file that has data in a chunk without a complete,
+//! reachable replica.
 
 use super::PROBLEMS_MAX;
 use crate::state;
@@ -7,7 +8,8 @@ use dfs_proto::limits::PATH_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// Chunks without a complete replica on an available daemon. True: the chunk may recover when a daemon or its disk returns.
+/// Chunks without a complete replica on an available daemon. True: the chunk may recover when a daemon or its
+/// disk returns.
 pub type Lost = BTreeMap<ChunkId, bool>;
 
 /// Report lines for the files with data in these chunks.
@@ -15,7 +17,8 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
     let mut files = BTreeMap::new();
     let mut incomplete = 0;
     for (chunk, may_return) in lost {
-        // Data that was synced just before its client was lost is committed or dropped when the chunk is sealed.
+        // Data that was synced just before its client was lost is committed or dropped when the chunk is
+        // sealed.
         let waiting = state::prepared_in(kv, *chunk)?;
         // Its files may have been removed meanwhile, or their bytes moved.
         if waiting.is_empty() && state::chunk_state(kv, *chunk)?.is_none_or(|state| state.live == 0) {

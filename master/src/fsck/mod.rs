@@ -1,11 +1,11 @@
-//! The online consistency check, `dfs fsck`. It verifies I10 on a consistent view of the whole state, and I1 by asking the
-//! daemons for every listed replica. The cluster keeps serving. A corrupt or missing replica is recorded as if its daemon had
-//! reported it, so repair replaces it.
+//! The online consistency check, `dfs fsck`. It verifies I10 on a consistent view of the whole state, and I1
+//! by asking the daemons for every listed replica. The cluster keeps serving. A corrupt or missing replica is
+//! recorded as if its daemon had reported it, so repair replaces it.
 //!
-//! With `--repair`, commands correct the faults in the state ([`crate::state::Findings`]); each verifies its fault again. The
-//! check then repeats, because one correction may expose another fault, and rows that changed during a check are left to the next
-//! one. Finally the check waits until the faulty replicas are re-replicated. Where no replica is left, it names the affected
-//! files instead.
+//! With `--repair`, commands correct the faults in the state ([`crate::state::Findings`]); each verifies its
+//! fault again. The check then repeats, because one correction may expose another fault, and rows that
+//! changed during a check are left to the next one. Finally the check waits until the faulty replicas are
+//! re-replicated. Where no replica is left, it names the affected files instead.
 
 mod forms;
 mod lost_files;
@@ -43,8 +43,8 @@ const PROBLEMS_AT_ONCE: usize = 64;
 
 type Replies = mpsc::Sender<Result<FsckReply, Status>>;
 
-/// Runs the check and streams its findings, until it is done or the requester disconnects. `_exclusive` allows one check at a time,
-/// because a check holds about the whole state in memory.
+/// Runs the check and streams its findings, until it is done or the requester disconnects. `_exclusive`
+/// allows one check at a time, because a check holds about the whole state in memory.
 pub async fn run(
     namespace: Arc<Namespace>,
     options: Options,
@@ -129,8 +129,8 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
     send(replies, &mut reply).await
 }
 
-/// Checks every replica of these chunks. Returns the missing or corrupt ones, and adds to `lost` the chunks without a complete
-/// replica on an available daemon.
+/// Checks every replica of these chunks. Returns the missing or corrupt ones, and adds to `lost` the chunks
+/// without a complete replica on an available daemon.
 async fn check_chunks(
     manager: &ChunkManager,
     chunks: &[ChunkState],

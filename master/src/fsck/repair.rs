@@ -1,4 +1,5 @@
-//! Repair mode, `dfs fsck --repair`: proposes corrections of the state and waits for faulty replicas to be replaced.
+//! Repair mode, `dfs fsck --repair`: proposes corrections of the state and waits for faulty replicas to be
+//! replaced.
 
 use super::lost_files::Lost;
 use super::{PROBLEMS_AT_ONCE, Replies, Stop, check_state, send};
@@ -17,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The maximum number of check-and-repair rounds. Faults that other repairs expose need a few; without a limit, ongoing
-/// corruption would never let the repair end.
+/// The maximum number of check-and-repair rounds. Faults that other repairs expose need a few; without a
+/// limit, ongoing corruption would never let the repair end.
 const ROUNDS: usize = 6;
 /// How long to wait for clients that cache the inodes to repair. Unresponsive clients are cut off sooner.
 const CLAIM_WAIT: Duration = Duration::from_millis(OPERATION_MS);
@@ -40,7 +41,8 @@ pub async fn repair_state(
         let groups = findings.faults.chunk_by(|a, b| adds_name(a) == adds_name(b));
         let commands: Vec<_> = groups.flat_map(|group| group.chunks(MEND_FAULTS_MAX)).collect();
         for faults in commands {
-            // The requester may disconnect at any time. A separate task keeps the claim until the proposal completes.
+            // The requester may disconnect at any time. A separate task keeps the claim until the proposal
+            // completes.
             let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
             let repaired = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
             let Some(lines) = repaired else { continue };
@@ -135,8 +137,8 @@ impl FaultyReplica {
     }
 }
 
-/// Waits until the faulty replicas are re-replicated, or until none has completed for as long as one copy may take. Returns the
-/// remaining problems, and adds chunks without a good replica to `lost`.
+/// Waits until the faulty replicas are re-replicated, or until none has completed for as long as one copy may
+/// take. Returns the remaining problems, and adds chunks without a good replica to `lost`.
 pub async fn await_replicas(
     manager: &ChunkManager,
     replies: &Replies,

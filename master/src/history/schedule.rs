@@ -1,4 +1,5 @@
-//! The job that takes scheduled snapshots, and deletes those beyond their retention. Periods follow UTC, and weeks begin on Monday.
+//! The job that takes scheduled snapshots, and deletes those beyond their retention. Periods follow UTC, and
+//! weeks begin on Monday.
 
 use super::{JobResult, repeat, seconds_of, unix_seconds};
 use crate::leader::NotLeading;

@@ -1,4 +1,5 @@
-//! The job that purges the trash: entries whose retention is over, and the oldest ones when space or the entry limit requires it.
+//! The job that purges the trash: entries whose retention is over, and the oldest ones when space or the
+//! entry limit requires it.
 
 use super::{JobResult, repeat, seconds_of, step, unix_seconds};
 use crate::chunks::compact::EXPEDITE;
@@ -18,14 +19,15 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 /// The most entries, which bounds what temporary files cost the masters.
 const ENTRIES_MAX: u64 = 10_000_000;
-/// For each daemon, but at most a tenth of the capacity: the space that the trash leaves free, and what it gives up at a time once an
-/// allocation has failed.
+/// For each daemon, but at most a tenth of the capacity: the space that the trash leaves free, and what it
+/// gives up at a time once an allocation has failed.
 const RESERVE_BYTES: u64 = 1 << 30;
 const RELIEF_BYTES: u64 = 16 << 30;
 
 static AT_LIMIT: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 
-/// The bytes that were purged for space and may still be on the daemons, each with the time by which they will be gone.
+/// The bytes that were purged for space and may still be on the daemons, each with the time by which they
+/// will be gone.
 type Purged = Vec<(u64, Duration)>;
 
 pub struct TrashExpiry(pub Arc<Namespace>);

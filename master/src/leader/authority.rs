@@ -1,7 +1,8 @@
 //! A master's certificate authorities, and the certificate that it issues to itself.
 //!
-//! The Raft state decides which authorities exist. But a master needs them before it can reach the others, so it keeps a copy in a
-//! file. The higher version wins, which also keeps a restored backup from bringing a retired authority back.
+//! The Raft state decides which authorities exist. But a master needs them before it can reach the others, so
+//! it keeps a copy in a file. The higher version wins, which also keeps a restored backup from bringing a
+//! retired authority back.
 
 use crate::config::Config;
 use dfs_env::Env;

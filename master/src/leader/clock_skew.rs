@@ -1,7 +1,7 @@
 //! Clock skew: how far the clocks of masters, chunk daemons and clients are from the leader's.
 //!
-//! An offset is measured one way, when a message arrives, so it includes the message's delay. That is small against
-//! [`CLOCK_WARNING_MS`].
+//! An offset is measured one way, when a message arrives, so it includes the message's delay. That is small
+//! against [`CLOCK_WARNING_MS`].
 
 use dfs_env::Clock;
 use dfs_proto::limits::CLOCK_WARNING_MS;
@@ -11,7 +11,8 @@ use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus};
 /// The most clients that get a warning each; the others are counted.
 const CLIENTS_NAMED: usize = 5;
 
-/// How far a peer's clock, read just now, is ahead of this machine's. None: the peer does not report its clock.
+/// How far a peer's clock, read just now, is ahead of this machine's. None: the peer does not report its
+/// clock.
 pub fn offset_ms(peer_ms: u64, clock: &dyn Clock) -> Option<i64> {
     (peer_ms != 0).then(|| peer_ms.checked_signed_diff(clock.system_ms()).unwrap_or(i64::MAX))
 }

@@ -1,5 +1,5 @@
-//! The master context: settings and the Raft node, which outlive a term, and the calls that propose a command or confirm
-//! leadership.
+//! The master context: settings and the Raft node, which outlive a term, and the calls that propose a command
+//! or confirm leadership.
 
 use super::audit_settings::AuditSettings;
 use super::authority::MasterAuthority;
@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a confirmation, or the close of a session that said goodbye, may take before its peer is sent elsewhere.
+/// How long a confirmation, or the close of a session that said goodbye, may take before its peer is sent
+/// elsewhere.
 pub(crate) const RAFT_WAIT: Duration = Duration::from_secs(10);
 /// The timeout of a system command. It is long, so that a briefly stalled disk does not end the term.
 const SYSTEM_WAIT: Duration = Duration::from_secs(30);
@@ -68,7 +69,8 @@ pub struct Settings {
     pub trash: Duration,
     /// The write quorum of files that have none of their own; 0: the default of their replication factor.
     pub min_replicas: u32,
-    /// The bandwidth limit for compaction, and how long a chunk must have lost no bytes before it is compacted.
+    /// The bandwidth limit for compaction, and how long a chunk must have lost no bytes before it is
+    /// compacted.
     pub compaction_bandwidth: u64,
     pub compact_after: Duration,
     /// The bandwidth limit for each conversion between forms; 0: none.
@@ -101,7 +103,8 @@ impl MasterContext {
         self.settings.authentication == Authentication::Required
     }
 
-    /// The key for access tokens of version 2. None: authentication is off, or a chunk daemon may be too old for them.
+    /// The key for access tokens of version 2. None: authentication is off, or a chunk daemon may be too old
+    /// for them.
     pub fn token_key(&self) -> Option<ClusterKey> {
         let authority = self.authority.as_ref()?;
         let is_understood =
@@ -165,8 +168,9 @@ impl MasterContext {
         self.propose_in_turn(Box::new(command), ())
     }
 
-    /// Proposes a command and waits until it is applied. `turn` is dropped as soon as later commands can only be applied after
-    /// it. The command is boxed: thousands may be in flight, and each nested future would reserve space for a copy.
+    /// Proposes a command and waits until it is applied. `turn` is dropped as soon as later commands can only
+    /// be applied after it. The command is boxed: thousands may be in flight, and each nested future would
+    /// reserve space for a copy.
     pub async fn propose_in_turn<T>(&self, command: Box<Command>, turn: T) -> Result<Applied, NotLeading> {
         let _phase = trace::phase("raft");
         let lost = |error| {

@@ -1,4 +1,5 @@
-//! The leader's part in key management: it builds each new keyring, and first makes sure that every master can unwrap it.
+//! The leader's part in key management: it builds each new keyring, and first makes sure that every master
+//! can unwrap it.
 
 use super::NotLeading;
 use super::context::MasterContext;
@@ -32,8 +33,9 @@ impl From<KeyError> for FsError {
 
 /// Checks that a starting master has the cluster's wrapping key.
 ///
-/// After a power failure an acknowledged rotation may lie beyond the recorded commit index, while the operator has already discarded
-/// the old key. So the key of a keyring in that part of the log suffices. [`begin_term`] checks again.
+/// After a power failure an acknowledged rotation may lie beyond the recorded commit index, while the
+/// operator has already discarded the old key. So the key of a keyring in that part of the log suffices.
+/// [`begin_term`] checks again.
 pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError> {
     if keys.unlock(&*node.kv()).is_ok() {
         return Ok(());
@@ -52,7 +54,8 @@ pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError
     }
 }
 
-/// Unwraps the data keys before the leader serves, or creates the first one for a new cluster with `encrypt = true`.
+/// Unwraps the data keys before the leader serves, or creates the first one for a new cluster with
+/// `encrypt = true`.
 pub async fn begin_term(
     master: &MasterContext,
     cluster: &v1::ClusterRow,

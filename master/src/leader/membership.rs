@@ -1,4 +1,5 @@
-//! Membership upkeep on the leader: promotes learners, finishes interrupted changes, and warns about the group of masters.
+//! Membership upkeep on the leader: promotes learners, finishes interrupted changes, and warns about the
+//! group of masters.
 
 use super::state::LeaderState;
 use super::supervisor::BackgroundJob;
@@ -21,7 +22,8 @@ impl Drop for Forget {
     }
 }
 
-/// The job that finishes membership changes of earlier leaders, promotes learners that have caught up, and polls the masters' free space.
+/// The job that finishes membership changes of earlier leaders, promotes learners that have caught up, and
+/// polls the masters' free space.
 pub struct MembershipKeeper(pub Arc<LeaderState>);
 
 impl BackgroundJob for MembershipKeeper {

@@ -1,8 +1,8 @@
-//! Leadership: the state common to all of the leader's subsystems, the supervisor of background jobs, and the jobs that concern
-//! the masters themselves.
+//! Leadership: the state common to all of the leader's subsystems, the supervisor of background jobs, and the
+//! jobs that concern the masters themselves.
 //!
-//! Only the leader serves. Its in-memory state belongs to one term and is discarded with it. Streams end with their term, and
-//! their peers look for the next leader.
+//! Only the leader serves. Its in-memory state belongs to one term and is discarded with it. Streams end with
+//! their term, and their peers look for the next leader.
 
 pub(crate) mod audit_settings;
 pub(crate) mod authority;

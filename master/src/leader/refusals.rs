@@ -1,5 +1,5 @@
-//! The calls and certificates that this master has refused, until they reach the audit log. Any peer can cause them, so equal ones
-//! are merged and the number of others is bounded.
+//! The calls and certificates that this master has refused, until they reach the audit log. Any peer can
+//! cause them, so equal ones are merged and the number of others is bounded.
 
 use dfs_env::Env;
 use dfs_env::rpc::IdentifiedPeer;

@@ -1,8 +1,9 @@
-//! Replay protection for request signatures: the leader accepts each signature of an administrative request once.
+//! Replay protection for request signatures: the leader accepts each signature of an administrative request
+//! once.
 //!
-//! A signature covers the challenge of one term of one leader, so it is void for any other term or after a restart. Within a term
-//! the leader remembers used signatures until they expire. The table is bounded and keeps the newest: a signature no newer than
-//! an evicted one is refused as used.
+//! A signature covers the challenge of one term of one leader, so it is void for any other term or after a
+//! restart. Within a term the leader remembers used signatures until they expire. The table is bounded and
+//! keeps the newest: a signature no newer than an evicted one is refused as used.
 
 use bytes::Bytes;
 use dfs_proto::limits::{PROOF_MS, PROOFS_MAX};
@@ -27,7 +28,8 @@ pub enum Bad {
 }
 
 impl UsedSignatures {
-    /// Consumes a signature with timestamp `at_ms` at the leader's time `now_ms`; both in milliseconds since 1970.
+    /// Consumes a signature with timestamp `at_ms` at the leader's time `now_ms`; both in milliseconds
+    /// since 1970.
     ///
     /// # Errors
     /// The signature is outside its time window, or counts as used.

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 /// The leader state that all subsystems share.
 ///
-/// The term owns it, and each subsystem holds a reference. Only the fields behind locks change. `signatures` and the survey in `upgrades`
-/// are leaf locks: no other lock is taken while one of them is held.
+/// The term owns it, and each subsystem holds a reference. Only the fields behind locks change. `signatures`
+/// and the survey in `upgrades` are leaf locks: no other lock is taken while one of them is held.
 pub struct LeaderState {
     pub master: Arc<MasterContext>,
     /// The Raft term.

@@ -1,5 +1,5 @@
-//! The supervisor: follows Raft leadership, builds the leader's state after an election, and runs the background jobs until the
-//! term ends.
+//! The supervisor: follows Raft leadership, builds the leader's state after an election, and runs the
+//! background jobs until the term ends.
 
 use super::NotLeading;
 use super::context::MasterContext;
@@ -15,7 +15,8 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// A task that the leader runs for the whole of its term.
 pub trait BackgroundJob: Send + 'static {
-    /// Runs until the supervisor aborts it. Returning or panicking ends the term, so a job returns only when leadership is lost.
+    /// Runs until the supervisor aborts it. Returning or panicking ends the term, so a job returns only when
+    /// leadership is lost.
     fn run(self) -> impl Future<Output = ()> + Send;
 }
 
@@ -104,8 +105,8 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
             _ = stopping.changed() => true,
             () = tokio::time::sleep(RETRY), if retry => true,
             Some(end) = work.0.join_next(), if !work.0.is_empty() => {
-                // Every job runs for the whole term. This one noticed the loss of leadership first, or has a bug. Either way the
-                // term cannot continue.
+                // Every job runs for the whole term. This one noticed the loss of leadership first, or has a
+                // bug. Either way the term cannot continue.
                 if let Err(error) = end {
                     tracing::error!(%error, "a task of the leader ended");
                 }

@@ -1,5 +1,5 @@
-//! Rolling upgrades: the leader learns which feature level each master and chunk daemon supports, and raises the cluster's level when
-//! all support the newest.
+//! Rolling upgrades: the leader learns which feature level each master and chunk daemon supports, and raises
+//! the cluster's level when all support the newest.
 
 use super::context::MasterContext;
 use super::state::LeaderState;
@@ -21,7 +21,8 @@ const ANSWER: Duration = Duration::from_millis(2 * limits::MASTER_PROBE_MS);
 /// The pause between two surveys of the masters: while an upgrade is pending, and at the newest level.
 const SURVEY_PENDING: Duration = Duration::from_secs(1);
 const SURVEY: Duration = Duration::from_secs(5);
-/// How often the masters of a new cluster are asked before one that does not answer counts as old, and the pause in between.
+/// How often the masters of a new cluster are asked before one that does not answer counts as old, and the
+/// pause in between.
 const FIRST_SURVEYS: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 
@@ -146,7 +147,8 @@ fn master_blockers(members: &[Member], survey: &Survey, target: FeatureLevel) ->
     members.iter().filter_map(blocker).collect()
 }
 
-/// One line for each master and registered chunk daemon that prevents an upgrade to the newest level, by the last survey.
+/// One line for each master and registered chunk daemon that prevents an upgrade to the newest level, by the
+/// last survey.
 pub fn blockers(leader: &LeaderState, daemons: impl FnOnce() -> Vec<NodeStatus>) -> Vec<String> {
     let survey = leader.upgrades.survey().clone();
     blockers_by(leader, &survey, daemons)
@@ -201,8 +203,8 @@ pub async fn raise(
     Ok(UpgradeReply { previous_level: previous.get(), level: target.get() })
 }
 
-/// Refuses to add a master that is too old for the cluster. One that cannot be asked is left to the Raft probe that follows, which such
-/// a master cannot answer either.
+/// Refuses to add a master that is too old for the cluster. One that cannot be asked is left to the Raft
+/// probe that follows, which such a master cannot answer either.
 pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(), Status> {
     let level = master.level().map_err(internal)?;
     if level > FeatureLevel::V1

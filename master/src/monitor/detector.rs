@@ -1,4 +1,5 @@
-//! Intrusion detection: the rules that turn audit records into alerts. No I/O. `docs/operations/audit.md` states them for operators.
+//! Intrusion detection: the rules that turn audit records into alerts. No I/O. `docs/operations/audit.md`
+//! states them for operators.
 
 use crate::leader::audit_settings::AuditSettings;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED};

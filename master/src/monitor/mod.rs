@@ -1,4 +1,5 @@
-//! Monitoring on the leader: audit records of what changes nothing, the log's retention, intrusion alerts, and `dfs top`.
+//! Monitoring on the leader: audit records of what changes nothing, the log's retention, intrusion alerts,
+//! and `dfs top`.
 
 mod alerts;
 mod detector;

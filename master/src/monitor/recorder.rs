@@ -1,7 +1,8 @@
-//! The job that appends the leader's own audit records: denials, opens, failed authentications and admin commands.
+//! The job that appends the leader's own audit records: denials, opens, failed authentications and admin
+//! commands.
 //!
-//! A request is answered only once its record is committed. A client resends an unanswered request after a failover, so a new leader
-//! reads the request ids at the end of the log, and does not record them again.
+//! A request is answered only once its record is committed. A client resends an unanswered request after a
+//! failover, so a new leader reads the request ids at the end of the log, and does not record them again.
 
 use super::Monitor;
 use crate::chunks::job_error::JobError;
@@ -41,13 +42,14 @@ impl Queue {
 }
 
 impl Monitor {
-    /// Appends records and waits until they are committed. While the masters' disks are full they are only counted, so that reads
-    /// and repairs go on.
+    /// Appends records and waits until they are committed. While the masters' disks are full they are only
+    /// counted, so that reads and repairs go on.
     pub async fn record(&self, records: Vec<AuditRecord>) -> Result<(), NotLeading> {
         if records.is_empty() || !self.is_recording() {
             return Ok(());
         }
-        // A stream is not polled while its client does not read. Waiting there would keep places of the queue from all other callers.
+        // A stream is not polled while its client does not read. Waiting there would keep places of the queue
+        // from all other callers.
         let mut task = JoinSet::new();
         let sender = self.queue.sender.clone();
         task.spawn(async move {

@@ -1,4 +1,5 @@
-//! The observer of one session stream: times each request, counts it for `dfs top`, and decides whether the leader must record it.
+//! The observer of one session stream: times each request, counts it for `dfs top`, and decides whether the
+//! leader must record it.
 
 use super::Monitor;
 use super::recorder::BATCH;
@@ -88,7 +89,8 @@ impl RequestObserver {
         }
     }
 
-    /// Refuses a change if an alert has made the identity read-only. One that was applied before gets its stored response.
+    /// Refuses a change if an alert has made the identity read-only. One that was applied before gets its
+    /// stored response.
     pub fn admit(&self, op: &request::Op, seq: u64, earlier: &[v1::EarlierSession]) -> FsResult<()> {
         let changes = match op {
             request::Op::Mutation(v1::Mutation { op: Some(op) }) => match op {
@@ -116,7 +118,8 @@ impl RequestObserver {
         Ok(())
     }
 
-    /// Begins to observe a request. None: a different pending request has its sequence number, so their responses could be confused.
+    /// Begins to observe a request. None: a different pending request has its sequence number, so their
+    /// responses could be confused.
     pub fn begin(&mut self, request: &mut v1::Request, cred: &Cred) -> Option<Span> {
         // Every response ends one observation, so a request without an operation needs one too.
         let mut unknown = request::Op::Hold(v1::Hold::default());
@@ -156,7 +159,8 @@ impl RequestObserver {
         }
     }
 
-    /// Ends the observation of a request. Returns the record that must be committed before the response is sent.
+    /// Ends the observation of a request. Returns the record that must be committed before the response is
+    /// sent.
     pub fn end(&mut self, reply: &v1::Reply) -> Option<AuditRecord> {
         let key = *self.pending.range((reply.seq, 0)..=(reply.seq, u64::MAX)).next()?.0;
         let request = self.pending.remove(&key)?;

@@ -13,7 +13,8 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most other sessions that may be waiting for a directory when one asks for its write lease. More are faster in shared mode.
+/// The most other sessions that may be waiting for a directory when one asks for its write lease. More are
+/// faster in shared mode.
 const CONTENDERS_MAX: usize = 3;
 /// How long a listing waits for the leases of its entries.
 const RECALL_WAIT: Duration = Duration::from_millis(250);
@@ -97,7 +98,8 @@ pub fn recalls_entries(query: &Query) -> bool {
     matches!(query.op, Some(query::Op::ReadDir(v1::ReadDir { take: true, recall: true, .. })))
 }
 
-/// Recalls the leases on a page of files at once, and then answers the listing, which grants them to this session.
+/// Recalls the leases on a page of files at once, and then answers the listing, which grants them to this
+/// session.
 pub async fn take_entries(link: Arc<SessionLink>, read: Read) -> Result<Done, NotLeading> {
     if let Some(files) = idle_files(&link, &read)
         && let Ok(claim) = tokio::time::timeout(RECALL_WAIT, recall_guard::exclude(&link, files)).await

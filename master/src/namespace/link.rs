@@ -64,8 +64,8 @@ impl SessionLink {
         Confinement { namespace: &self.namespace, session: self.session, rule: &self.rule }
     }
 
-    /// The user behind a mutation. A client commits buffered data on its own behalf, so that is the user who opened the file.
-    /// None: several users have.
+    /// The user behind a mutation. A client commits buffered data on its own behalf, so that is the user who
+    /// opened the file. None: several users have.
     pub fn author(&self, op: &mutation::Op, cred: &Cred) -> Option<u32> {
         match op {
             mutation::Op::Commit(commit) if commit.set.is_none() => {

@@ -1,11 +1,12 @@
-//! The namespace service: client sessions, mutations and queries, and the leases, open files and locks that sessions hold.
+//! The namespace service: client sessions, mutations and queries, and the leases, open files and locks that
+//! sessions hold.
 //!
-//! What sessions hold is in the leader's memory, not in the Raft log. A client reclaims it when it attaches to a new leader.
-//! Until every session that existed at the election has done so or has expired, the leader grants and frees nothing that a later
-//! reclaim could contradict. This is the *reclaim gate* (`state.rs`).
+//! What sessions hold is in the leader's memory, not in the Raft log. A client reclaims it when it attaches
+//! to a new leader. Until every session that existed at the election has done so or has expired, the leader
+//! grants and frees nothing that a later reclaim could contradict. This is the *reclaim gate* (`state.rs`).
 //!
-//! The lease, lock and open tables are pure: their methods take events and return the consequences. `tables.rs` keeps one of each
-//! per term, behind one mutex.
+//! The lease, lock and open tables are pure: their methods take events and return the consequences.
+//! `tables.rs` keeps one of each per term, behind one mutex.
 
 pub(crate) mod confinement;
 pub(crate) mod dormancy;

@@ -1,8 +1,8 @@
 //! The open file table: which session has which inode open, and which orphans may be freed.
 //!
-//! An inode whose last name is gone is an *orphan*. It exists while any session holds it open. The leader counts opens in memory;
-//! they outlast the return of a lease. An orphan that is not open is *queued*, then *reaping* while the command that frees it is
-//! in flight.
+//! An inode whose last name is gone is an *orphan*. It exists while any session holds it open. The leader
+//! counts opens in memory; they outlast the return of a lease. An orphan that is not open is *queued*, then
+//! *reaping* while the command that frees it is in flight.
 //!
 //! ```text
 //!  named ──last name gone──▶ orphan, open ──last close──▶ queued ──▶ reaping ──▶ gone
@@ -13,9 +13,10 @@
 //! A queued orphan that a dormant session may have open is *held* instead of reaped, until such a session
 //! ends or the cluster is full.
 //!
-//! Two races shape the table. An Open is counted *before* it reads the inode, so either the reap sees the count or the Open sees
-//! the reap. A Create that opens learns its inode only from its result. It takes a [`Ticket`] before it is proposed, and an
-//! orphan queued meanwhile waits until every Create that could refer to it has ended.
+//! Two races shape the table. An Open is counted *before* it reads the inode, so either the reap sees the
+//! count or the Open sees the reap. A Create that opens learns its inode only from its result. It takes a
+//! [`Ticket`] before it is proposed, and an orphan queued meanwhile waits until every Create that could refer
+//! to it has ended.
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -120,8 +121,9 @@ impl OpenTable {
         true
     }
 
-    /// Replaces all opens of a session with those that its client reclaims. An open whose response the client never got is not in
-    /// the list, and is counted when the request is resent. Inodes being freed are left out. Earlier access modes are kept.
+    /// Replaces all opens of a session with those that its client reclaims. An open whose response the client
+    /// never got is not in the list, and is counted when the request is resent. Inodes being freed are left
+    /// out. Earlier access modes are kept.
     pub fn assert_held(
         &mut self,
         session: SessionId,

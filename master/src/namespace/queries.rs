@@ -1,5 +1,5 @@
-//! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and grants
-//! leases on what it returns.
+//! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and
+//! grants leases on what it returns.
 
 use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, opened};
@@ -27,13 +27,16 @@ use tokio::sync::watch;
 const OPEN_SLICES: u32 = 16;
 /// The timeout of a getattr callback. After it, the holder's write lease is recalled.
 const ASK_WAIT: Duration = Duration::from_secs(1);
-/// The most callbacks for one query. A callback is repeated if the holder's response predates an earlier commit.
+/// The most callbacks for one query. A callback is repeated if the holder's response predates an earlier
+/// commit.
 const ASKS: usize = 4;
-/// The most reads of the state while other sessions change the queried inode. After that the query makes a claim.
+/// The most reads of the state while other sessions change the queried inode. After that the query makes a
+/// claim.
 const LOOKS: usize = 4;
 /// Queries answered before the task yields.
 const READS_IN_A_ROW: usize = 64;
-/// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than `HINT_WAIT`.
+/// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than
+/// `HINT_WAIT`.
 const UNHINTED: usize = 8;
 const HINT_WAIT: Duration = Duration::from_secs(1);
 /// How long a report of usage or trash waits for the changes that clients buffer.
@@ -53,8 +56,8 @@ pub enum ReadOp {
     Hold(hold::Op),
 }
 
-/// Answers the queries of one frame after a single leadership confirmation. From then on the applied state holds every change
-/// that was acknowledged before they arrived.
+/// Answers the queries of one frame after a single leadership confirmation. From then on the applied state
+/// holds every change that was acknowledged before they arrived.
 pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotLeading> {
     // An Open is counted before it reads the inode; see `namespace/opens.rs`.
     let mut opens = reads.iter().map(|read| Opening::begin(&link, read)).collect::<Vec<_>>();
@@ -159,7 +162,8 @@ fn reads_only_attributes(read: &Read, ino: InodeNo) -> bool {
     }
 }
 
-/// Answers with a directory page once its entries can be leased. Otherwise the client would look up each entry again.
+/// Answers with a directory page once its entries can be leased. Otherwise the client would look up each
+/// entry again.
 async fn read_when_hinted(
     link: Arc<SessionLink>,
     read: Read,
@@ -179,8 +183,9 @@ async fn read_when_hinted(
     }
 }
 
-/// Answers through a getattr callback: the attributes including the holder's buffered changes, or the xattrs once the holder's
-/// asynchronous operations are applied. None: the holder does not respond, or may buffer something that affects the result.
+/// Answers through a getattr callback: the attributes including the holder's buffered changes, or the xattrs
+/// once the holder's asynchronous operations are applied. None: the holder does not respond, or may buffer
+/// something that affects the result.
 async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
     let ReadOp::Query(query) = &read.op else { return None };
     let _phase = read.span.phase("getattr_callback");
@@ -251,9 +256,9 @@ fn look(
     }
 }
 
-/// Answers a query unless another session buffers changes that affect it, and returns the clock of the read. A holder may commit
-/// and return its lease between the read of the state and the check of the leases; the inode then shows as changed since the
-/// clock.
+/// Answers a query unless another session buffers changes that affect it, and returns the clock of the read.
+/// A holder may commit and return its lease between the read of the state and the check of the leases; the
+/// inode then shows as changed since the clock.
 fn query_if_current(
     link: &SessionLink,
     cred: &Cred,
@@ -282,8 +287,9 @@ fn query_if_current(
     }
 }
 
-/// Answers a query. Also returns a directory whose entries affect the result and that another session may change asynchronously.
-/// The leases are checked before the state is read: a session that has returned its lease has had all its operations applied.
+/// Answers a query. Also returns a directory whose entries affect the result and that another session may
+/// change asynchronously. The leases are checked before the state is read: a session that has returned its
+/// lease has had all its operations applied.
 fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
     let dirs = || match &query.op {
         Some(op) => state::names_shown(&*link.namespace.kv(), link.rule.root(), op),
@@ -368,8 +374,8 @@ fn add_tokens(link: &SessionLink, query: &Query, answer: &mut Answer) {
     }
 }
 
-/// Grants leases on the inodes in a response, except where other sessions hold write leases. With `WaitPolicy::ForHints`, a
-/// directory page is deferred if many of its entries only lack a lease hint.
+/// Grants leases on the inodes in a response, except where other sessions hold write leases. With
+/// `WaitPolicy::ForHints`, a directory page is deferred if many of its entries only lack a lease hint.
 fn lease_returned_inodes(
     link: &SessionLink,
     query: &Query,
@@ -434,7 +440,8 @@ fn lease_returned_inodes(
             return Err(Unready::Unhinted(noted));
         }
     }
-    // Another session that reads the directory first recalls its lease, and with it the leases on its entries.
+    // Another session that reads the directory first recalls its lease, and with it the leases on its
+    // entries.
     let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
     let owns_directory = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
     let mut grant = |ino: &InodeNo| {
@@ -565,8 +572,8 @@ impl Opening {
         Ok(Shown { answer, seen, leases })
     }
 
-    /// Small-file readahead: returns the layouts of neighbouring files that the session holds leases on, and the leases granted
-    /// here. Leases granted earlier are sent with their own responses.
+    /// Small-file readahead: returns the layouts of neighbouring files that the session holds leases on, and
+    /// the leases granted here. Leases granted earlier are sent with their own responses.
     fn prefetch_layouts(&self, cred: &Cred, seen: Clock) -> (Vec<v1::Layout>, Vec<InodeNo>) {
         let link = &self.link;
         let session = self.link.session;

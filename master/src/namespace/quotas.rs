@@ -1,8 +1,10 @@
-//! Quota credit: makes a client fail a call with EDQUOT, instead of acknowledging a change that the state machine will refuse.
+//! Quota credit: makes a client fail a call with EDQUOT, instead of acknowledging a change that the state
+//! machine will refuse.
 //!
-//! Far from its limits a quota costs nothing. It is *near* once the clients could buffer what it leaves. The leader then recalls the
-//! write leases below it and stops granting them unasked. Names are thus created synchronously, and each write lease on a file comes
-//! with *credit*: a size up to which the file may grow. The leader reserves that space for as long as the lease lasts.
+//! Far from its limits a quota costs nothing. It is *near* once the clients could buffer what it leaves. The
+//! leader then recalls the write leases below it and stops granting them unasked. Names are thus created
+//! synchronously, and each write lease on a file comes with *credit*: a size up to which the file may grow.
+//! The leader reserves that space for as long as the lease lasts.
 
 use super::leases::table::Kind;
 use super::link::SessionLink;
@@ -42,7 +44,8 @@ struct Credit {
     limits: Vec<Limit>,
 }
 
-/// The quota state of one term. After an election, the state machine alone covers the credit that clients still hold.
+/// The quota state of one term. After an election, the state machine alone covers the credit that clients
+/// still hold.
 #[derive(Default)]
 pub struct Quotas {
     /// Taken before `near` and the session tables.
@@ -92,7 +95,8 @@ fn limits(namespace: &Namespace, ino: InodeNo) -> Vec<Limit> {
         .unwrap_or_default()
 }
 
-/// Whether a quota above an inode is near. Starts to recall the write leases below one that has just become so.
+/// Whether a quota above an inode is near. Starts to recall the write leases below one that has just become
+/// so.
 pub fn is_near(namespace: &Arc<Namespace>, ino: InodeNo) -> bool {
     check(namespace, ino, false)
 }
@@ -136,7 +140,8 @@ pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
     is_near(&link.namespace, ino).then(|| reserve(link, ino, None).unwrap_or(0))
 }
 
-/// Reserves a size for a file. `wanted`: the least that helps; None: the lease is new. The error lists the files whose credit is in the way.
+/// Reserves a size for a file. `wanted`: the least that helps; None: the lease is new. The error lists the
+/// files whose credit is in the way.
 fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64, Vec<InodeNo>> {
     let namespace = &link.namespace;
     let kv = link.namespace.kv();

@@ -1,4 +1,5 @@
-//! Claims: guards that recall conflicting leases on inodes and keep new ones from being granted while they live.
+//! Claims: guards that recall conflicting leases on inodes and keep new ones from being granted while they
+//! live.
 
 use super::leases::table::{ClaimId, Kind, What};
 use super::link::SessionLink;
@@ -53,7 +54,8 @@ impl Drop for Claim {
     }
 }
 
-/// Waits until no other session buffers changes of an inode. None can start to while the returned claim lives.
+/// Waits until no other session buffers changes of an inode. None can start to while the returned claim
+/// lives.
 pub async fn see(link: &SessionLink, ino: InodeNo) -> Result<Claim, NotLeading> {
     Claim::of(&link.namespace, link.session, What::See, vec![ino]).await
 }
@@ -63,7 +65,8 @@ pub async fn take(link: &SessionLink, ino: InodeNo, kind: Kind) -> Result<(), No
     Claim::of(&link.namespace, link.session, What::Take(kind), vec![ino]).await.map(drop)
 }
 
-/// Waits until no other session has a lease on these inodes. Each has its own claim, because a waiting claim is checked in full at every return.
+/// Waits until no other session has a lease on these inodes. Each has its own claim, because a waiting claim
+/// is checked in full at every return.
 pub async fn exclude(link: &SessionLink, inos: Vec<InodeNo>) -> Result<Vec<Claim>, NotLeading> {
     try_join_all(inos.into_iter().map(|ino| Claim::of(&link.namespace, link.session, What::Names, vec![ino])))
         .await

@@ -1,4 +1,5 @@
-//! The leader's namespace state: the session tables, the reclaim gate, and the opening and closing of sessions.
+//! The leader's namespace state: the session tables, the reclaim gate, and the opening and closing of
+//! sessions.
 
 use super::dormancy::DormantSessions;
 use super::leases::table::{Kind, LeaseHints};
@@ -32,7 +33,8 @@ pub enum Answers {
 /// The session tables behind their lock, and the reclaim gate. Chunk management sees it as a [`SessionView`].
 pub struct SessionState {
     tables: Mutex<SessionTables>,
-    /// The reclaim gate: true once every session from before the election has reclaimed its state or has ended.
+    /// The reclaim gate: true once every session from before the election has reclaimed its state or has
+    /// ended.
     reclaimed: watch::Sender<bool>,
 }
 
@@ -82,8 +84,9 @@ impl SessionView for SessionState {
 ///
 /// The term owns it. Each client stream and each namespace job holds a reference.
 ///
-/// Lock order: the session tables come first and are never held across an await. The only lock taken under them is that of the
-/// chunk queue, when a session is closed. Chunk management holds none of its locks when it calls [`SessionView`].
+/// Lock order: the session tables come first and are never held across an await. The only lock taken under
+/// them is that of the chunk queue, when a session is closed. Chunk management holds none of its locks when
+/// it calls [`SessionView`].
 pub struct Namespace {
     pub leader: Arc<LeaderState>,
     /// Places and locates chunks, and seals those of ended sessions.
@@ -177,9 +180,9 @@ impl Namespace {
         Ok(())
     }
 
-    /// Ends a session for good: releases its opens and locks, and queues the seals of its open chunks. If the command is refused
-    /// (the masters' disks are full), the session stays but cannot be attached. The close is retried once it has been silent long
-    /// enough.
+    /// Ends a session for good: releases its opens and locks, and queues the seals of its open chunks. If the
+    /// command is refused (the masters' disks are full), the session stays but cannot be attached. The close
+    /// is retried once it has been silent long enough.
     pub async fn close_session(&self, id: SessionId, answers: Answers) -> Result<(), NotLeading> {
         let begins = self.tables().begin_closing(id);
         self.finish_closing(id, close_command(id, answers), begins).await

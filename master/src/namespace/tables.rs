@@ -24,8 +24,8 @@ const LEASES_MAX: usize = 2_000_000;
 
 /// The tables of what sessions hold, all behind the one mutex that `Namespace::tables` takes.
 ///
-/// One lock covers them because a grant, a recall or the end of a session changes several tables atomically. It is never held
-/// across an await. No method takes another lock: waiters are woken through channels.
+/// One lock covers them because a grant, a recall or the end of a session changes several tables atomically.
+/// It is never held across an await. No method takes another lock: waiters are woken through channels.
 pub(crate) struct SessionTables {
     pub sessions: BTreeMap<SessionId, Session>,
     pub leases: LeaseTable,
@@ -72,14 +72,14 @@ impl SessionTables {
         }
     }
 
-    /// Attaches a stream to a session. Returns the stream's generation, and a receiver that signals its replacement. None: the
-    /// session is unknown, fenced or being closed.
+    /// Attaches a stream to a session. Returns the stream's generation, and a receiver that signals its
+    /// replacement. None: the session is unknown, fenced or being closed.
     pub fn attach(&mut self, id: SessionId, now: Duration) -> Option<(u64, watch::Receiver<u64>)> {
         self.sessions.get(&id).filter(|session| session.is_attachable())?;
         // The old stream cannot deliver the results that it waits for. The client resends those requests.
         self.leases.end_waiting(id, now);
-        // Dispatch first: a `Take` of another session that has just passed is no longer a claim, and its task must still be
-        // woken.
+        // Dispatch first: a `Take` of another session that has just passed is no longer a claim, and its task
+        // must still be woken.
         self.dispatch();
         self.end_claimants();
         let session = self.sessions.get_mut(&id)?;
@@ -119,8 +119,8 @@ impl SessionTables {
         }
     }
 
-    /// Stops accepting anything from a session. It ends once its client can no longer assume that it holds anything. False: there
-    /// is no such session.
+    /// Stops accepting anything from a session. It ends once its client can no longer assume that it holds
+    /// anything. False: there is no such session.
     pub fn fence(&mut self, id: SessionId) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         if !session.fenced {
@@ -145,7 +145,8 @@ impl SessionTables {
         self.unclaimed.contains(&id)
     }
 
-    /// Replaces a session's opens, locks and leases with those that its client reclaims. True: no session is left to reclaim.
+    /// Replaces a session's opens, locks and leases with those that its client reclaims. True: no session is
+    /// left to reclaim.
     pub fn assert_held(
         &mut self,
         id: SessionId,
@@ -187,7 +188,8 @@ impl SessionTables {
         Some(self.begin_closing(id))
     }
 
-    /// Releases everything that a session held, after Raft has closed it. True: no session is left to reclaim.
+    /// Releases everything that a session held, after Raft has closed it. True: no session is left to
+    /// reclaim.
     pub fn end_session(&mut self, id: SessionId, now: Duration) -> bool {
         if self.sessions.remove(&id).is_some_and(|session| session.evicted) {
             // The eviction may have come while its record was being logged.
@@ -224,7 +226,8 @@ impl SessionTables {
         }
     }
 
-    /// Whether a file's locks may be delegated to a session. Any other session that wants a lock claims the file first.
+    /// Whether a file's locks may be delegated to a session. Any other session that wants a lock claims the
+    /// file first.
     #[must_use]
     pub fn may_delegate_locks(&self, ino: InodeNo, session: SessionId) -> bool {
         self.leases.held(session, ino) == Some(Kind::Write)
@@ -232,8 +235,8 @@ impl SessionTables {
             && self.dormant.have_no_locks_on(ino)
     }
 
-    /// Records a Create with `open` that lost its stream before its response. It may still be applied, and its client may resend
-    /// it. So no orphan that it could refer to is freed until `release_abandoned`.
+    /// Records a Create with `open` that lost its stream before its response. It may still be applied, and
+    /// its client may resend it. So no orphan that it could refer to is freed until `release_abandoned`.
     pub fn abandon(&mut self, ticket: Ticket, now: Duration) {
         self.abandoned.push_back((ticket, now));
     }
@@ -285,7 +288,8 @@ impl SessionTables {
         let Actions { passed, recalls, notes } = self.leases.take_actions();
         for id in passed {
             if let Some(sender) = self.claimants.remove(&id) {
-                // A cancelled waiter ends its change itself. If it took a lease, its client omits that lease when it reclaims.
+                // A cancelled waiter ends its change itself. If it took a lease, its client omits that lease
+                // when it reclaims.
                 let _gone = sender.send(());
             }
         }
@@ -302,15 +306,15 @@ impl SessionTables {
         }
     }
 
-    /// Scans this many leases and returns the hints for the log to remove; [`SessionTables::noted`] follows. None: the scan is
-    /// complete.
+    /// Scans this many leases and returns the hints for the log to remove; [`SessionTables::noted`] follows.
+    /// None: the scan is complete.
     pub fn take_unused_hints(&mut self, leases: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         self.hints.forgetting = self.leases.take_unused(leases)?;
         Some(self.hints.forgetting.clone())
     }
 
-    /// Restores the hints of the `kept` buckets, which the log will not remove. Otherwise the leader would lose track of them and
-    /// could never remove them. Returns the other hints.
+    /// Restores the hints of the `kept` buckets, which the log will not remove. Otherwise the leader would
+    /// lose track of them and could never remove them. Returns the other hints.
     pub fn keep_hints(&mut self, kept: &HintBuckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
         let all = std::mem::take(&mut self.hints.forgetting);
         let (kept, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(.., bucket)| kept.has(*bucket));
@@ -342,7 +346,8 @@ impl SessionTables {
         self.dispatch();
     }
 
-    /// Sends a getattr callback to the holder of an inode's write lease. None: no other session is known to hold it.
+    /// Sends a getattr callback to the holder of an inode's write lease. None: no other session is known to
+    /// hold it.
     pub fn ask(
         &mut self,
         session: SessionId,

@@ -1,11 +1,15 @@
-//! The write barrier: makes the applied state of a directory tree equal to what programs saw at one instant, until a command is applied.
+//! The write barrier: makes the applied state of a directory tree equal to what programs saw at one instant,
+//! until a command is applied.
 //!
-//! * **Idle cluster.** Each session that may write confirms that it buffers nothing. If no change arrived meanwhile, nothing was
-//!   buffered when the leader asked. All mutations then wait for the one command, and no lease is recalled.
-//! * **Otherwise** the leader recalls the write leases in the tree until none is left. Responses grant no new ones meanwhile. An
-//!   operation that could bring one into the tree, or that changes it in steps, needs a [`Pass`].
+//! * **Idle cluster.** Each session that may write confirms that it buffers nothing. If no change arrived
+//!   meanwhile, nothing was buffered when the leader asked. All mutations then wait for the one command, and
+//!   no lease is recalled.
+//! * **Otherwise** the leader recalls the write leases in the tree until none is left. Responses grant no new
+//!   ones meanwhile. An operation that could bring one into the tree, or that changes it in steps, needs a
+//!   [`Pass`].
 //!
-//! One barrier exists at a time. An attempt that stalls lets the waiting writers through, since the recall may depend on one of them.
+//! One barrier exists at a time. An attempt that stalls lets the waiting writers through, since the recall
+//! may depend on one of them.
 
 use super::recall_guard::Claim;
 use super::state::Namespace;
@@ -23,7 +27,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
-/// How long one attempt may block writers, the pause after it, and the bound on all attempts, which outlasts a dead client's session.
+/// How long one attempt may block writers, the pause after it, and the bound on all attempts, which outlasts
+/// a dead client's session.
 const ATTEMPT: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_secs(2);
 const TOTAL: Duration = Duration::from_secs(50);
@@ -228,7 +233,8 @@ pub async fn recall(namespace: &Arc<Namespace>, inos: Vec<InodeNo>) -> Result<()
     futures::stream::iter(inos).map(Ok).try_for_each_concurrent(BATCH, flush).await
 }
 
-/// Gives all sessions `patience` to write back what they buffer. True: each has confirmed that it buffers nothing.
+/// Gives all sessions `patience` to write back what they buffer. True: each has confirmed that it buffers
+/// nothing.
 pub async fn write_back(namespace: &Namespace, patience: Duration) -> bool {
     let callbacks: Vec<_> = {
         let mut tables = namespace.tables();

@@ -1,4 +1,5 @@
-//! Checkpointing: writes a checkpoint when one is due, while entries continue to be applied, and then purges the log.
+//! Checkpointing: writes a checkpoint when one is due, while entries continue to be applied, and then purges
+//! the log.
 
 use super::log::LogStore;
 use super::replica::ReplicaState;
@@ -17,8 +18,9 @@ use tokio::time::timeout;
 /// How often free space is rechecked while a checkpoint waits for it.
 const SPACE_RECHECK: Duration = Duration::from_secs(10);
 
-/// Writes a checkpoint at startup if the log would begin after the newest one, since followers could not catch up then. That
-/// happens if the log lost entries that the state store kept, or if the newest checkpoint came from a leader and is damaged.
+/// Writes a checkpoint at startup if the log would begin after the newest one, since followers could not
+/// catch up then. That happens if the log lost entries that the state store kept, or if the newest checkpoint
+/// came from a leader and is damaged.
 pub(super) async fn snapshot_what_the_log_lacks(
     log: &LogStore,
     shared: &Arc<ReplicaState>,
@@ -64,8 +66,8 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
             tracing::debug!(%error, "the checkpoint failed");
             return;
         }
-        // Raft ignores a trigger while it writes a checkpoint, so the next one may be too old. A failed checkpoint is not retried
-        // until another is due.
+        // Raft ignores a trigger while it writes a checkpoint, so the next one may be too old. A failed
+        // checkpoint is not retried until another is due.
         tokio::select! {
             biased;
             _ = due.changed() => {}
@@ -87,8 +89,8 @@ pub(super) async fn purge(raft: Raft, mut upto: watch::Receiver<Option<u64>>) {
     }
 }
 
-/// Reading a piece of a checkpoint blocks the state machine. So while entries arrive, the builder pauses after each piece for
-/// this multiple of the time that the piece took, at most [`LONGEST_PAUSE`].
+/// Reading a piece of a checkpoint blocks the state machine. So while entries arrive, the builder pauses
+/// after each piece for this multiple of the time that the piece took, at most [`LONGEST_PAUSE`].
 const PAUSE_FACTOR: u32 = 3;
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -173,7 +175,8 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let built = match self.build().await {
             Ok(Some(kept)) => Ok(Some(kept)),
             Ok(None) => self.shared.newest(),
-            // Another process has filled the disk meanwhile. The log is intact, so a later checkpoint can succeed.
+            // Another process has filled the disk meanwhile. The log is intact, so a later checkpoint can
+            // succeed.
             Err(error) if is_full(&error) => {
                 tracing::error!(%error, "skipping the checkpoint because the disk is full: free space on it");
                 self.shared.newest()

@@ -1,7 +1,8 @@
 //! The Raft codec: the encoding of entries, votes and the messages between masters.
 //!
-//! Everything is protobuf, and field numbers are never reused, so fields can be added. The leader encodes the payload of a normal
-//! entry once; from there on it travels as bytes. `storage/raft_meta.rs` has the rows that the state store and checkpoints share.
+//! Everything is protobuf, and field numbers are never reused, so fields can be added. The leader encodes the
+//! payload of a normal entry once; from there on it travels as bytes. `storage/raft_meta.rs` has the rows
+//! that the state store and checkpoints share.
 
 use super::types::{self, Entry, Payload};
 use crate::storage::files::invalid;
@@ -99,7 +100,8 @@ pub struct AppendRow {
     pub mark: Option<MarkRow>,
 }
 
-/// What a master is known to have acknowledged (`voter/high_water_marks.rs`). The first release neither sends nor reads it.
+/// What a master is known to have acknowledged (`voter/high_water_marks.rs`). The first release neither sends
+/// nor reads it.
 #[derive(Clone, PartialEq, Message)]
 pub struct MarkRow {
     #[prost(message, optional, tag = "1")]
@@ -150,7 +152,8 @@ pub struct VotedRow {
     /// The candidate was removed from the group.
     #[prost(bool, tag = "4")]
     pub removed: bool,
-    /// In the answer to a query (`transport/log_position.rs`): the sender is joining, and its mark of the receiver.
+    /// In the answer to a query (`transport/log_position.rs`): the sender is joining, and its mark of the
+    /// receiver.
     #[prost(bool, tag = "5")]
     pub joining: bool,
     #[prost(message, optional, tag = "6")]
@@ -188,7 +191,8 @@ pub struct ProbedRow {
     /// It has not caught up and does not vote yet.
     #[prost(bool, tag = "3")]
     pub joining: bool,
-    /// The address of master `about` in the responder's configuration; empty: it uses the address in the membership.
+    /// The address of master `about` in the responder's configuration; empty: it uses the address in the
+    /// membership.
     #[prost(string, tag = "4")]
     pub looks_at: String,
     /// Its disk has too little free space for mutations.

@@ -1,4 +1,5 @@
-//! The leader lease: after a majority has confirmed the leader, reads need no further round for a moment (ADR 16).
+//! The leader lease: after a majority has confirmed the leader, reads need no further round for a moment (ADR
+//! 16).
 //!
 //! A follower that has answered a heartbeat or an append neither votes nor campaigns for its election
 //! timeout, also across a restart. So no other leader can exist until then, unless this master helps: by its
@@ -12,7 +13,8 @@ use dfs_env::defect::{self, Defect};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Half of the shortest `raft_election_ms` that any release accepts, so it does not depend on the followers' settings.
+/// Half of the shortest `raft_election_ms` that any release accepts, so it does not depend on the followers'
+/// settings.
 const LENGTH: Duration = Duration::from_millis(10);
 
 /// Waits until every round that has begun so far is too old for a lease. A lease that is valid afterwards

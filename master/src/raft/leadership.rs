@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 
 /// Between two attempts to confirm a new leader or to reach the other masters of a new cluster.
 const RETRY: Duration = Duration::from_millis(50);
-/// A leader stops reporting leadership when no majority has responded for this long. The others have elected another by then.
+/// A leader stops reporting leadership when no majority has responded for this long. The others have elected
+/// another by then.
 const MAJORITY_LOST: Duration = Duration::from_secs(3);
 
 /// The leadership that the rest of the master sees.
@@ -66,7 +67,8 @@ impl LeadershipWatcher {
         loop {
             let seen = metrics.borrow_and_update().clone();
             let membership = seen.membership_config.membership();
-            // A learner may become a voter before this task notices, so a master with a learner is not the sole voter.
+            // A learner may become a voter before this task notices, so a master with a learner is not the
+            // sole voter.
             let mut nodes = membership.nodes().map(|(id, _)| *id);
             self.sole_voter.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
             let leader = seen
@@ -121,9 +123,10 @@ impl LeadershipWatcher {
         self.fails.send_replace(Some(reason));
     }
 
-    /// Waits until a majority has confirmed this leader and its whole log is applied. None of that log can be lost any more, and
-    /// it includes everything that this or an earlier leader may have acknowledged. Confirmation alone is not enough for a leader
-    /// that restarted in its old term: it learns that term's commit index only from the followers' responses.
+    /// Waits until a majority has confirmed this leader and its whole log is applied. None of that log can be
+    /// lost any more, and it includes everything that this or an earlier leader may have acknowledged.
+    /// Confirmation alone is not enough for a leader that restarted in its old term: it learns that term's
+    /// commit index only from the followers' responses.
     async fn take_office(&self) -> Result<(), RaftError<u64, CheckIsLeaderError<u64, BasicNode>>> {
         let last = self.raft.metrics().borrow().last_log_index;
         self.raft.ensure_linearizable().await?;

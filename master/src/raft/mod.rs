@@ -1,12 +1,12 @@
 //! Consensus: the replicated log and its application to the state store, built on openraft.
 //!
-//! The rest of the master uses [`Node`] to propose commands, to wait until reads are linearizable, and to watch leadership.
-//! Commands are opaque here; `commands.rs` in the crate's root interprets them.
+//! The rest of the master uses [`Node`] to propose commands, to wait until reads are linearizable, and to
+//! watch leadership. Commands are opaque here; `commands.rs` in the crate's root interprets them.
 //!
-//! `log/` persists entries and votes. `state_machine.rs` applies entries to the local replica (`replica.rs`), and
-//! `checkpointer.rs` bounds the log. `transport/` sends messages and `service/` receives them. `startup.rs` and `replay.rs`
-//! reconcile the storage at a start. `voter/` and `membership/` change the group and keep a master that has lost data out of
-//! quorums.
+//! `log/` persists entries and votes. `state_machine.rs` applies entries to the local replica (`replica.rs`),
+//! and `checkpointer.rs` bounds the log. `transport/` sends messages and `service/` receives them.
+//! `startup.rs` and `replay.rs` reconcile the storage at a start. `voter/` and `membership/` change the group
+//! and keep a master that has lost data out of quorums.
 //!
 //! What openraft calls a snapshot is a *checkpoint* in this crate.
 

@@ -1,4 +1,5 @@
-//! The Raft node: starts and stops consensus on one master, and is the interface for proposals and linearizable reads.
+//! The Raft node: starts and stops consensus on one master, and is the interface for proposals and
+//! linearizable reads.
 
 use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
@@ -70,7 +71,8 @@ pub struct Node {
     pub(crate) lead: Arc<PublishedLeadership>,
     /// Serialises membership changes and leadership transfers.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// This master is transferring leadership because its disk is full, or backing off after a failed attempt.
+    /// This master is transferring leadership because its disk is full, or backing off after a failed
+    /// attempt.
     pub(crate) yielding_leadership: AtomicBool,
     /// This master is the only voter: no other can lead, and it has applied everything that it acknowledged.
     sole_voter: Arc<AtomicBool>,
@@ -80,8 +82,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a master: opens its storage, forms the cluster if there is none yet, and joins consensus. Returns before there is a
-    /// leader. Serve [`Node::service`] at once, because the other masters need it.
+    /// Starts a master: opens its storage, forms the cluster if there is none yet, and joins consensus.
+    /// Returns before there is a leader. Serve [`Node::service`] at once, because the other masters need it.
     ///
     /// # Errors
     /// When settings or directory are wrong (`Usage`), or the storage cannot be opened (`Failed`).
@@ -224,7 +226,8 @@ impl Node {
         }
     }
 
-    /// Stamps a command with the leader's time and replicates it. On return it is durable on a majority and applied locally.
+    /// Stamps a command with the leader's time and replicates it. On return it is durable on a majority and
+    /// applied locally.
     ///
     /// # Errors
     /// When this master does not lead, or when leadership was lost with the outcome unknown.
@@ -232,7 +235,8 @@ impl Node {
         self.applied(self.enqueue(Box::new(command)).await?).await
     }
 
-    /// The first half of [`Node::propose`]: queues the command for the log, after all commands queued earlier.
+    /// The first half of [`Node::propose`]: queues the command for the log, after all commands queued
+    /// earlier.
     ///
     /// # Errors
     /// When this master does not lead.
@@ -287,8 +291,8 @@ impl Node {
         }
     }
 
-    /// Waits for entries whose callers got "outcome unknown". Those callers no longer block other requests, which might otherwise
-    /// cache the state from before these entries.
+    /// Waits for entries whose callers got "outcome unknown". Those callers no longer block other requests,
+    /// which might otherwise cache the state from before these entries.
     async fn catch_up(&self) -> Result<(), NotLeader> {
         let owed = self.shared.owed.load(Ordering::Acquire);
         // Usually there are no such entries.
@@ -437,8 +441,8 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let least = millis(config.election.0);
     let most = millis(config.election.1);
-    // openraft would draw the timeout from its own generator. Here each master draws it from its own part of the range, so that
-    // two masters rarely start an election at once and a simulation is reproducible.
+    // openraft would draw the timeout from its own generator. Here each master draws it from its own part of
+    // the range, so that two masters rarely start an election at once and a simulation is reproducible.
     let part = most.saturating_sub(least) / config.peers.len() as u64;
     let rank = config.peers.keys().take_while(|id| **id < config.id).count() as u64;
     let election = least + rank * part + env.random() % part.max(1);
@@ -456,7 +460,8 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     settings.validate().map_err(|error| StartError::Usage(format!("invalid Raft timeouts: {error}")))
 }
 
-/// Spawns a task whose panic stops this master. Without the task a leader would serve no requests, yet keep its followers.
+/// Spawns a task whose panic stops this master. Without the task a leader would serve no requests, yet keep
+/// its followers.
 fn spawn_vital(
     fails: watch::Sender<Option<String>>,
     work: impl Future<Output = ()> + Send + 'static,

@@ -1,7 +1,8 @@
 //! Group commit: one task packs all waiting commands into one log entry.
 //!
-//! Two entries are in flight at a time. While the first is synced and replicated, the second is ready to follow without a pause,
-//! and new commands collect for the third. A deeper pipeline would only make the entries smaller.
+//! Two entries are in flight at a time. While the first is synced and replicated, the second is ready to
+//! follow without a pause, and new commands collect for the third. A deeper pipeline would only make the
+//! entries smaller.
 
 use super::replica::ReplicaState;
 use super::types::{Payload, Raft, TypeConfig};
@@ -25,9 +26,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Entries in flight at a time.
 const PIPELINE: usize = 2;
-/// How long an entry may take to commit and apply before its callers get "outcome unknown". It is nearly as long as the wait for
-/// system commands (`SYSTEM_WAIT` in `leader/context.rs`), because that result ends a leader job, and with it the term and all
-/// its session state. A leader that has lost its majority notices sooner, and so do its callers.
+/// How long an entry may take to commit and apply before its callers get "outcome unknown". It is nearly as
+/// long as the wait for system commands (`SYSTEM_WAIT` in `leader/context.rs`), because that result ends a
+/// leader job, and with it the term and all its session state. A leader that has lost its majority notices
+/// sooner, and so do its callers.
 const COMMIT_TIME: Duration = Duration::from_secs(25);
 
 /// A command and the channel for its outcome.
@@ -158,7 +160,8 @@ impl Proposer {
             now.last_applied.map(|id| id.index) >= now.last_log_index
         };
         if !settled {
-            // An entry whose callers gave up may still be applied, so a retry of its commands must not get a definite refusal.
+            // An entry whose callers gave up may still be applied, so a retry of its commands must not get a
+            // definite refusal.
             let refusal = self.not_leader(true);
             return refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
         }
@@ -238,8 +241,8 @@ async fn deliver(
                 drop(waiter.send(Ok(answer)));
             }
         }
-        // The entry was refused before it was proposed, or truncated from the log. Either way it is not applied. Callers retry by
-        // operation id, so the cases need not be distinguished.
+        // The entry was refused before it was proposed, or truncated from the log. Either way it is not
+        // applied. Callers retry by operation id, so the cases need not be distinguished.
         Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
             let leader = forward.leader_node.map(|node| node.addr);
             refuse(waiters, &NotLeader { leader, unknown: true });

@@ -34,7 +34,8 @@ pub async fn run(
     .await;
 }
 
-/// A read that arrives during a round waits for the next one: a round confirms only reads that arrived before it began.
+/// A read that arrives during a round waits for the next one: a round confirms only reads that arrived before
+/// it began.
 async fn in_rounds<R>(mut readers: mpsc::Receiver<Reader>, mut round: impl FnMut() -> R)
 where
     R: Future<Output = Result<(), NotLeader>>,

@@ -1,7 +1,8 @@
 //! Log replay at startup: applies the entries that the state store lacks, a few at a time.
 //!
-//! After a power loss these are all entries since the last checkpoint. openraft would read them into memory at once when it
-//! learns the commit index. So they are applied before openraft starts, up to the commit index that the log has recorded.
+//! After a power loss these are all entries since the last checkpoint. openraft would read them into memory
+//! at once when it learns the commit index. So they are applied before openraft starts, up to the commit
+//! index that the log has recorded.
 
 use super::log::LogStore;
 use super::replica::ReplicaState;

@@ -1,4 +1,5 @@
-//! The local replica: the state store, its applied index and its checkpoints, shared by all Raft tasks of one master.
+//! The local replica: the state store, its applied index and its checkpoints, shared by all Raft tasks of one
+//! master.
 
 use super::checkpointer::{CheckpointBuilder, Next};
 use super::leader_lease::LeaderLease;
@@ -27,9 +28,10 @@ use tokio::sync::watch;
 
 /// The local replica, and the state that the Raft tasks of one master share.
 ///
-/// The node owns it; the state machine, the checkpoint builder, the proposer and the RPC service hold references. Only the state
-/// machine changes the store. `applied` and `last_snapshot` are leaf locks. `exports` is locked before the store's own locks.
-/// `appending` is an async lock and is held across a call into openraft.
+/// The node owns it; the state machine, the checkpoint builder, the proposer and the RPC service hold
+/// references. Only the state machine changes the store. `applied` and `last_snapshot` are leaf locks.
+/// `exports` is locked before the store's own locks. `appending` is an async lock and is held across a call
+/// into openraft.
 pub struct ReplicaState {
     pub env: Env,
     pub cluster: String,
@@ -43,7 +45,8 @@ pub struct ReplicaState {
     pub disk_reserve: Arc<DiskReserve>,
     /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
-    /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be applied.
+    /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be
+    /// applied.
     pub owed: AtomicU64,
     /// Whether this master may stand for election.
     pub elections: Arc<Elections>,

@@ -1,10 +1,10 @@
 //! Crash recovery at startup: opens the log, the checkpoints and the state store, and reconciles them.
 //!
-//! The log and the checkpoints are authoritative. The state store is reused only if it is trusted, reaches the start of the log,
-//! and is not older than the newest checkpoint. Otherwise it is rebuilt.
+//! The log and the checkpoints are authoritative. The state store is reused only if it is trusted, reaches
+//! the start of the log, and is not older than the newest checkpoint. Otherwise it is rebuilt.
 //!
-//! If the log starts after everything that is readable, a master with peers is treated as having lost its disk. Its log is moved
-//! aside, and it gets everything from the others.
+//! If the log starts after everything that is readable, a master with peers is treated as having lost its
+//! disk. Its log is moved aside, and it gets everything from the others.
 
 use super::RaftConfig;
 use super::log::LogStore;
@@ -52,8 +52,8 @@ const LOG: &str = "log";
 const NEXT_LOG: &str = "log.next";
 const OLD_LOG: &str = "log.old";
 
-/// Advice for the operator when a data directory is damaged beyond repair. An older copy of the directory is no remedy: the
-/// master would vote with outdated state.
+/// Advice for the operator when a data directory is damaged beyond repair. An older copy of the directory is
+/// no remedy: the master would vote with outdated state.
 pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start this master on an empty \
     one (with `peers` or `join = true` in its settings); otherwise run `dfs-master recover` on an intact master, or `dfs-master \
     restore` with a backup; never put back an older copy of the directory";
@@ -79,7 +79,8 @@ fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {
     }
 }
 
-/// Opens a data directory. `others`: the cluster has more masters than this one. Blocks, and waits for free disk space.
+/// Opens a data directory. `others`: the cluster has more masters than this one. Blocks, and waits for free
+/// disk space.
 ///
 /// # Errors
 /// When it is somebody else's, in use, or damaged beyond what log and snapshots can repair.
@@ -164,8 +165,8 @@ fn open_log(dir: &Path, disk_reserve: &Arc<DiskReserve>) -> io::Result<DiskLog> 
     DiskLog::open(&log, disk_reserve)
 }
 
-/// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads until it has caught up.
-/// After a crash at any point, the next start repeats or resumes this.
+/// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads until
+/// it has caught up. After a crash at any point, the next start repeats or resumes this.
 fn reset_log(
     dir: &Path,
     log: &DiskLog,
@@ -199,8 +200,8 @@ fn reset_log(
     DiskLog::open(&place, disk_reserve)
 }
 
-/// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches the start of the
-/// log. `damaged`: a checkpoint was already moved aside.
+/// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches
+/// the start of the log. `damaged`: a checkpoint was already moved aside.
 fn reconcile_store(
     log: &LogStore,
     snapshots: &Checkpoints,

@@ -10,10 +10,12 @@ use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, Snapshot};
 use std::sync::Arc;
 
-/// Entries up to this size, about 150 namespace mutations, are applied inline. A switch of threads would lower throughput.
+/// Entries up to this size, about 150 namespace mutations, are applied inline. A switch of threads would
+/// lower throughput.
 const AT_ONCE_BYTES: usize = 16 << 10;
 
-/// Decodes an entry's commands, unless it is large, and estimates whether it may take more than a few milliseconds to apply.
+/// Decodes an entry's commands, unless it is large, and estimates whether it may take more than a few
+/// milliseconds to apply.
 fn estimate_cost(entry: &Entry) -> (Option<Decoded>, bool) {
     let EntryPayload::Normal(Payload(bytes)) = &entry.payload else { return (None, false) };
     if bytes.len() > AT_ONCE_BYTES {

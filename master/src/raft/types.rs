@@ -7,7 +7,8 @@ use bytes::Bytes;
 use openraft::BasicNode;
 
 openraft::declare_raft_types!(
-    /// This crate's Raft: an entry is an encoded batch, and its response is the outcomes of the batch's commands.
+    /// This crate's Raft: an entry is an encoded batch, and its response is the outcomes of the batch's
+    /// commands.
     pub TypeConfig:
         D = Payload,
         R = Answers,

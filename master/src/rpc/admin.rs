@@ -1,4 +1,5 @@
-//! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and membership changes.
+//! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and
+//! membership changes.
 
 use super::gate;
 use super::status::{add_levels_and_clocks, overview, sessions};
@@ -302,8 +303,8 @@ impl AdminService {
         super::monitor::record_command(&term, &command).await.map(|()| term)
     }
 
-    /// Verifies that an admin request has a fresh, unused signature made with the cluster key. A caller with a credential, whose
-    /// role the gate has checked, may leave it out. Returns the current term.
+    /// Verifies that an admin request has a fresh, unused signature made with the cluster key. A caller with
+    /// a credential, whose role the gate has checked, may leave it out. Returns the current term.
     pub(super) async fn verify_admin(
         &self,
         what: &str,

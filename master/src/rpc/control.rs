@@ -1,7 +1,7 @@
 //! The Control service: chunk daemons register, send heartbeats and chunk reports, and receive orders.
 //!
-//! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
-//! report queue bounds the input, and the order queue bounds the output.
+//! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the
+//! connection polls it. The report queue bounds the input, and the order queue bounds the output.
 
 use super::{HELLO_WAIT, Refusal, gate};
 use crate::chunks::manager::ChunkManager;
@@ -273,7 +273,8 @@ impl NodeLink {
             .is_some_and(|(id, policy)| policy.borrow().barred.binary_search(id).is_ok())
     }
 
-    /// Adds the tiers and their keys to a frame, if they have changed. A revoked daemon that stays silent must not get new keys.
+    /// Adds the tiers and their keys to a frame, if they have changed. A revoked daemon that stays silent
+    /// must not get new keys.
     fn with_tiers(&mut self, frame: OrderFrame) -> OrderFrame {
         let tiers = if self.is_barred() {
             None
@@ -302,7 +303,8 @@ impl NodeLink {
             match frame {
                 Ok(Some(frame)) => match self.accept(frame).await {
                     Ok(Some(heartbeat)) => {
-                        // A daemon that attached while the level was being raised is refused when it reconnects.
+                        // A daemon that attached while the level was being raised is refused when it
+                        // reconnects.
                         let level = self
                             .manager
                             .leader
@@ -366,5 +368,6 @@ impl NodeLink {
     }
 }
 
-/// Ends the stream: a newer one of the same daemon has taken over, or the daemon must resend its chunk report.
+/// Ends the stream: a newer one of the same daemon has taken over, or the daemon must resend its chunk
+/// report.
 struct Over;

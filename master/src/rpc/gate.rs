@@ -1,5 +1,5 @@
-//! The gate: authenticates every call and checks its role, before any service reads its body. Calls that it does not list need
-//! the admin role.
+//! The gate: authenticates every call and checks its role, before any service reads its body. Calls that it
+//! does not list need the admin role.
 
 use crate::access::authentication_is_off;
 use crate::access::identities::{is_revocation, recognise};
@@ -70,8 +70,8 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
     }
 }
 
-/// The identity of a peer that has passed the gate; None: it has no credential. Call it as the leader: the gate may have read a
-/// follower's state, which can lack a revocation.
+/// The identity of a peer that has passed the gate; None: it has no credential. Call it as the leader: the
+/// gate may have read a follower's state, which can lack a revocation.
 pub fn identity(master: &MasterContext, peer: &IdentifiedPeer) -> Result<Option<IdentityRow>, Status> {
     peer.subject(master.requires_authentication())?
         .map(|subject| recognise(master, subject, true))

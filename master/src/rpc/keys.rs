@@ -95,7 +95,8 @@ fn old_clients(term: &Subsystems) -> Vec<SessionStatus> {
     sessions(term, |session| session.max_level.is_some_and(|level| level < FeatureLevel::V3))
 }
 
-/// Refuses to enable encryption while the cluster or a client is too old. Such a client would lose its buffered writes.
+/// Refuses to enable encryption while the cluster or a client is too old. Such a client would lose its
+/// buffered writes.
 fn check_levels(term: &Subsystems) -> Result<(), Status> {
     let supported =
         term.leader.master.level().and_then(|level| feature_level::require(level, FeatureLevel::V3, FEATURE));
@@ -116,8 +117,8 @@ fn check_levels(term: &Subsystems) -> Result<(), Status> {
     )))
 }
 
-/// Seals the open chunks of earlier keys, so that the daemons refuse further data under those keys. The chunk scanner continues
-/// after a time-out or a failover.
+/// Seals the open chunks of earlier keys, so that the daemons refuse further data under those keys. The chunk
+/// scanner continues after a time-out or a failover.
 async fn seal_outdated(term: &Subsystems) -> io::Result<()> {
     let kv = term.leader.kv();
     let deadline = Instant::now() + SEAL_TIMEOUT;

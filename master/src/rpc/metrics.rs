@@ -1,4 +1,5 @@
-//! The metrics of a master. Only the leader exports those of the whole cluster, whose names begin with `dfs_cluster_`.
+//! The metrics of a master. Only the leader exports those of the whole cluster, whose names begin with
+//! `dfs_cluster_`.
 
 use super::session_stream::RECALLS;
 use super::status::overview;

@@ -1,5 +1,5 @@
-//! The gRPC services for clients, chunk daemons and operators. Each decodes a request, calls a subsystem of the current term, and
-//! encodes the response.
+//! The gRPC services for clients, chunk daemons and operators. Each decodes a request, calls a subsystem of
+//! the current term, and encodes the response.
 
 mod admin;
 mod control;

@@ -1,4 +1,5 @@
-//! The Monitor service, this master's part in the Logs service, and the way of admin commands and refusals into the audit log.
+//! The Monitor service, this master's part in the Logs service, and the way of admin commands and refusals
+//! into the audit log.
 
 use super::admin::AdminService;
 use super::gate;
@@ -24,7 +25,8 @@ use tonic::{Request, Response, Status};
 
 /// How often a followed log is read once it has no more records.
 const FOLLOW_POLL: Duration = Duration::from_millis(100);
-/// A master adds one record of refusals in this time on average, so peers without a credential cannot flush the log.
+/// A master adds one record of refusals in this time on average, so peers without a credential cannot flush
+/// the log.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 const COMMAND_BYTES_MAX: usize = 512;
 

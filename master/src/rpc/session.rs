@@ -1,5 +1,5 @@
-//! The Session service: the client handshake, which opens or resumes a session. `session_stream.rs` serves the requests that
-//! follow.
+//! The Session service: the client handshake, which opens or resumes a session. `session_stream.rs` serves
+//! the requests that follow.
 
 use super::session_stream::Connection;
 use super::{HELLO_WAIT, Refusal, gate};
@@ -49,7 +49,8 @@ impl v1::session_server::Session for SessionService {
     type AttachStream = Frames;
 
     async fn attach(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Frames>, Status> {
-        // The response stream is the connection itself, so that a response goes out without another task in between.
+        // The response stream is the connection itself, so that a response goes out without another task in
+        // between.
         let peer = IdentifiedPeer::of(request.extensions());
         let start = Stage::Hello(Arc::clone(&self.supervisor), peer, Box::new(request.into_inner()));
         let frames = futures::stream::unfold(start, |stage| async move {

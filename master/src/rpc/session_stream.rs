@@ -1,13 +1,14 @@
 //! The session stream: reads one client's requests, runs them concurrently, and batches the responses.
 //!
-//! Reading, working and writing are one future, which the HTTP/2 connection polls as the response stream. A create goes from its
-//! frame to Raft and back without a task or a channel in between. Mutations reach Raft in order of arrival, because futures are
-//! first polled in the order in which they were added. After that any request may overtake any other. Responses that are ready
-//! together share a frame.
+//! Reading, working and writing are one future, which the HTTP/2 connection polls as the response stream. A
+//! create goes from its frame to Raft and back without a task or a channel in between. Mutations reach Raft
+//! in order of arrival, because futures are first polled in the order in which they were added. After that
+//! any request may overtake any other. Responses that are ready together share a frame.
 //!
 //! Bounds: a client with twice [`SESSION_WINDOW`] unanswered requests is refused, and a frame holds at most
-//! [`FRAME_REQUESTS_MAX`]. The stream is always read, so lease returns and keep-alives arrive while requests wait. The output
-//! holds only responses to those requests, and HTTP/2 stops polling while the client does not read.
+//! [`FRAME_REQUESTS_MAX`]. The stream is always read, so lease returns and keep-alives arrive while requests
+//! wait. The output holds only responses to those requests, and HTTP/2 stops polling while the client does
+//! not read.
 
 use super::session::gone;
 use crate::chunks::write_quorum;
@@ -65,7 +66,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Serves an attached session; `first` is the rest of the frame that held the hello. None: that frame was invalid.
+    /// Serves an attached session; `first` is the rest of the frame that held the hello. None: that frame was
+    /// invalid.
     pub fn new(
         link: Arc<SessionLink>,
         observer: RequestObserver,
@@ -104,7 +106,8 @@ impl Connection {
     pub async fn next_frame(&mut self) -> Option<Result<MasterFrame, Status>> {
         let generation = self.link.generation;
         loop {
-            // Collect all finished requests, so that they share a frame. This also starts the ones just added.
+            // Collect all finished requests, so that they share a frame. This also starts the ones just
+            // added.
             while let Some(Some(result)) = self.running.next().now_or_never() {
                 if let Err(why) = self.finish(result) {
                     return Some(Ok(gone(why)));
@@ -238,7 +241,8 @@ impl Connection {
                         previous_rights: request.previous_rights,
                         names_wanted,
                     };
-                    // A frame's mutations enter the log together. Otherwise some would need a log entry and a sync of their own.
+                    // A frame's mutations enter the log together. Otherwise some would need a log entry and a
+                    // sync of their own.
                     self.running.push(
                         unconstrained(span.instrument(mutations::mutate(link, asked, mutation))).boxed(),
                     );
@@ -415,7 +419,8 @@ async fn alive(link: Arc<SessionLink>, number: u64) -> Result<Done, NotLeading> 
     link.namespace.leader.master.confirm_by_quorum().await?;
     let supported = link.namespace.tables().sessions.get(&link.session).and_then(|session| session.max_level);
     if let (Some(supported), Ok(cluster)) = (supported, link.namespace.leader.master.cluster()) {
-        // A feature that the client lacks has come into use. The client reconnects, and its hello is refused with the reason.
+        // A feature that the client lacks has come into use. The client reconnects, and its hello is refused
+        // with the reason.
         feature_level::check_client(&cluster, supported).map_err(|_| NotLeading::default())?;
     }
     Ok(Done::Alive(number))

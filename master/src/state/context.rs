@@ -1,5 +1,5 @@
-//! The apply context: the transaction, the cluster row and the caller that every operation receives, with common directory
-//! lookups.
+//! The apply context: the transaction, the cluster row and the caller that every operation receives, with
+//! common directory lookups.
 
 use super::keys;
 use super::kv::Tx;
@@ -33,9 +33,11 @@ pub struct Caller<'c> {
     pub session: SessionId,
     /// The client's earlier sessions.
     pub earlier: &'c [v1::EarlierSession],
-    /// Set for an asynchronous operation, which the client has already acknowledged: the state that it assumed.
+    /// Set for an asynchronous operation, which the client has already acknowledged: the state that it
+    /// assumed.
     pub behind: Option<&'c v1::Behind>,
-    /// An earlier step of the mutation has run. Its permission check covers all steps, even if the inode has changed since.
+    /// An earlier step of the mutation has run. Its permission check covers all steps, even if the inode has
+    /// changed since.
     pub begun: bool,
     /// Further steps follow.
     pub goes_on: bool,
@@ -44,7 +46,8 @@ pub struct Caller<'c> {
 }
 
 impl Caller<'_> {
-    /// Refuses an asynchronous operation that is replayed from a lost session, if the inode changed after it was acknowledged.
+    /// Refuses an asynchronous operation that is replayed from a lost session, if the inode changed after it
+    /// was acknowledged.
     pub fn expects_unchanged(&self, inode: &Inode) -> OpResult<()> {
         let made = self.behind.filter(|_| !self.earlier.is_empty()).and_then(|behind| behind.made);
         match (made, inode.attr.ctime) {
@@ -72,7 +75,8 @@ impl Caller<'_> {
 }
 
 impl ApplyContext<'_> {
-    /// The cluster's feature level. An existing command may write a new row or field only from the level that introduced it.
+    /// The cluster's feature level. An existing command may write a new row or field only from the level that
+    /// introduced it.
     pub const fn level(&self) -> FeatureLevel {
         FeatureLevel::of(self.cluster.format)
     }

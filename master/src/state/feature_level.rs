@@ -1,7 +1,9 @@
-//! The feature level in the state machine: which batch version belongs to a level, and which level a command needs.
+//! The feature level in the state machine: which batch version belongs to a level, and which level a command
+//! needs.
 //!
-//! The level is stored as `ClusterRow.format`. It rises when a batch of a newer level's version is applied, so a master that cannot
-//! read such a batch, or the row that results from it, stops before it changes anything.
+//! The level is stored as `ClusterRow.format`. It rises when a batch of a newer level's version is applied,
+//! so a master that cannot read such a batch, or the row that results from it, stops before it changes
+//! anything.
 
 use super::rows::corrupt;
 use super::{BATCH_VERSION, Kv, cluster_row, keys};
@@ -71,7 +73,8 @@ fn system_op(command: &v1::Command) -> Option<&system::Op> {
     }
 }
 
-/// The level that a command raises the cluster to; level 1 for all but two. The leader writes it in a batch of that level.
+/// The level that a command raises the cluster to; level 1 for all but two. The leader writes it in a batch
+/// of that level.
 #[must_use]
 pub fn raised_by(command: &v1::Command) -> FeatureLevel {
     match system_op(command) {
@@ -81,7 +84,8 @@ pub fn raised_by(command: &v1::Command) -> FeatureLevel {
     }
 }
 
-/// Checks a command against a level. The leader does so before it writes the command to the log, and the state machine does so again.
+/// Checks a command against a level. The leader does so before it writes the command to the log, and the
+/// state machine does so again.
 ///
 /// # Errors
 /// As [`require`].

@@ -1,5 +1,5 @@
-//! Operation footprints: the inodes and names that a mutation will touch, whose leases are recalled before it is proposed; and
-//! the parts of a response that a lease holder's buffered writes may have outdated.
+//! Operation footprints: the inodes and names that a mutation will touch, whose leases are recalled before it
+//! is proposed; and the parts of a response that a lease holder's buffered writes may have outdated.
 
 use super::context::find_dentry;
 use super::kv::{Kv, Tx};
@@ -21,8 +21,9 @@ pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
     op.describe().names().map(|name| (name.parent, name.name.clone())).collect()
 }
 
-/// The inode whose write lease holder may have outdated this response with buffered changes: to data, size, times, owner, mode,
-/// xattrs or anything derived from them. None: no buffered change can affect the response.
+/// The inode whose write lease holder may have outdated this response with buffered changes: to data, size,
+/// times, owner, mode, xattrs or anything derived from them. None: no buffered change can affect the
+/// response.
 #[must_use]
 pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeNo> {
     let ino = match (request, answer.body.as_ref()?) {
@@ -42,8 +43,9 @@ pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeN
     Some(InodeNo(ino))
 }
 
-/// Whether an xattr response may change once the client commits a file's buffered data and attributes. A write clears
-/// capabilities, the mode is part of the ACL, and access to `user.` xattrs depends on mode and owner.
+/// Whether an xattr response may change once the client commits a file's buffered data and attributes. A
+/// write clears capabilities, the mode is part of the ACL, and access to `user.` xattrs depends on mode and
+/// owner.
 #[must_use]
 pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> bool {
     match (request, &answer.body) {
@@ -56,8 +58,8 @@ pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> 
     }
 }
 
-/// The inodes whose attributes, entries or data a mutation may change, provided that its names still resolve as they do now.
-/// Inodes that it creates are excluded: no other client knows them yet.
+/// The inodes whose attributes, entries or data a mutation may change, provided that its names still resolve
+/// as they do now. Inodes that it creates are excluded: no other client knows them yet.
 ///
 /// # Errors
 /// The store's.

@@ -1,7 +1,7 @@
 //! The keyring: the wrapped data keys of encryption at rest. The state machine never sees a key in the clear.
 //!
-//! A chunk has one data key for life, and every new chunk gets the current one. So the chunks of an earlier key only become fewer,
-//! and the leader may remove a key once a scan has found none.
+//! A chunk has one data key for life, and every new chunk gets the current one. So the chunks of an earlier
+//! key only become fewer, and the leader may remove a key once a scan has found none.
 
 use super::context::ApplyContext;
 use super::feature_level::require_clients;

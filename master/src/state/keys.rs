@@ -1,8 +1,8 @@
 //! The keyspace of the state store.
 //!
-//! A key is one tag byte and then the parts below; numbers are big endian, so keys sort as their parts do. Values are the
-//! `*Row` messages of `proto/meta.proto` unless said otherwise. The layout as a whole has the version [`FORMAT`], kept in
-//! the cluster row; a number once used for a tag is never used for another table.
+//! A key is one tag byte and then the parts below; numbers are big endian, so keys sort as their parts do.
+//! Values are the `*Row` messages of `proto/meta.proto` unless said otherwise. The layout as a whole has the
+//! version [`FORMAT`], kept in the cluster row; a number once used for a tag is never used for another table.
 //!
 //! ```text
 //! tag  key after the tag                       value

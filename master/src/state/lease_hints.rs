@@ -1,8 +1,9 @@
 //! Lease hints: a coarse record in the log of where a session may hold leases.
 //!
-//! Leases themselves are only in the leader's memory. Before a session gets its first lease in a bucket of inodes, a command
-//! records the bucket. A new leader thus knows which inodes a session may hold before the session reclaims, and serves all other
-//! inodes at once. A hint that covers no lease is removed (`namespace/leases/table/hint_expiry.rs`).
+//! Leases themselves are only in the leader's memory. Before a session gets its first lease in a bucket of
+//! inodes, a command records the bucket. A new leader thus knows which inodes a session may hold before the
+//! session reclaims, and serves all other inodes at once. A hint that covers no lease is removed
+//! (`namespace/leases/table/hint_expiry.rs`).
 
 use dfs_proto::InodeNo;
 use std::ops::Range;
@@ -12,8 +13,8 @@ pub const BUCKETS: u32 = 4096;
 /// The number of consecutive inodes that share a bucket, so inodes that one client creates together do.
 pub const INODES_PER_BUCKET: u64 = 512;
 
-/// A session with read hints in this many buckets gets `BUCKETS_PER_GROUP` hints at a time. Each command makes it wait, and after an
-/// election it blocks other sessions in many buckets anyway until it reclaims.
+/// A session with read hints in this many buckets gets `BUCKETS_PER_GROUP` hints at a time. Each command
+/// makes it wait, and after an election it blocks other sessions in many buckets anyway until it reclaims.
 pub const MANY_BUCKETS: u32 = 64;
 const BUCKETS_PER_GROUP: u32 = 16;
 

@@ -1,8 +1,9 @@
-//! The replicated state machine: what a Raft entry does to the store, and what a query returns. It uses no clock, randomness or
-//! I/O.
+//! The replicated state machine: what a Raft entry does to the store, and what a query returns. It uses no
+//! clock, randomness or I/O.
 //!
-//! [`apply`] reads a [`Kv`] and returns the writes, which the caller applies as one batch. [`query()`] only reads. Time, daemon
-//! ids and random keys arrive inside the commands, so every replica computes the same bytes (I7).
+//! [`apply`] reads a [`Kv`] and returns the writes, which the caller applies as one batch. [`query()`] only
+//! reads. Time, daemon ids and random keys arrive inside the commands, so every replica computes the same
+//! bytes (I7).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -53,9 +54,9 @@ pub use ops::namespace::trash;
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
 
-/// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
-/// their files, and the first in which long operations run in steps. Entries of earlier versions keep their original behaviour,
-/// because another master may have applied them already.
+/// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the
+/// replication factors of their files, and the first in which long operations run in steps. Entries of
+/// earlier versions keep their original behaviour, because another master may have applied them already.
 pub const BATCH_VERSION: u32 = 14;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
@@ -70,11 +71,12 @@ pub enum Applied {
 
 /// Applies one log entry: the writes it makes and one result for each command, in order.
 ///
-/// Pure: reads `kv`, writes nothing. A command that fails writes only its stored result. A command whose OpId was applied before
-/// gets its original result.
+/// Pure: reads `kv`, writes nothing. A command that fails writes only its stored result. A command whose OpId
+/// was applied before gets its original result.
 ///
 /// # Errors
-/// When the store cannot be read or is corrupt, or the batch's version is unsupported. Nothing may be applied then.
+/// When the store cannot be read or is corrupt, or the batch's version is unsupported. Nothing may be applied
+/// then.
 pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applied>)> {
     if !(1..=BATCH_VERSION).contains(&batch.version) {
         let text = format!("a batch of version {}, this master knows 1 to {BATCH_VERSION}", batch.version);
@@ -98,7 +100,8 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
     Ok((state.tx.into_writes(), results))
 }
 
-/// The state at the start of the batch. In a store without a cluster, the first Init creates one; other commands get None.
+/// The state at the start of the batch. In a store without a cluster, the first Init creates one; other
+/// commands get None.
 fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
     let tracks_replication = version >= REPLICATION_CHANGES_SINCE;
     let takes_steps = version >= STEPS_SINCE;
@@ -264,7 +267,8 @@ fn apply_mutation(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Mutation) 
 
 fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_answer::Body> {
     match op.op.as_ref() {
-        // `begin` has done their work: the first Init made the state, and the batch's version raised the level.
+        // `begin` has done their work: the first Init made the state, and the batch's version raised the
+        // level.
         Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
         Some(system::Op::ChangeAccess(op)) => access::change(s, op),
         Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),

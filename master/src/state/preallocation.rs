@@ -1,7 +1,8 @@
 //! Preallocation: the ranges of a file that fallocate(2) has covered, from feature level 2.
 //!
-//! They reserve no space. They only make `st_blocks` count their holes, as it counts the unwritten extents of a local
-//! file system. A write inside a range changes one counter and splits nothing, so the inode's row stays small.
+//! They reserve no space. They only make `st_blocks` count their holes, as it counts the unwritten extents of
+//! a local file system. A write inside a range changes one counter and splits nothing, so the inode's row
+//! stays small.
 
 use dfs_proto::v1;
 use std::ops::Range;

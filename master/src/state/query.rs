@@ -39,8 +39,8 @@ struct Reader<'k> {
     root: InodeNo,
 }
 
-/// Answers a query; a refusal is a [`Body::Failure`]. The server adds the tokens and the space figures of statfs, because it
-/// knows the key and the daemons.
+/// Answers a query; a refusal is a [`Body::Failure`]. The server adds the tokens and the space figures of
+/// statfs, because it knows the key and the daemons.
 pub fn query(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
     query_below(kv, InodeNo::ROOT, cred, query)
 }
@@ -159,7 +159,8 @@ impl<'k> Reader<'k> {
         Ok(inode.ok_or_else(|| corrupt(&keys::inode(ino), "named, but not there"))?)
     }
 
-    /// Resolves an absolute path without following symlinks: one in the middle is ENOTDIR, and one at the end is returned.
+    /// Resolves an absolute path without following symlinks: one in the middle is ENOTDIR, and one at the end
+    /// is returned.
     fn resolve(&self, cred: &Cred, path: &[u8]) -> OpResult<Inode> {
         if path.len() > PATH_MAX {
             return Err(ErrorCode::ErrorNameTooLong.into());
@@ -196,8 +197,8 @@ impl<'k> Reader<'k> {
     }
 }
 
-/// The entries after a cookie, and whether they are the last. A page exceeds the requested size rather than split entries that
-/// share a cookie, because the next page begins after that cookie.
+/// The entries after a cookie, and whether they are the last. A page exceeds the requested size rather than
+/// split entries that share a cookie, because the next page begins after that cookie.
 fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Vec<v1::DirEntry>, bool)> {
     let (from, to) = keys::dentries_after(dir, cookie.max(cookie::RESERVED));
     let mut entries: Vec<v1::DirEntry> = Vec::new();
@@ -305,7 +306,8 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
     })
 }
 
-/// The directories whose entries determine a response. A client's asynchronous operations on them may have outdated it.
+/// The directories whose entries determine a response. A client's asynchronous operations on them may have
+/// outdated it.
 ///
 /// # Errors
 /// The store's.
@@ -345,8 +347,8 @@ pub fn layout(
     })
 }
 
-/// Layout prefetch: the first slices of the files created just before and after an inode, if the caller may read them and they
-/// are `wanted`. Each chunk is listed once, without a token.
+/// Layout prefetch: the first slices of the files created just before and after an inode, if the caller may
+/// read them and they are `wanted`. Each chunk is listed once, without a token.
 ///
 /// # Errors
 /// The store's.
@@ -432,8 +434,8 @@ fn layout_of(
     Ok(v1::Layout { slices, chunks, complete_to: complete_to.get(), attr: Some(inode.attr) })
 }
 
-/// The read and write access of a client that reclaims an open file: what its user could open now, or owns. An open thus survives
-/// a failover unless the user lost the permission meanwhile.
+/// The read and write access of a client that reclaims an open file: what its user could open now, or owns.
+/// An open thus survives a failover unless the user lost the permission meanwhile.
 pub fn access_of_holder(
     kv: &dyn Kv,
     ino: InodeNo,

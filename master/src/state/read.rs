@@ -1,5 +1,5 @@
-//! Table reads for the leader: the cluster's settings, sessions, daemons, chunks and orphans. Long tables are paged: pass 0 for
-//! the first page, and the last number of a page for the next.
+//! Table reads for the leader: the cluster's settings, sessions, daemons, chunks and orphans. Long tables are
+//! paged: pass 0 for the first page, and the last number of a page for the next.
 
 use super::dedup;
 use super::dedup::ended_sessions::determines_outcome;
@@ -25,8 +25,8 @@ pub fn cluster_row(kv: &dyn Kv) -> io::Result<Option<v1::ClusterRow>> {
     Tx::new(kv).row(&keys::cluster())
 }
 
-/// Whether this state assigned the chunk number, so that the chunk is garbage if it has no row. False for numbers that the lost
-/// history assigned after the backup that this state was restored from.
+/// Whether this state assigned the chunk number, so that the chunk is garbage if it has no row. False for
+/// numbers that the lost history assigned after the backup that this state was restored from.
 #[must_use]
 pub fn was_given(cluster: &v1::ClusterRow, chunk: ChunkId) -> bool {
     let newer = |range: &v1::ChunkRange| (range.from..range.to).contains(&chunk.get());
@@ -38,7 +38,8 @@ pub fn session(kv: &dyn Kv, session: SessionId) -> io::Result<Option<v1::Session
     Tx::new(kv).find_session(session)
 }
 
-/// Whether an earlier session of the client leaves a mutation's outcome unknown: it is still open, or its results are gone.
+/// Whether an earlier session of the client leaves a mutation's outcome unknown: it is still open, or its
+/// results are gone.
 pub fn is_undecided(kv: &dyn Kv, command: &v1::Command) -> io::Result<bool> {
     let tx = Tx::new(kv);
     for before in &command.earlier {
@@ -175,8 +176,8 @@ pub fn unsealed_chunks(kv: &dyn Kv) -> io::Result<Vec<(SessionId, ChunkId)>> {
     })
 }
 
-/// A page of the idle chunks above `after` (sealed, no live bytes), and since when. DropChunks may drop them after a grace
-/// period.
+/// A page of the idle chunks above `after` (sealed, no live bytes), and since when. DropChunks may drop them
+/// after a grace period.
 pub fn idle_chunks(kv: &dyn Kv, after: ChunkId, limit: usize) -> io::Result<Vec<(ChunkId, Timestamp)>> {
     let range = (keys::idle(ChunkId(after.get() + 1)), keys::table(tag::IDLE).1);
     Tx::new(kv).collect(&range, limit, |key, value| Ok((ChunkId(number(key, 0)?), decode(key, value)?)))
@@ -204,7 +205,8 @@ pub fn extents(
     })
 }
 
-/// A page of the files above `after` with a pending replication change, each with the inode version at which it was recorded.
+/// A page of the files above `after` with a pending replication change, each with the inode version at which
+/// it was recorded.
 pub fn pending_replication_changes(
     kv: &dyn Kv,
     after: InodeNo,
@@ -233,7 +235,8 @@ pub fn slices(
     })
 }
 
-/// The offset of the next slice after the first `count` in a file range; None if no further slice begins in the range.
+/// The offset of the next slice after the first `count` in a file range; None if no further slice begins in
+/// the range.
 pub fn slice_after(
     kv: &dyn Kv,
     ino: InodeNo,
@@ -268,7 +271,8 @@ pub struct FurtherUser {
     pub at: ByteOffset,
 }
 
-/// A page of the users of a chunk's extents, from `from` on, without each extent's first one: that is in [`extents`].
+/// A page of the users of a chunk's extents, from `from` on, without each extent's first one: that is in
+/// [`extents`].
 pub fn further_users(
     kv: &dyn Kv,
     chunk: ChunkId,
@@ -305,7 +309,8 @@ pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSe
     Ok(files.into_iter().take(limit).collect())
 }
 
-/// One path for each of these inodes that has a name. Reads all entries, and keeps those of directories in memory.
+/// One path for each of these inodes that has a name. Reads all entries, and keeps those of directories in
+/// memory.
 pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<InodeNo, Vec<u8>>> {
     let tx = Tx::new(kv);
     let mut entries = BTreeMap::new();

@@ -1,16 +1,17 @@
 //! The restore transformation: how a restored state differs from its backup.
 //!
-//! The cluster ran on after the backup, and chunk daemons, clients and kernels remember that lost history. So every number that
-//! it may have assigned is skipped and never gets a second meaning.
+//! The cluster ran on after the backup, and chunk daemons, clients and kernels remember that lost history. So
+//! every number that it may have assigned is skipped and never gets a second meaning.
 //!
-//! * Inode, chunk and session numbers, and inode versions, continue above all that the lost history can have reached. That
-//!   history began below the [`Base`] of its own start, which counts seconds, and assigned fewer than `PER_SECOND` of each per
-//!   second. The same holds for the history after each restore.
+//! * Inode, chunk and session numbers, and inode versions, continue above all that the lost history can have
+//!   reached. That history began below the [`Base`] of its own start, which counts seconds, and assigned
+//!   fewer than `PER_SECOND` of each per second. The same holds for the history after each restore.
 //! * Sessions end, also dormant ones, with their results and leases: a client of the lost history must not
 //!   carry on unaware.
-//! * Open chunks are fenced at an epoch above any of the lost history. Sealing determines their length ([`crate::chunks::seal`]).
-//! * Chunks that the lost history allocated are not deleted like dropped ones, unless the operator asks for it. Nor are chunks
-//!   that it may have appended to ([`may_have_more`]).
+//! * Open chunks are fenced at an epoch above any of the lost history. Sealing determines their length
+//!   ([`crate::chunks::seal`]).
+//! * Chunks that the lost history allocated are not deleted like dropped ones, unless the operator asks for
+//!   it. Nor are chunks that it may have appended to ([`may_have_more`]).
 
 use super::feature_level;
 use super::keys::tag;
@@ -50,15 +51,15 @@ pub const fn was_open(chunk: &ChunkState) -> bool {
     chunk.epoch > EPOCHS
 }
 
-/// Whether a newer backup may need more of a chunk than this state knows: the chunk was unsealed in the restored backup, and data
-/// written after that backup is retained.
+/// Whether a newer backup may need more of a chunk than this state knows: the chunk was unsealed in the
+/// restored backup, and data written after that backup is retained.
 #[must_use]
 pub fn may_have_more(cluster: &ClusterRow, chunk: &ChunkState) -> bool {
     !cluster.newer.is_empty() && was_open(chunk)
 }
 
-/// Whether a restore or a recovery has produced this state. Each lifts the session numbers to the [`Base`] of its time, far above what a
-/// cluster reaches by counting from 1.
+/// Whether a restore or a recovery has produced this state. Each lifts the session numbers to the [`Base`] of
+/// its time, far above what a cluster reaches by counting from 1.
 #[must_use]
 pub const fn was_restored(cluster: &ClusterRow) -> bool {
     const YEAR_2001: Base = Base::of_second(1_000_000_000);
@@ -122,7 +123,8 @@ impl Restoring {
         row.next_chunk = self.base.lift(row.next_chunk);
         row.next_session = self.base.lift(row.next_session);
         if let Some(tree) = &mut row.tree {
-            // Snapshot ids have too few bits for `lift`. The lost history took far less than one snapshot in 8 s on average.
+            // Snapshot ids have too few bits for `lift`. The lost history took far less than one snapshot in
+            // 8 s on average.
             let epoch = (self.base.0 / PER_SECOND / 8).max((tree.last_snapshot >> 32) + SNAPSHOTS_SKIPPED);
             tree.last_snapshot = epoch << 32;
         }
@@ -213,7 +215,8 @@ mod tests {
             kv.get(&keys::ended(dfs_proto::SessionId(7))).unwrap().is_none(),
             "nobody of the lost history is answered"
         );
-        // A second restore, with a clock that went back: numbers still continue above those of the second history.
+        // A second restore, with a clock that went back: numbers still continue above those of the second
+        // history.
         let again = restored(&kv, &Restoring::new(Base::of_second(1_700_000_000), false));
         assert_eq!(state::cluster_row(&again).unwrap().unwrap().next_chunk, cluster.next_chunk + PER_SECOND);
     }

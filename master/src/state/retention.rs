@@ -1,7 +1,7 @@
 //! Backup retention: a chunk that a backup refers to is not dropped while the backup's *hold* exists (I14).
 //!
-//! A backup refers only to chunks that existed and had live bytes when it was taken. So a hold needs no list of them: it covers the
-//! chunks below its bound that became idle after it began.
+//! A backup refers only to chunks that existed and had live bytes when it was taken. So a hold needs no list
+//! of them: it covers the chunks below its bound that became idle after it began.
 //!
 //! ```text
 //!   BeginHold ──▶ unbounded ──BoundHold──▶ bounded ──ReleaseHold──▶ gone
@@ -56,7 +56,8 @@ pub fn is_held(kv: &dyn Kv, chunk: ChunkId) -> io::Result<bool> {
 
 pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
     let Some(idle_since) = tx.row::<Timestamp>(&keys::idle(chunk))? else { return Ok(false) };
-    // Backups are taken one after another, so the newest hold before that time has a bound above all that the earlier backups name.
+    // Backups are taken one after another, so the newest hold before that time has a bound above all that the
+    // earlier backups name.
     let from = keys::table(tag::HOLD).0;
     let to = keys::hold(seconds(Some(idle_since)) + 1, 0);
     let Some((key, value)) = tx.last(&from, &to)? else { return Ok(false) };
@@ -66,7 +67,8 @@ pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
 
 pub(super) fn begin(s: &mut ApplyContext<'_>, op: &v1::BeginHold) -> OpResult<Body> {
     let holds = all(&s.tx)?;
-    // At the limit the two oldest holds become one that covers both: no backup fails, and none loses its chunks early.
+    // At the limit the two oldest holds become one that covers both: no backup fails, and none loses its
+    // chunks early.
     if let [first, second, ..] = holds[..]
         && holds.len() >= BACKUP_HOLDS_MAX
     {

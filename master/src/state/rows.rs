@@ -116,7 +116,8 @@ impl Tx<'_> {
         self.row::<v1::InodeRow>(&key)?.map(|row| Inode::from_row(&key, row)).transpose()
     }
 
-    /// The inode; its absence is ESTALE, as it is for a handle whose file is gone: the kernel walks the path again.
+    /// The inode; its absence is ESTALE, as it is for a handle whose file is gone: the kernel walks the path
+    /// again.
     pub fn inode(&self, ino: InodeNo) -> OpResult<Inode> {
         match self.find_inode(ino)? {
             Some(inode) if !inode.is_retained() => Ok(inode),
@@ -236,7 +237,8 @@ impl Inode {
         InodeNo(self.attr.ino)
     }
 
-    /// Whether it exists only for the trash or for snapshots. Clients cannot address it, and it is not an orphan.
+    /// Whether it exists only for the trash or for snapshots. Clients cannot address it, and it is not an
+    /// orphan.
     pub fn is_retained(&self) -> bool {
         self.trashed || matches!(self.ino().class(), InodeClass::Holder(_))
     }

@@ -1,6 +1,7 @@
 //! The write quorum, `min_replicas`: how many copies must be durable before a write is acknowledged (I12).
 //!
-//! A write is acknowledged when every replica of its chunk has it on disk. So the leader enforces the quorum where it places a chunk.
+//! A write is acknowledged when every replica of its chunk has it on disk. So the leader enforces the quorum
+//! where it places a chunk.
 
 use dfs_proto::FsError;
 use dfs_proto::v1::{ErrorCode, Failure};
@@ -11,15 +12,17 @@ pub const fn default_for(replicas: u32) -> u32 {
     replicas.div_ceil(2)
 }
 
-/// The quorum in force. `setting`: that of the file, else that of the cluster, else 0. It never exceeds the replication factor or the number
-/// of registered chunk daemons that are not drained, since no write could reach it then.
+/// The quorum in force. `setting`: that of the file, else that of the cluster, else 0. It never exceeds the
+/// replication factor or the number of registered chunk daemons that are not drained, since no write could
+/// reach it then.
 #[must_use]
 pub fn required(setting: u32, replicas: u32, registered: usize) -> usize {
     let quorum = if setting == 0 { default_for(replicas) } else { setting.min(replicas) };
     (quorum as usize).min(registered).max(1)
 }
 
-/// The refusal of a chunk that would have only `possible` replicas. The client retries until its timeout, then reports this text.
+/// The refusal of a chunk that would have only `possible` replicas. The client retries until its timeout,
+/// then reports this text.
 #[must_use]
 pub fn unreachable(possible: usize, required: usize, registered: usize) -> FsError {
     let text = format!(
@@ -30,7 +33,8 @@ pub fn unreachable(possible: usize, required: usize, registered: usize) -> FsErr
 
 const COMMIT_REFUSAL: &str = "a write to this file needs";
 
-/// The refusal of a commit whose chunk has only `copies` replicas. Its code makes the client send the bytes again, to a new chunk.
+/// The refusal of a commit whose chunk has only `copies` replicas. Its code makes the client send the bytes
+/// again, to a new chunk.
 #[must_use]
 pub fn commit_refusal(copies: usize, required: usize) -> FsError {
     let text = format!("{COMMIT_REFUSAL} {required} replicas (min_replicas), but its chunk has {copies}");

@@ -7,12 +7,13 @@
 //! end      u32 0  u64 number of rows  u32 CRC-32C of the twelve bytes before
 //! ```
 //!
-//! Numbers are little endian. A file is written under a temporary name, fsynced, read back from the medium and verified. Only
-//! then is it renamed into place and the directory fsynced.
+//! Numbers are little endian. A file is written under a temporary name, fsynced, read back from the medium
+//! and verified. Only then is it renamed into place and the directory fsynced.
 //!
-//! The two newest checkpoints are kept. The log is purged at most up to the older one, so one unreadable file loses nothing. A
-//! master that has just received a checkpoint has no log before it. Until its next checkpoint it must not lose both that file and
-//! its state store; if it does, it gets everything from the other masters again.
+//! The two newest checkpoints are kept. The log is purged at most up to the older one, so one unreadable file
+//! loses nothing. A master that has just received a checkpoint has no log before it. Until its next
+//! checkpoint it must not lose both that file and its state store; if it does, it gets everything from the
+//! other masters again.
 
 use super::files::{drop_from_page_cache, invalid, sync_dir};
 use super::raft_meta::{self, AppliedRow, SnapshotMeta};
@@ -277,8 +278,8 @@ impl Write for Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if let Self::File(_, path) = self {
-            // A finished checkpoint was renamed, so a file under this name is abandoned. If removal fails, the next start removes
-            // it.
+            // A finished checkpoint was renamed, so a file under this name is abandoned. If removal fails,
+            // the next start removes it.
             drop(fs::remove_file(path));
         }
     }
@@ -429,8 +430,8 @@ impl Checkpoints {
         }
     }
 
-    /// Moves aside the checkpoints with an unreadable header, which would otherwise count among the two retained ones. Returns
-    /// whether there were any.
+    /// Moves aside the checkpoints with an unreadable header, which would otherwise count among the two
+    /// retained ones. Returns whether there were any.
     ///
     /// # Errors
     /// When a file cannot be opened or renamed.
@@ -486,8 +487,8 @@ impl Checkpoints {
         }
     }
 
-    /// Syncs a finished draft, verifies it on the medium, renames it into place and deletes all but the two newest checkpoints.
-    /// Returns the checkpoint, and the index up to which the log may now be purged.
+    /// Syncs a finished draft, verifies it on the medium, renames it into place and deletes all but the two
+    /// newest checkpoints. Returns the checkpoint, and the index up to which the log may now be purged.
     ///
     /// # Errors
     /// When it cannot be written or does not read back as it was written.

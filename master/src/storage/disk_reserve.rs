@@ -1,7 +1,9 @@
-//! The disk reserve: keeps free space in the data directory, so that a full disk stops mutations and nothing else.
+//! The disk reserve: keeps free space in the data directory, so that a full disk stops mutations and nothing
+//! else.
 //!
-//! A log write that fails for lack of space stops the master like any other failed write, so it must not happen. The file
-//! `BALLAST` holds part of the reserve, even if another process fills the disk at once. The rest is checked before each entry.
+//! A log write that fails for lack of space stops the master like any other failed write, so it must not
+//! happen. The file `BALLAST` holds part of the reserve, even if another process fills the disk at once. The
+//! rest is checked before each entry.
 //!
 //! ```text
 //!            free ≥ reserve/2, ballast held        less                      little, ballast given up
@@ -11,12 +13,12 @@
 //!                                              elections and such go on
 //! ```
 //!
-//! The level returns to PLENTY once the ballast is back and the earlier free space is available besides. As free space shrinks,
-//! so does the limit on data in flight to the state store. If the state store had no space for some rows, the level stays SHORT
-//! until it has taken them.
+//! The level returns to PLENTY once the ballast is back and the earlier free space is available besides. As
+//! free space shrinks, so does the limit on data in flight to the state store. If the state store had no
+//! space for some rows, the level stays SHORT until it has taken them.
 //!
-//! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond the ends of their
-//! files ([`DiskReserve::hold`]).
+//! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond
+//! the ends of their files ([`DiskReserve::hold`]).
 
 use dfs_env::Env;
 use std::os::fd::AsRawFd;
@@ -125,7 +127,8 @@ impl DiskReserve {
         disk_reserve
     }
 
-    /// Blocks until there is enough free space to start. It cannot be cancelled, but the process can still exit.
+    /// Blocks until there is enough free space to start. It cannot be cancelled, but the process can still
+    /// exit.
     pub fn wait(&self) {
         let mut logged = false;
         while self.look() == SpaceLevel::None {
@@ -196,8 +199,9 @@ impl DiskReserve {
         self.owed.load(Ordering::Acquire)
     }
 
-    /// Preallocates the first `bytes` of a file, whatever its length, so that writes there need no space that another process
-    /// could take. Releases the ballast if that helps. Leaves enough free space for the level `remains`.
+    /// Preallocates the first `bytes` of a file, whatever its length, so that writes there need no space that
+    /// another process could take. Releases the ballast if that helps. Leaves enough free space for the level
+    /// `remains`.
     ///
     /// # Errors
     /// `StorageFull` when there is no space.

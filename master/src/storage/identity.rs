@@ -1,8 +1,8 @@
-//! The identity of a data directory: a lock keeps out a second process, and the file `IDENTITY` names the cluster and master that
-//! own it.
+//! The identity of a data directory: a lock keeps out a second process, and the file `IDENTITY` names the
+//! cluster and master that own it.
 //!
-//! The format of `IDENTITY` is the feature level of the directory's contents. An older program therefore refuses the directory before it
-//! opens the log, a checkpoint or the state store.
+//! The format of `IDENTITY` is the feature level of the directory's contents. An older program therefore
+//! refuses the directory before it opens the log, a checkpoint or the state store.
 
 use super::files::replace_file;
 use super::join_marker;
@@ -21,8 +21,8 @@ struct Identity {
     cluster: String,
     node: u64,
     role: String,
-    /// Which restore or recovery began this master's Raft group, in milliseconds since 1970; 0: none. Masters of different groups
-    /// have different histories and must not communicate.
+    /// Which restore or recovery began this master's Raft group, in milliseconds since 1970; 0: none. Masters
+    /// of different groups have different histories and must not communicate.
     #[serde(default, skip_serializing_if = "is_formed")]
     group: u64,
 }
@@ -76,11 +76,12 @@ pub fn text(cluster: &str, node: u64, group: u64, level: FeatureLevel) -> Result
     toml::to_string(&identity).map_err(|error| StartError::Failed(error.to_string()))
 }
 
-/// Claims a data directory for one master of one cluster, creating it if missing. It stays locked while the lock lives. A new
-/// directory is marked as joining if there are other masters.
+/// Claims a data directory for one master of one cluster, creating it if missing. It stays locked while the
+/// lock lives. A new directory is marked as joining if there are other masters.
 ///
 /// # Errors
-/// `Usage` when it belongs to somebody else, `Failed` when another process uses it or it cannot be worked with.
+/// `Usage` when it belongs to somebody else, `Failed` when another process uses it or it cannot be worked
+/// with.
 pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claimed, StartError> {
     let lock = lock(dir)?;
     let path = dir.join("IDENTITY");
@@ -152,7 +153,8 @@ impl KnownLevel {
         FeatureLevel::of(self.level.load(Ordering::Acquire))
     }
 
-    /// Records a committed level, before anything of that level is applied or installed. Blocks once for each new level.
+    /// Records a committed level, before anything of that level is applied or installed. Blocks once for each
+    /// new level.
     pub fn raise(&self, level: FeatureLevel) {
         if level <= self.get() {
             return;
@@ -160,7 +162,8 @@ impl KnownLevel {
         if let Some(dir) = &self.dir
             && let Err(error) = update(dir, |identity| identity.format = identity.format.max(level.get()))
         {
-            // A full disk must not stop the master. An older program still stops at the first batch, and the next start tries again.
+            // A full disk must not stop the master. An older program still stops at the first batch, and the
+            // next start tries again.
             tracing::error!(%error, %level, "cannot record the feature level in IDENTITY");
         }
         self.level.fetch_max(level.get(), Ordering::AcqRel);

@@ -1,4 +1,5 @@
-//! The join marker: the file `JOINING` records durably that this master may not vote yet. `raft/voter/joining.rs` interprets it.
+//! The join marker: the file `JOINING` records durably that this master may not vote yet.
+//! `raft/voter/joining.rs` interprets it.
 
 use super::files::sync_dir;
 use std::fs;

@@ -1,7 +1,8 @@
-//! The record format of the Raft log: log ids, votes and payloads, as the log on disk and the simulated log store them.
+//! The record format of the Raft log: log ids, votes and payloads, as the log on disk and the simulated log
+//! store them.
 //!
-//! A payload's length has its own checksum. Without it, a flipped bit in a length would look like a record cut off by the end of
-//! the file, and everything after it would be dropped as an unfinished write.
+//! A payload's length has its own checksum. Without it, a flipped bit in a length would look like a record
+//! cut off by the end of the file, and everything after it would be dropped as an unfinished write.
 
 use super::files::invalid;
 use super::raft_meta::{LogId, Vote};

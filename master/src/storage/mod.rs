@@ -1,4 +1,5 @@
-//! Local storage of a master: the state store, checkpoints, the disk reserve and the identity of the data directory.
+//! Local storage of a master: the state store, checkpoints, the disk reserve and the identity of the data
+//! directory.
 //!
 //! The cargo feature `sim` adds an in-memory twin of all of it for the simulator.
 

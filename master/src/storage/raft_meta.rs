@@ -1,5 +1,5 @@
-//! Raft metadata in storage: log ids and memberships, and the row that ties a state store or a checkpoint to its last applied
-//! entry.
+//! Raft metadata in storage: log ids and memberships, and the row that ties a state store or a checkpoint to
+//! its last applied entry.
 
 use super::files::invalid;
 use openraft::{BasicNode, CommittedLeaderId};

@@ -249,7 +249,8 @@ async fn a_damaged_or_short_replica_is_rebuilt_though_the_chunks_writer_stays() 
     }
 }
 
-/// Has a chunk sealed of which daemon 1 has the only replica, and that a short one: it waits for a longer one.
+/// Has a chunk sealed of which daemon 1 has the only replica, and that a short one: it waits for a longer
+/// one.
 async fn park(master: &Master, client: &mut Client, chunk: u64) {
     client.hold(hold::Op::SealChunk(SealChunk { chunk, failed: true, suspects: vec![1] })).await;
     parked(master).await;
@@ -294,7 +295,8 @@ async fn a_chunk_no_replica_of_which_is_long_enough_goes_with_the_last_file_that
     park(&master, &mut client, access.chunk).await;
     let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false };
     assert_eq!(code(&client.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
-    // Nobody would give back its lease on the file, for which freeing it would wait until the session is cut off.
+    // Nobody would give back its lease on the file, for which freeing it would wait until the session is cut
+    // off.
     client.goodbye().await;
     eventually("it is deleted", || async { !daemons[0].has(access.chunk) }).await;
     assert_eq!(status(master.address()).await.chunks, 0);
@@ -335,7 +337,8 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
     master.shutdown().await;
 }
 
-/// A file whose last 50 bytes were synced, and are not committed. Of its two replicas the second one's copy of them is damaged.
+/// A file whose last 50 bytes were synced, and are not committed. Of its two replicas the second one's copy
+/// of them is damaged.
 async fn half_synced(master: &Master) -> (Client, Vec<Daemon>, ChunkAccess, Attr) {
     let mut writer = serve(master.address(), Hello { takes_leases: true, ..hello() }).await;
     writer.stay_alive();

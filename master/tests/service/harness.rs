@@ -54,7 +54,8 @@ pub async fn start(dir: &Path) -> Master {
 }
 
 pub async fn start_with(config: Config) -> Master {
-    // A port that a stopped master leaves is free again at once, but its directory only when the log is closed.
+    // A port that a stopped master leaves is free again at once, but its directory only when the log is
+    // closed.
     match dfs_master::start(Env::real(), config).await {
         Ok(master) => master,
         Err(StartError::Usage(text) | StartError::Failed(text)) => panic!("the master did not start: {text}"),

@@ -1,4 +1,5 @@
-//! Leases between sessions: granted with answers, recalled before others change anything, asserted after a restart.
+//! Leases between sessions: granted with answers, recalled before others change anything, asserted after a
+//! restart.
 
 use crate::harness::*;
 use dfs_proto::v1::{
@@ -44,7 +45,8 @@ async fn getattr(client: &mut Client, ino: u64) -> Body {
     client.query(query::Op::GetAttr(GetAttr { ino, generation: 0 })).await
 }
 
-/// Asks until the answer brings a lease: the first one in a region takes a command, and nobody waits for that.
+/// Asks until the answer brings a lease: the first one in a region takes a command, and nobody waits for
+/// that.
 async fn lease(client: &mut Client, ino: u64) {
     for _ in 0..200 {
         getattr(client, ino).await;
@@ -266,7 +268,8 @@ async fn an_answer_that_is_repeated_brings_no_lease() {
     let seq = a.send(mutation_op(create("f", false))).await;
     let Body::Entry(made) = a.answer(seq).await else { panic!("not made") };
     let ino = made.attr.expect("attributes").ino;
-    // Its stream breaks and it says that it holds nothing: the answer was lost. Meanwhile the file is removed.
+    // Its stream breaks and it says that it holds nothing: the answer was lost. Meanwhile the file is
+    // removed.
     let mut again = serve(master.address(), Hello { takes_leases: true, ..a.resume() }).await.after(&a);
     assert_eq!(code(&b.mutate(unlink("f")).await), ErrorCode::ErrorOk);
     again.send_again(seq, mutation_op(create("f", false))).await;

@@ -1,4 +1,5 @@
-//! A real master on a real disk and a real port, driven by raw frames: what clients and chunk daemons rely on.
+//! A real master on a real disk and a real port, driven by raw frames: what clients and chunk daemons rely
+//! on.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -1,7 +1,7 @@
 //! Access times: decides whether a read counts, by `O_NOATIME` and the current flags of the reader's mount.
 //!
-//! The kernel leaves access times to a FUSE file system, but sends it neither the mount flags nor a remount. They are
-//! read from `/proc`, and only when a read would otherwise update the time.
+//! The kernel leaves access times to a FUSE file system, but sends it neither the mount flags nor a remount.
+//! They are read from `/proc`, and only when a read would otherwise update the time.
 
 use super::state::MountState;
 use crate::procfs::{self, MountFlags};
@@ -54,7 +54,8 @@ impl MountState {
         if mounts.is_empty() { !self.atime.noatime } else { mounts.iter().any(|mount| !mount.noatime) }
     }
 
-    /// Call before a read. If the reader's mount does not update access times, no later read through this file does.
+    /// Call before a read. If the reader's mount does not update access times, no later read through this
+    /// file does.
     pub fn check_atime_flags(&self, thread: u32, node: fuser::INodeNo, file: &OpenFile) {
         if self.client.read_may_update_atime(file) && self.mount_has(thread, node, |mount| mount.noatime) {
             file.leave_atime();
@@ -70,7 +71,8 @@ impl MountState {
         });
     }
 
-    /// Whether the mount through which a thread reads an inode has a flag. False if that cannot be determined.
+    /// Whether the mount through which a thread reads an inode has a flag. False if that cannot be
+    /// determined.
     fn mount_has(&self, thread: u32, node: fuser::INodeNo, flag: impl Fn(&MountFlags) -> bool) -> bool {
         let mounts = self.mounts.seen_by(thread);
         match mounts.iter().filter(|mount| flag(mount)).count() {

@@ -1,11 +1,11 @@
 //! Caller identity: the credentials with which a request goes to the masters.
 //!
-//! The kernel checks every call, but against attributes that may be stale. The masters check it again, so they need the
-//! caller's groups and capabilities too. FUSE does not send those; they come from `/proc`.
+//! The kernel checks every call, but against attributes that may be stale. The masters check it again, so
+//! they need the caller's groups and capabilities too. FUSE does not send those; they come from `/proc`.
 //!
-//! With the `idmap` option the kernel sends no caller ids at all, on any mount (`fuse_get_req` in fs/fuse/dev.c), and
-//! never the mapping. The ids then come from `/proc` as well. They mean nothing on an idmapped mount, so the kernel's
-//! check is the only one for a caller that may be using such a mount.
+//! With the `idmap` option the kernel sends no caller ids at all, on any mount (`fuse_get_req` in
+//! fs/fuse/dev.c), and never the mapping. The ids then come from `/proc` as well. They mean nothing on an
+//! idmapped mount, so the kernel's check is the only one for a caller that may be using such a mount.
 
 use super::state::MountState;
 use crate::procfs::{self, Rights};
@@ -54,14 +54,16 @@ impl Caller {
         self.cred_with(fs, self.rights())
     }
 
-    /// The credentials for a change of an extended attribute. Only the masters check who sets a storage policy.
+    /// The credentials for a change of an extended attribute. Only the masters check who sets a storage
+    /// policy.
     pub fn xattr_cred(self, fs: &MountState, name: &[u8]) -> Cred {
         let cred = self.cred(fs);
         if !self.has_ids() && name.starts_with(POLICY_PREFIX) { cred.without_capabilities() } else { cred }
     }
 
-    /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such
-    /// as a backup program, so the request goes to the masters as root. Under root squashing that would not help.
+    /// The credentials for a read-only request. The kernel has already admitted a caller that may read
+    /// everything, such as a backup program, so the request goes to the masters as root. Under root squashing
+    /// that would not help.
     pub fn reader(self, fs: &MountState) -> Cred {
         let rights = self.rights();
         if rights.reads_all && fs.client.taken_for(&Cred::default()).is_root() {
@@ -77,7 +79,8 @@ impl Caller {
     fn cred_with(self, fs: &MountState, rights: Rights) -> Cred {
         let (cred, capabilities) = if self.has_ids() {
             let capabilities = match rights.ids {
-                // overlayfs and the NFS server act for other users, who do not have the thread's capabilities.
+                // overlayfs and the NFS server act for other users, who do not have the thread's
+                // capabilities.
                 Some((uid, _)) if uid != self.uid => procfs::mounter_capabilities(self.thread, self.uid),
                 _ => rights.capabilities,
             };

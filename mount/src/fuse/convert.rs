@@ -14,8 +14,9 @@ const BLOCK_SIZE: u32 = 4096;
 const FMODE_EXEC: i32 = 0x20;
 /// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX).
 const LOCK_TO_END: u64 = i64::MAX.unsigned_abs();
-/// The range that stands for an flock at the master. Clients of release 9fe006f lock up to `u64::MAX` for both kinds, so
-/// they conflict with it. It cannot begin higher: their F_GETLK would pass that start to the kernel, which returns EIO.
+/// The range that stands for an flock at the master. Clients of release 9fe006f lock up to `u64::MAX` for
+/// both kinds, so they conflict with it. It cannot begin higher: their F_GETLK would pass that start to the
+/// kernel, which returns EIO.
 const FLOCK_RANGE: (u64, u64) = (LOCK_TO_END, u64::MAX);
 /// The last byte of fcntl locks at the master. It also stands for the byte after it.
 const RANGE_LOCK_END: u64 = FLOCK_RANGE.0 - 1;
@@ -113,7 +114,8 @@ pub fn file_lock(owner: LockOwner, range: (u64, u64), typ: i32, pid: u32) -> Opt
 
 /// An flock; `None` if `typ` is not a lock type.
 pub fn flock(owner: LockOwner, typ: i32, pid: u32) -> Option<Lock> {
-    // The kernel gives an open file's flock and OFD locks one owner. With its own, the flock is in no deadlock cycle.
+    // The kernel gives an open file's flock and OFD locks one owner. With its own, the flock is in no
+    // deadlock cycle.
     let lock = file_lock(LockOwner(!owner.0), (0, 0), typ, pid)?;
     Some(Lock { start: FLOCK_RANGE.0, end: FLOCK_RANGE.1, ..lock })
 }

@@ -36,8 +36,8 @@ pub fn errno(code: ErrorCode) -> Errno {
         ErrorCode::ErrorCrossDevice => Errno::EXDEV,
         ErrorCode::ErrorLoop => Errno::ELOOP,
         ErrorCode::ErrorOverflow => Errno::EOVERFLOW,
-        // `Ok` as an error is a fault. The client library answers the codes below itself; one that comes through means
-        // that it gave up: bytes could not be written or read.
+        // `Ok` as an error is a fault. The client library answers the codes below itself; one that comes
+        // through means that it gave up: bytes could not be written or read.
         ErrorCode::ErrorIo
         | ErrorCode::ErrorOk
         | ErrorCode::ErrorStaleEpoch
@@ -55,7 +55,8 @@ pub fn errno(code: ErrorCode) -> Errno {
     }
 }
 
-/// Whether an error is a fault of the cluster and not an ordinary answer to a program: worth a line in the log.
+/// Whether an error is a fault of the cluster and not an ordinary answer to a program: worth a line in the
+/// log.
 #[must_use]
 pub fn is_fault(code: ErrorCode) -> bool {
     matches!(errno(code).code(), libc::EIO | libc::ETIMEDOUT)

@@ -1,11 +1,11 @@
-//! Size coherence for growing files: orders size updates so that a reader that follows a file never reads spurious
-//! zeroes.
+//! Size coherence for growing files: orders size updates so that a reader that follows a file never reads
+//! spurious zeroes.
 //!
-//! * The cached last page holds zeroes beyond the size that the file had when the page was read. dfs-mount invalidates
-//!   that page before it reports a new size.
-//! * A thread that receives a new size zeroes the rest of the page at that size whenever it next runs, and first waits
-//!   for any read of that page (`fuse_change_attributes` in fs/fuse/inode.c). It would erase data appended in the
-//!   meantime. So an append waits for these *size recipients* and then invalidates the page.
+//! * The cached last page holds zeroes beyond the size that the file had when the page was read. dfs-mount
+//!   invalidates that page before it reports a new size.
+//! * A thread that receives a new size zeroes the rest of the page at that size whenever it next runs, and
+//!   first waits for any read of that page (`fuse_change_attributes` in fs/fuse/inode.c). It would erase data
+//!   appended in the meantime. So an append waits for these *size recipients* and then invalidates the page.
 
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::page_size;
@@ -49,8 +49,8 @@ impl Drop for GrowthGuard {
     }
 }
 
-/// Holds the lease that a reply waited for. It must live until the reply is sent; after that other clients may take the
-/// lease.
+/// Holds the lease that a reply waited for. It must live until the reply is sent; after that other clients
+/// may take the lease.
 pub struct SettledSize {
     fs: Arc<MountState>,
     ino: InodeNo,
@@ -121,10 +121,10 @@ impl SizeRecipients {
 }
 
 impl MountState {
-    /// Call before reporting a file that is open on this mount. A read or seek to the end uses the last size that the
-    /// kernel stored, even from another program's reply; under a lease, no stored size predates the last write
-    /// elsewhere. Returns the attributes to report, because newer ones may have a size that cannot be reported yet.
-    /// None: there was nothing to settle.
+    /// Call before reporting a file that is open on this mount. A read or seek to the end uses the last size
+    /// that the kernel stored, even from another program's reply; under a lease, no stored size predates the
+    /// last write elsewhere. Returns the attributes to report, because newer ones may have a size that cannot
+    /// be reported yet. None: there was nothing to settle.
     pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
         if !self.client.is_open(ino) {
             return None;
@@ -145,15 +145,18 @@ impl MountState {
         }
     }
 
-    /// Whether it is too early to report a new size; see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
+    /// Whether it is too early to report a new size; see
+    /// [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
     pub fn ends_too_early(&self, attr: &Attr) -> bool {
         let ino = InodeNo(attr.ino);
         let end = attr.size;
-        // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
+        // What the kernel does not know it has no pages of. The requests have one lock for all files: they
+        // are asked last.
         self.inodes.reported_size(ino).is_some_and(|size| size != end) && self.requests.has_no_end(ino, end)
     }
 
-    /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these times.
+    /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these
+    /// times.
     pub fn record_entry_reply(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
         self.record_size_recipient(thread, attr);
         self.inodes.record_entry(attr, name_ttl, attr_ttl);
@@ -171,7 +174,8 @@ impl MountState {
         self.inodes.attr_shown(attr);
     }
 
-    /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and cannot be waited for.
+    /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and
+    /// cannot be waited for.
     fn record_size_recipient(&self, thread: u32, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         // If several threads receive the same size, any of them may apply it first.
@@ -184,7 +188,8 @@ impl MountState {
         }
     }
 
-    /// Waits until the current recipients of a new size have zeroed the last page, for at most [`RECIPIENT_WAIT`].
+    /// Waits until the current recipients of a new size have zeroed the last page, for at most
+    /// [`RECIPIENT_WAIT`].
     pub async fn wait_for_size_recipients(&self, ino: InodeNo) {
         // Each with its CPU time when it was first seen running.
         let mut awaited: Vec<_> =

@@ -1,4 +1,5 @@
-//! The FUSE library's callbacks. Each decodes its arguments and calls the client, or a handler in [`super::ops`].
+//! The FUSE library's callbacks. Each decodes its arguments and calls the client, or a handler in
+//! [`super::ops`].
 
 use super::caller::Caller;
 use super::convert::{file_lock, flock, kind_of_mode, name, time_change};
@@ -316,7 +317,8 @@ impl Filesystem for Dfs {
             return reply.error(Errno::EBADF);
         };
         self.0.check_atime_flags(request.pid(), node, &file.open);
-        // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no lock owner.
+        // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no
+        // lock owner.
         let direct = owner.is_some() && (file.is_direct() || flags.0 & libc::O_DIRECT != 0);
         if !direct {
             self.0.inodes.reads_pages(file.open.ino);
@@ -491,8 +493,8 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _measured = measure("fsyncdir");
-        // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces them
-        // (`dfs sync`, umount.fuse.dfs).
+        // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces
+        // them (`dfs sync`, umount.fuse.dfs).
         let ino = self.inode(node);
         let root = self.0.inodes.root();
         self.change(request, reply, move |fs, _| async move {

@@ -1,18 +1,20 @@
 //! Request interrupts and timeouts: releases a thread whose request is still waiting for the cluster.
 //!
-//! The kernel keeps a thread in a sent request even against SIGKILL. It sends FUSE_INTERRUPT when the first signal
-//! reaches the thread, without naming the signal, and never a second one (`request_wait_answer` in fs/fuse/dev.c). The
-//! interrupt marks the request, and a watcher acts on it once the request is [`AGE`] old:
+//! The kernel keeps a thread in a sent request even against SIGKILL. It sends FUSE_INTERRUPT when the first
+//! signal reaches the thread, without naming the signal, and never a second one (`request_wait_answer` in
+//! fs/fuse/dev.c). The interrupt marks the request, and a watcher acts on it once the request is [`AGE`] old:
 //!
-//! * A lock wait is cancelled, and then replies EINTR. The kernel turns that into ERESTARTSYS, which only a thread with
-//!   a pending signal can handle: any other thread would see errno 512. So only FUSE_INTERRUPT may end a lock wait.
-//! * Any other request must survive a handled signal. The watcher polls the marked request's thread in `/proc` until
-//!   SIGKILL is pending, and then replies EINTR. The operation runs to its end and finds the reply already used.
+//! * A lock wait is cancelled, and then replies EINTR. The kernel turns that into ERESTARTSYS, which only a
+//!   thread with a pending signal can handle: any other thread would see errno 512. So only FUSE_INTERRUPT
+//!   may end a lock wait.
+//! * Any other request must survive a handled signal. The watcher polls the marked request's thread in
+//!   `/proc` until SIGKILL is pending, and then replies EINTR. The operation runs to its end and finds the
+//!   reply already used.
 //! * Readahead and the closes of an exiting thread get no FUSE_INTERRUPT, so they are polled without a mark.
 //!
-//! One operation may make several calls to the cluster, each with its own timeout. To keep the total near one timeout,
-//! the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the client ends them itself
-//! when no master has responded for that long.
+//! One operation may make several calls to the cluster, each with its own timeout. To keep the total near one
+//! timeout, the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the
+//! client ends them itself when no master has responded for that long.
 
 use crate::id_map::IdMap;
 use crate::procfs;
@@ -37,14 +39,16 @@ const LATE: Duration = Duration::from_secs(1);
 pub enum InterruptPolicy {
     /// SIGKILL, after FUSE_INTERRUPT.
     Killed,
-    /// SIGKILL, for a request that the kernel may send in the background (readahead), without FUSE_INTERRUPT. The thread
-    /// may be waiting for the request's pages.
+    /// SIGKILL, for a request that the kernel may send in the background (readahead), without FUSE_INTERRUPT.
+    /// The thread may be waiting for the request's pages.
     KilledInBackground,
     /// SIGKILL; and an exit or execve(2) that closes the file, as [`procfs::dying`] decides.
     KilledOrDying,
-    /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply itself.
+    /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply
+    /// itself.
     AnySignal,
-    /// Only the timeout: no process waits (release), or an error would lose another process's data (write-back).
+    /// Only the timeout: no process waits (release), or an error would lose another process's data
+    /// (write-back).
     Endless,
 }
 
@@ -158,7 +162,8 @@ struct PendingTable {
     stopped: bool,
 }
 
-/// The requests that wait for the cluster. Bounded by the kernel, which has one request a thread and `max_background`.
+/// The requests that wait for the cluster. Bounded by the kernel, which has one request a thread and
+/// `max_background`.
 #[derive(Default)]
 pub struct PendingRequests {
     /// How old a request may grow; `None`: as old as it does.
@@ -181,7 +186,8 @@ impl PendingRequests {
         policy: InterruptPolicy,
         request: Arc<dyn Interrupt>,
     ) -> Option<PendingGuard> {
-        // Thread 0 is the kernel or a thread of another pid namespace. A fatal signal looks like a handled one there.
+        // Thread 0 is the kernel or a thread of another pid namespace. A fatal signal looks like a handled
+        // one there.
         let policy = if thread == 0 && policy != InterruptPolicy::AnySignal {
             InterruptPolicy::Endless
         } else {
@@ -203,8 +209,9 @@ impl PendingRequests {
         Some(PendingGuard { registry: Arc::clone(self), unique })
     }
 
-    /// Records a FUSE_INTERRUPT. An unknown request was answered already or is not registered yet. In the second case
-    /// the FUSE library repeats the interrupt when the handler returns, and handlers register before they return.
+    /// Records a FUSE_INTERRUPT. An unknown request was answered already or is not registered yet. In the
+    /// second case the FUSE library repeats the interrupt when the handler returns, and handlers register
+    /// before they return.
     pub fn signal(&self, unique: u64) {
         if let Some(waiting) = self.lock().waiting.get_mut(&unique) {
             waiting.signalled = true;

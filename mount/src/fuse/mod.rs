@@ -1,7 +1,7 @@
 //! The FUSE adapter: decodes a request, calls the client and replies.
 //!
-//! File system semantics belong to the client. The submodules handle only what is specific to FUSE: kernel cache
-//! coherence, handle numbers and interrupts.
+//! File system semantics belong to the client. The submodules handle only what is specific to FUSE: kernel
+//! cache coherence, handle numbers and interrupts.
 
 mod atime;
 mod caller;

@@ -1,7 +1,7 @@
 //! Request dispatch and replies.
 //!
-//! A request that the caches can answer is served on the thread that read it. Any other continues on the runtime. Each
-//! request gets exactly one reply, from its operation or from an interrupt.
+//! A request that the caches can answer is served on the thread that read it. Any other continues on the
+//! runtime. Each request gets exactly one reply, from its operation or from an interrupt.
 
 use super::convert::file_attr;
 use super::errno::{errno, is_fault};
@@ -24,8 +24,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A panic fails
-/// only that request, because the mount ends with this thread.
+/// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A
+/// panic fails only that request, because the mount ends with this thread.
 pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, respond: impl FnOnce(R, T)) -> Option<R> {
     let mut reply = Some(reply);
     let answering = AssertUnwindSafe(|| {
@@ -95,8 +95,8 @@ impl Responder<ReplyEmpty> {
         self.give(result, |reply, ()| reply.ok());
     }
 
-    /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its files were
-    /// being closed by exit or exec. A caller that got a timeout counts as having seen the error.
+    /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its
+    /// files were being closed by exit or exec. A caller that got a timeout counts as having seen the error.
     pub fn deliver(&self, fs: &Arc<MountState>, ino: InodeNo, result: FsResult<()>) -> bool {
         let Err(error) = result else {
             self.empty(Ok(()));
@@ -110,7 +110,8 @@ impl Responder<ReplyEmpty> {
 }
 
 impl Responder<ReplyXattr> {
-    /// As getxattr(2) and listxattr(2): the length if the buffer size is 0, and ERANGE if the value does not fit.
+    /// As getxattr(2) and listxattr(2): the length if the buffer size is 0, and ERANGE if the value does not
+    /// fit.
     pub fn value(&self, value: &[u8], buffer_size: u32) {
         let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
         if buffer_size == 0 {
@@ -189,7 +190,8 @@ impl<R: AttrReply> Responder<R> {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
 
-    /// Replies to a setattr. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
+    /// Replies to a setattr. The kernel stores this reply without checking for newer ones, so it must not be
+    /// cacheable.
     pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, Duration::ZERO);
     }
@@ -246,13 +248,15 @@ impl MountState {
         Ok(shown)
     }
 
-    /// Whether the blocks that a file shows may be others soon, although no program does anything to it: the kernel is to ask again.
+    /// Whether the blocks that a file shows may be others soon, although no program does anything to it: the
+    /// kernel is to ask again.
     fn is_guess(&self, attr: &Attr) -> bool {
         let is_file = attr.kind() == Kind::File;
         is_file && (self.may_be_filled(attr) || self.client.guesses_blocks(InodeNo(attr.ino)))
     }
 
-    /// Whether a file that is all hole may have been written to through a mapping: `tar -S` reads nothing of one without blocks.
+    /// Whether a file that is all hole may have been written to through a mapping: `tar -S` reads nothing of
+    /// one without blocks.
     pub fn may_be_filled(&self, attr: &Attr) -> bool {
         attr.kind() == Kind::File
             && attr.size > 0

@@ -31,8 +31,8 @@ const REQUEST_MAX: u32 = 1 << 20;
 /// How many readahead and write-back requests may be under way; beyond three quarters the kernel holds back.
 const BACKGROUND_MAX: u16 = 128;
 
-/// The capabilities to request, if the kernel offers them. Never WRITEBACK_CACHE (the kernel would trust its own sizes)
-/// or ASYNC_DIO (parts of a direct write would fail independently).
+/// The capabilities to request, if the kernel offers them. Never WRITEBACK_CACHE (the kernel would trust its
+/// own sizes) or ASYNC_DIO (parts of a direct write would fail independently).
 const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -53,8 +53,8 @@ const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// The state of one mount, shared by all request handlers. A takeover waits until no task holds a reference to it, so a
-/// task that lasts as long as the mount must hold a weak one.
+/// The state of one mount, shared by all request handlers. A takeover waits until no task holds a reference
+/// to it, so a task that lasts as long as the mount must hold a weak one.
 pub struct MountState {
     pub client: Client,
     pub inodes: InodeTable,

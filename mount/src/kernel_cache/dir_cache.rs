@@ -1,9 +1,9 @@
 //! Directory cache tracking: which directory entries the kernel may have cached (FOPEN_CACHE_DIR).
 //!
-//! The kernel caches entries at an unknown time after it receives them, so a slow reader can add entries that are older
-//! than those that other readers have seen since. Its next request on the same handle proves that it has stored them. A
-//! directory's cache therefore survives an open only if all that it holds, and all that may still enter it, belongs to
-//! one *edition*: the same lease, and no change by this client in between.
+//! The kernel caches entries at an unknown time after it receives them, so a slow reader can add entries that
+//! are older than those that other readers have seen since. Its next request on the same handle proves that
+//! it has stored them. A directory's cache therefore survives an open only if all that it holds, and all that
+//! may still enter it, belongs to one *edition*: the same lease, and no change by this client in between.
 //!
 //! ```text
 //!              opened in this edition,                 first read: the kernel             an answer of another edition,
@@ -11,10 +11,10 @@
 //!                    Mode::Fill                                                   Mode::Keep
 //! ```
 //!
-//! As POSIX allows, a handle opened before a change may show the old entries until it is rewound. The kernel serves a
-//! rewound handle from the cache if the directory's times are unchanged and it has made no change itself. So entries
-//! enter the cache only under a lease held at that moment (`fuse/ops/dirs.rs`), and the recall of that lease
-//! invalidates the cache.
+//! As POSIX allows, a handle opened before a change may show the old entries until it is rewound. The kernel
+//! serves a rewound handle from the cache if the directory's times are unchanged and it has made no change
+//! itself. So entries enter the cache only under a lease held at that moment (`fuse/ops/dirs.rs`), and the
+//! recall of that lease invalidates the cache.
 
 use crate::id_map::IdMap;
 use dfs_client::Edition;
@@ -110,7 +110,8 @@ impl DirCache {
         (DirReader { mode, filling: cached.filling, unsettled: false }, mode)
     }
 
-    /// A handle asks for more: what it was answered before is taken in, and what it had the kernel drop is gone.
+    /// A handle asks for more: what it was answered before is taken in, and what it had the kernel drop is
+    /// gone.
     pub fn reads(&self, dir: InodeNo, reader: &mut DirReader) {
         let mut all = self.lock();
         let Some(cached) = all.get_mut(&dir) else { return };

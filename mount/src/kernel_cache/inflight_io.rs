@@ -1,7 +1,8 @@
-//! In-flight I/O: the reads and writes that the kernel is waiting for, and the pages that it keeps locked meanwhile.
+//! In-flight I/O: the reads and writes that the kernel is waiting for, and the pages that it keeps locked
+//! meanwhile.
 //!
-//! The kernel copies a program's data into its pages before it sends the write, and fills the pages of a read when the
-//! reply arrives. Page invalidation and size updates must therefore consult this table.
+//! The kernel copies a program's data into its pages before it sends the write, and fills the pages of a read
+//! when the reply arrives. Page invalidation and size updates must therefore consult this table.
 
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
@@ -12,7 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// How many completed reads are kept, for writes that the kernel issued earlier and the mount has not seen yet.
+/// How many completed reads are kept, for writes that the kernel issued earlier and the mount has not seen
+/// yet.
 const ENDED: usize = 64;
 /// Of how many files it is remembered that pages were dropped since a program wrote to them.
 const DROPPED: usize = 64;
@@ -43,8 +45,8 @@ struct InflightRequest {
     left_out: Option<bool>,
     /// Of a write: a read of its pages has ended since it began.
     passed: bool,
-    /// For a write: whether the kernel keeps a partly written last page locked. A page that was already cached is not
-    /// locked, and can be read meanwhile. None: not probed yet.
+    /// For a write: whether the kernel keeps a partly written last page locked. A page that was already
+    /// cached is not locked, and can be read meanwhile. None: not probed yet.
     holds: Option<bool>,
 }
 
@@ -65,7 +67,8 @@ impl InflightRequest {
         self.range.start.max(last)..self.range.end
     }
 
-    /// The pages that the kernel holds locked for it: of a read all, of a write the last one if it writes a part of it.
+    /// The pages that the kernel holds locked for it: of a read all, of a write the last one if it writes a
+    /// part of it.
     fn pages(&self) -> Range<u64> {
         let first = self.range.start / page_size();
         let end = self.range.end.div_ceil(page_size());
@@ -84,8 +87,8 @@ impl InflightRequest {
 #[derive(Default)]
 pub struct InflightIo {
     known: Mutex<InflightTable>,
-    /// Files that a local program is extending, until their old last page is invalidated. Never locked together with
-    /// `known`.
+    /// Files that a local program is extending, until their old last page is invalidated. Never locked
+    /// together with `known`.
     outgrown: Mutex<Vec<InodeNo>>,
     /// One has begun.
     begun: Notify,
@@ -117,8 +120,8 @@ impl InflightTable {
                     .filter(|other| other.is_write() && share_a_page(&other.range, &ended.range))
                 {
                     write.passed = true;
-                    // Else the kernel would not have read it. A read from before the write may have been given
-                    // up, and the page be held for the write by now.
+                    // Else the kernel would not have read it. A read from before the write may have been
+                    // given up, and the page be held for the write by now.
                     if id > write.id && share_a_page(&write.last_page(), &ended.range) {
                         write.holds = Some(false);
                     }
@@ -132,11 +135,11 @@ impl InflightTable {
         }
     }
 
-    /// Whether a read of its pages may have ended already that the kernel began when it had the program's bytes
-    /// in them.
+    /// Whether a read of its pages may have ended already that the kernel began when it had the program's
+    /// bytes in them.
     fn is_passed(&mut self, ino: InodeNo, id: u64, range: &Range<u64>) -> bool {
-        // It takes them page by page, and asks for the write when it has all: if pages were dropped meanwhile,
-        // it may have asked for a read of the first ones before that.
+        // It takes them page by page, and asks for the write when it has all: if pages were dropped
+        // meanwhile, it may have asked for a read of the first ones before that.
         let at = self.dropped.iter().position(|of| *of == ino);
         let dropped = at.and_then(|at| self.dropped.remove(at)).is_some();
         let mut later = self.ended.iter().filter(|(read, of, _)| *read > id || dropped && *of == ino);
@@ -201,9 +204,9 @@ impl InflightIo {
         self.ended.notified()
     }
 
-    /// Whether this size must not be reported yet. Either the kernel's old last page is about to be invalidated, or the
-    /// kernel is reading the page with the new end. It would then zero the rest of that page, including data appended
-    /// meanwhile (`truncate_pagecache`).
+    /// Whether this size must not be reported yet. Either the kernel's old last page is about to be
+    /// invalidated, or the kernel is reading the page with the new end. It would then zero the rest of that
+    /// page, including data appended meanwhile (`truncate_pagecache`).
     pub fn has_no_end(&self, ino: InodeNo, end: u64) -> bool {
         let mut known = self.lock();
         let page = end..end + 1;
@@ -239,8 +242,8 @@ impl InflightIo {
         self.ended.notify_waiters();
     }
 
-    /// A read has its data. True: the data is `good` and the reply follows, so page invalidation now waits for that
-    /// reply. False: the read must restart.
+    /// A read has its data. True: the data is `good` and the reply follows, so page invalidation now waits
+    /// for that reply. False: the read must restart.
     pub fn end_read_if(&self, ino: InodeNo, id: u64, good: impl FnOnce() -> bool) -> bool {
         let mut known = self.lock();
         let left_out = known.of(ino).find(|other| other.id == id).and_then(|read| read.left_out.as_mut());
@@ -253,8 +256,9 @@ impl InflightIo {
         true
     }
 
-    /// A write that waited has been made. Answers whether a read of its pages has ended since the kernel asked for it. The program's
-    /// bytes were in the kernel's pages by then, so these must have been dropped, and the read has brought old ones.
+    /// A write that waited has been made. Answers whether a read of its pages has ended since the kernel
+    /// asked for it. The program's bytes were in the kernel's pages by then, so these must have been dropped,
+    /// and the read has brought old ones.
     pub fn written(&self, ino: InodeNo, id: u64) -> bool {
         let mut known = self.lock();
         let Some(write) = known.of(ino).find(|other| other.id == id) else { return false };
@@ -277,11 +281,13 @@ impl InflightIo {
         }
     }
 
-    /// The pages that the kernel may hold locked for requests of an inode, to be left out; in order, apart from each other.
+    /// The pages that the kernel may hold locked for requests of an inode, to be left out; in order, apart
+    /// from each other.
     ///
     /// # Errors
-    /// Writes of which it is to be found out first whether the kernel holds a page for them, and where that page is. Not those that are
-    /// stuck: the thread that tries would be, too, with the device open, and the mount could not even be ended with SIGKILL.
+    /// Writes of which it is to be found out first whether the kernel holds a page for them, and where that
+    /// page is. Not those that are stuck: the thread that tries would be, too, with the device open, and the
+    /// mount could not even be ended with SIGKILL.
     pub fn leave_out(&self, ino: InodeNo) -> Result<Vec<Range<u64>>, Vec<(u64, u64)>> {
         let mut known = self.lock();
         let writes = known.of(ino).filter(|other| other.is_write() && other.holds.is_none());
@@ -307,7 +313,8 @@ impl InflightIo {
     }
 }
 
-/// What is left of some pages without others, each range as offset and length; length 0: to the end of the file.
+/// What is left of some pages without others, each range as offset and length; length 0: to the end of the
+/// file.
 pub fn without(all: &Range<u64>, others: &[Range<u64>]) -> Vec<(u64, u64)> {
     let mut ranges = Vec::new();
     let mut at = all.start;
@@ -460,7 +467,8 @@ mod tests {
             !requests.end_read_if(ino, 24, || true),
             "it is under way, and may have what was there before"
         );
-        // The kernel may have had its first page, dropped it, and read it again before it asked for the write.
+        // The kernel may have had its first page, dropped it, and read it again before it asked for the
+        // write.
         requests.pages_dropped(ino);
         assert_eq!((at_once(25), at_once(27)), (true, false), "the next one began later");
         (0..ENDED as u64).for_each(|number| read(other, 30 + number, 0));

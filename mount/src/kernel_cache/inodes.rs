@@ -1,5 +1,5 @@
-//! Inode table: the inodes that the kernel references, their lookup counts, the mount's root, and what the kernel may
-//! have cached for each.
+//! Inode table: the inodes that the kernel references, their lookup counts, the mount's root, and what the
+//! kernel may have cached for each.
 //!
 //! Cached pages survive an open only if all of them were read under the lease that the client still holds.
 
@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 const FUSE_ROOT: u64 = 1;
 /// Locks that different inodes share.
 const SHARDS: usize = 16;
-/// Within this time a thread that received a reply has been scheduled and has stored it in the kernel's cache.
+/// Within this time a thread that received a reply has been scheduled and has stored it in the kernel's
+/// cache.
 const TAKEN_IN: Duration = Duration::from_millis(250);
 
 /// The inodes that the kernel references.
@@ -48,7 +49,8 @@ struct InodeEntry {
     attr: u32,
     /// A directory: a reply has made its attributes cacheable since they were last invalidated.
     has_attr: bool,
-    /// The owner last reported to the kernel, and when the kernel has certainly stored it, in seconds since the mount.
+    /// The owner last reported to the kernel, and when the kernel has certainly stored it, in seconds since
+    /// the mount.
     owner: Option<(u32, u32)>,
     /// The size last reported to the kernel.
     size: u64,
@@ -75,8 +77,8 @@ impl InodeEntry {
     }
 }
 
-/// Threads that received an inode's attributes. Each one stores its reply in the kernel's cache whenever it next runs.
-/// Only its next request proves that it has done so.
+/// Threads that received an inode's attributes. Each one stores its reply in the kernel's cache whenever it
+/// next runs. Only its next request proves that it has done so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AttrRecipients {
     #[default]
@@ -158,8 +160,8 @@ impl InodeTable {
     /// The kernel's number of an inode.
     ///
     /// # Errors
-    /// ErrorStale for the cluster's root in a mount of a subdirectory: its number is that directory's there, and nothing
-    /// leads to it but a file handle of another mount.
+    /// ErrorStale for the cluster's root in a mount of a subdirectory: its number is that directory's there,
+    /// and nothing leads to it but a file handle of another mount.
     pub fn node(&self, ino: InodeNo) -> FsResult<fuser::INodeNo> {
         if ino == self.root {
             Ok(fuser::INodeNo(FUSE_ROOT))
@@ -192,8 +194,8 @@ impl InodeTable {
         self.aliases.removed(dir, name);
     }
 
-    /// Records that a thread is about to receive attributes. Call it before computing their cache lifetime, so that a
-    /// later change learns from [`InodeTable::changed`] that a reply is in flight.
+    /// Records that a thread is about to receive attributes. Call it before computing their cache lifetime,
+    /// so that a later change learns from [`InodeTable::changed`] that a reply is in flight.
     pub fn attr_asked(&self, ino: InodeNo, thread: u32) {
         let now = self.began.elapsed();
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -201,9 +203,10 @@ impl InodeTable {
         }
     }
 
-    /// Its mode or owner may have changed. The kernel checks permissions against the reply that it requests now, but
-    /// falls back to the old attributes if that reply is invalidated. So invalidation is suspended for a second or two.
-    /// For a set-user-id or set-group-id file it is suspended for good, because the next exec may come at any time.
+    /// Its mode or owner may have changed. The kernel checks permissions against the reply that it requests
+    /// now, but falls back to the old attributes if that reply is invalidated. So invalidation is suspended
+    /// for a second or two. For a set-user-id or set-group-id file it is suspended for good, because the next
+    /// exec may come at any time.
     pub fn rights_changed(&self, ino: InodeNo) {
         let soon = self.until(Duration::from_secs(2));
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -211,8 +214,8 @@ impl InodeTable {
         }
     }
 
-    /// Records a thread's change of an inode before the reply. Returns whether the kernel may afterwards store an older
-    /// reply to another thread.
+    /// Records a thread's change of an inode before the reply. Returns whether the kernel may afterwards
+    /// store an older reply to another thread.
     pub fn changed(&self, ino: InodeNo, thread: u32) -> bool {
         let now = self.began.elapsed();
         let mut shard = self.shard(ino);
@@ -280,8 +283,8 @@ impl InodeTable {
         seconds(self.began.elapsed() + time)
     }
 
-    /// What stays cached of an inode for at least a second. Only an estimate: the kernel may evict anything at any
-    /// time.
+    /// What stays cached of an inode for at least a second. Only an estimate: the kernel may evict anything
+    /// at any time.
     #[must_use]
     pub fn unexpired(&self, ino: InodeNo) -> Unexpired {
         let soon = self.now().saturating_add(1);
@@ -436,7 +439,8 @@ impl InodeTable {
     }
 }
 
-/// Whether a file is run with the rights of its owner or group. (A directory's set-group-id is about what is made in it.)
+/// Whether a file is run with the rights of its owner or group. (A directory's set-group-id is about what is
+/// made in it.)
 fn gives_rights(attr: &Attr) -> bool {
     attr.kind() == Kind::File && attr.mode & PRIVILEGED != 0
 }

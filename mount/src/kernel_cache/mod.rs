@@ -1,4 +1,5 @@
-//! Kernel cache tracking: which inodes, pages and directory entries the kernel may hold, and the notifications that invalidate them.
+//! Kernel cache tracking: which inodes, pages and directory entries the kernel may hold, and the
+//! notifications that invalidate them.
 //!
 //! These modules keep records and send notifications. `fuse/invalidation/` decides when to invalidate.
 

@@ -1,7 +1,9 @@
-//! Name table: the directory entries (dentries) that the kernel may have cached, and those that must be invalidated.
+//! Name table: the directory entries (dentries) that the kernel may have cached, and those that must be
+//! invalidated.
 //!
-//! The kernel may cache a name while the client holds the lease on the *named* inode, because every change of a name
-//! recalls that lease. The recall makes the inode's names *stale* until the kernel has invalidated them.
+//! The kernel may cache a name while the client holds the lease on the *named* inode, because every change of
+//! a name recalls that lease. The recall makes the inode's names *stale* until the kernel has invalidated
+//! them.
 //!
 //! ```text
 //!             reply with a time-out            recall            notification, or the time-out passes
@@ -286,8 +288,8 @@ impl NameTable {
         }
     }
 
-    /// The kernel is about to rename an entry, or to exchange two. An entry keeps its time-out, so a stale name makes
-    /// the new name stale.
+    /// The kernel is about to rename an entry, or to exchange two. An entry keeps its time-out, so a stale
+    /// name makes the new name stale.
     pub fn renamed(&self, old: (InodeNo, &Bytes), new: (InodeNo, &Bytes), exchange: bool) -> Vec<Recalled> {
         let mut state = self.lock();
         let [source, target] =
@@ -374,8 +376,8 @@ impl NameTable {
         }
     }
 
-    /// For a directory's task: removes the names that it has invalidated and those that have timed out, and returns the
-    /// rest. If there are none, the task must end.
+    /// For a directory's task: removes the names that it has invalidated and those that have timed out, and
+    /// returns the rest. If there are none, the task must end.
     pub fn remaining(&self, dir: InodeNo, invalidated: &[StaleName]) -> Vec<StaleName> {
         let mut state = self.lock();
         let now = Instant::now();

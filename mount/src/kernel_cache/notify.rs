@@ -1,7 +1,7 @@
 //! FUSE notifications: the messages that make the kernel invalidate its caches.
 //!
-//! They are written directly to the device (see fs/fuse/dev.c). The FUSE library's notifier does not report whether the
-//! kernel knew the inode.
+//! They are written directly to the device (see fs/fuse/dev.c). The FUSE library's notifier does not report
+//! whether the kernel knew the inode.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -45,8 +45,8 @@ impl KernelNotifier {
         Ok(Self { device: device.into(), options })
     }
 
-    /// Invalidates a name. Waits for the directory's lock. Unless `expire_only`, the kernel also detaches what is
-    /// mounted on or below the name.
+    /// Invalidates a name. Waits for the directory's lock. Unless `expire_only`, the kernel also detaches
+    /// what is mounted on or below the name.
     ///
     /// # Errors
     /// The mount is gone.
@@ -71,8 +71,8 @@ impl KernelNotifier {
         self.invalidate_inode(node, -1, 0)
     }
 
-    /// As [`KernelNotifier::invalidate_attr`], and drops the pages of a range (length 0: to the end). Waits for reads of them that are
-    /// under way, and for writes of a part of a page.
+    /// As [`KernelNotifier::invalidate_attr`], and drops the pages of a range (length 0: to the end). Waits
+    /// for reads of them that are under way, and for writes of a part of a page.
     ///
     /// # Errors
     /// The mount is gone.

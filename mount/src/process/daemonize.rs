@@ -1,4 +1,5 @@
-//! Daemonizing: the parent process exits when the mount is usable, or with a one-line error if the mount fails.
+//! Daemonizing: the parent process exits when the mount is usable, or with a one-line error if the mount
+//! fails.
 
 use super::failure::Failure;
 use std::fs::File;
@@ -79,7 +80,8 @@ impl StartupNotifier {
                     None => null.try_clone()?,
                 };
                 for (from, to) in [(&null, 0), (&output, 1), (&output, 2)] {
-                    // SAFETY: both are open descriptors of this process; 0 to 2 belong to nobody but the standard streams.
+                    // SAFETY: both are open descriptors of this process; 0 to 2 belong to nobody but the
+                    // standard streams.
                     if unsafe { libc::dup2(from.as_raw_fd(), to) } < 0 {
                         return Err(io::Error::last_os_error());
                     }
@@ -103,8 +105,8 @@ impl StartupNotifier {
     }
 }
 
-/// Opens /dev/null for standard streams that the parent left closed: the FUSE library needs its descriptors to be 3 or
-/// higher.
+/// Opens /dev/null for standard streams that the parent left closed: the FUSE library needs its descriptors
+/// to be 3 or higher.
 ///
 /// # Errors
 /// When /dev/null cannot be opened.

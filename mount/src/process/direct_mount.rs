@@ -1,7 +1,7 @@
 //! Mounting with mount(2), which only root can do.
 //!
-//! The FUSE library cannot express `nosymfollow`, an SELinux label with a comma, or a mount point in another mount
-//! namespace than `/dev/fuse`. After an error it also unmounts by path, which can hit a newer mount.
+//! The FUSE library cannot express `nosymfollow`, an SELinux label with a comma, or a mount point in another
+//! mount namespace than `/dev/fuse`. After an error it also unmounts by path, which can hit a newer mount.
 
 use super::mountpoint::FS_TYPE;
 use super::namespace::MountNamespace;

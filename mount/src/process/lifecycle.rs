@@ -1,4 +1,5 @@
-//! Mount lifecycle: connect and mount, or take a mount over; serve; then flush and unmount, or hand the mount over.
+//! Mount lifecycle: connect and mount, or take a mount over; serve; then flush and unmount, or hand the mount
+//! over.
 
 use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
@@ -196,7 +197,8 @@ enum Outcome {
 struct ShutdownRequests {
     terminate: Signal,
     interrupt: Signal,
-    /// SIGUSR1: the previous process received a request during the takeover, which this one may have received too.
+    /// SIGUSR1: the previous process received a request during the takeover, which this one may have received
+    /// too.
     forwarded: Signal,
     /// A shutdown has been requested before.
     requested: bool,
@@ -223,7 +225,8 @@ impl ShutdownRequests {
     /// Passes on a request that arrived during a takeover.
     fn forward_to(&mut self, child: u32) {
         if self.next().now_or_never().is_some() {
-            // SAFETY: touches no memory. The id cannot have been reused, because the child has not been reaped.
+            // SAFETY: touches no memory. The id cannot have been reused, because the child has not been
+            // reaped.
             unsafe { libc::kill(child.cast_signed(), libc::SIGUSR1) };
         }
     }
@@ -365,7 +368,8 @@ impl Served {
         Ok(ActiveMount { mount, pid_file, control, watchdog, ..running })
     }
 
-    /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of fusermount3.
+    /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of
+    /// fusermount3.
     fn mount(&self, fs: Dfs, options: &Options, mut config: Config) -> io::Result<Session<Dfs>> {
         // A kernel without SELinux rejects these options, so mount(8) drops them too.
         let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
@@ -479,7 +483,8 @@ impl Served {
         }
     }
 
-    /// Flushes and unmounts, as far as programs that use the mount allow. Returns the exit status and the timeout for the final flush. `unmounted`: as [`report_end`].
+    /// Flushes and unmounts, as far as programs that use the mount allow. Returns the exit status and the
+    /// timeout for the final flush. `unmounted`: as [`report_end`].
     async fn stop(
         &self,
         end: &mut oneshot::Receiver<io::Result<()>>,
@@ -528,7 +533,8 @@ impl Served {
             Ok(Ok(())) => (0, Duration::MAX),
             Ok(Err(error)) => {
                 tracing::error!(%error, "write-back failed; written data was lost");
-                // What programs write until they have left is another matter, but there may be no cluster to take it.
+                // What programs write until they have left is another matter, but there may be no cluster to
+                // take it.
                 (1, LINGER)
             }
             Err(_) => {
@@ -568,7 +574,8 @@ impl Served {
 
             let forced = async {
                 shutdown_requests.next().await;
-                // umount(8) does not wait for what is to be written, and a machine that goes down next must not lose it.
+                // umount(8) does not wait for what is to be written, and a machine that goes down next must
+                // not lose it.
                 if first {
                     let _in_time = tokio::time::timeout(2 * LINGER, shutdown_requests.next()).await;
                 }
@@ -589,8 +596,9 @@ impl Served {
     /// Removes this process's mount if it still exists, however the session ended.
     fn remove_dead_mount(&self, ours: Option<&Mount>, unmounted: bool) {
         let Ok(Some(current)) = self.topmost_mount() else { return };
-        // After an unmount, another dfs-mount may have mounted here with the same device number, so only a dead mount is removed.
-        // Otherwise the number is still ours, and the mount is removed even if this process still responds.
+        // After an unmount, another dfs-mount may have mounted here with the same device number, so only a
+        // dead mount is removed. Otherwise the number is still ours, and the mount is removed even if this
+        // process still responds.
         let task = if unmounted { HelperTask::Clear } else { HelperTask::Abort };
         if ours == Some(&current)
             && let Err(error) = self.runtime.block_on(self.assist(task, 2 * LINGER))
@@ -616,8 +624,8 @@ fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
-/// What the mount table shows as the source: by the name that was asked for, `mount -a` knows what is mounted already, and
-/// umount(8) what is meant.
+/// What the mount table shows as the source: by the name that was asked for, `mount -a` knows what is mounted
+/// already, and umount(8) what is meant.
 fn source(options: &Options, cluster: &str, root: bool) -> String {
     match &options.source {
         // Root mounts without help; for others fusermount3 does it, to which a comma ends the name.
@@ -647,7 +655,8 @@ fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
     ];
     config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
     config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
-    // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only one.
+    // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only
+    // one.
     config.n_threads = Some(READERS);
     config
 }

@@ -1,7 +1,7 @@
 //! The log of a mount: a file, standard error, or syslog. Each event is one line.
 //!
-//! syslog(3) blocks while the log daemon does not read, so only a dedicated thread calls it. Other threads add to a
-//! bounded queue, and drop their message if it is full.
+//! syslog(3) blocks while the log daemon does not read, so only a dedicated thread calls it. Other threads
+//! add to a bounded queue, and drop their message if it is full.
 
 use super::cli::MountRequest;
 use super::failure::Failure;
@@ -37,8 +37,8 @@ pub fn filter(request: &MountRequest) -> Result<Filter, Failure> {
     Filter::parse(&text).map_err(|error| Failure::usage(format!("--log '{text}': {error}")))
 }
 
-/// Logs to the log file if there is one, else to standard error in the foreground and to syslog in the background.
-/// Call it after the fork, because it may start a thread.
+/// Logs to the log file if there is one, else to standard error in the foreground and to syslog in the
+/// background. Call it after the fork, because it may start a thread.
 ///
 /// # Errors
 /// The file cannot be opened, or the thread cannot be started.
@@ -99,7 +99,8 @@ struct SyslogQueue {
 }
 
 impl SyslogQueue {
-    /// Starts the thread that calls `send`. Each message begins with the mount point, because all mounts share a tag.
+    /// Starts the thread that calls `send`. Each message begins with the mount point, because all mounts
+    /// share a tag.
     fn start(
         place: &Path,
         backlog: Arc<Backlog>,

@@ -121,8 +121,8 @@ fn times_in(mounts: &[Mount], mount: &Mount) -> usize {
     mounts.iter().filter(|other| (other.major, other.minor) == device).count()
 }
 
-/// The mount point that a user named, absolute, if it can be used. The remains of a dfs-mount that was killed are
-/// cleared away, and a mount that is being unmounted is waited for.
+/// The mount point that a user named, absolute, if it can be used. The remains of a dfs-mount that was killed
+/// are cleared away, and a mount that is being unmounted is waited for.
 ///
 /// # Errors
 /// It is missing, no directory, or dfs is mounted there already.
@@ -151,7 +151,8 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
     Ok(place)
 }
 
-/// Waits for a mount to disappear; false on timeout. It polls the mount table, because a call on the mount would make it busy.
+/// Waits for a mount to disappear; false on timeout. It polls the mount table, because a call on the mount
+/// would make it busy.
 fn wait_until_unmounted(mount: &Mount) -> io::Result<bool> {
     let began = Instant::now();
     while mounted_on(&mount.place)?.as_ref() == Some(mount) {
@@ -197,11 +198,13 @@ pub fn is_dead(place: &Path) -> bool {
     response.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
 }
 
-/// statfs(2), which always reaches the FUSE process. The kernel may serve stat(2) from its cache after that process has died.
+/// statfs(2), which always reaches the FUSE process. The kernel may serve stat(2) from its cache after that
+/// process has died.
 pub fn statfs(place: &Path) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let mut space = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: `path` ends with a zero byte, `space` is large enough for the result, and both outlive the call.
+    // SAFETY: `path` ends with a zero byte, `space` is large enough for the result, and both outlive the
+    // call.
     if unsafe { libc::statfs(path.as_ptr(), space.as_mut_ptr()) } == 0 {
         Ok(())
     } else {
@@ -209,7 +212,8 @@ pub fn statfs(place: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts. Now and lazily it may wait for the file system to take what programs have changed in shared mappings.
+/// Unmounts. Now and lazily it may wait for the file system to take what programs have changed in shared
+/// mappings.
 ///
 /// # Errors
 /// As umount2(2); EBUSY when it is used.
@@ -261,8 +265,8 @@ pub fn remount(place: &Path, flags: libc::c_ulong) -> io::Result<()> {
     }
 }
 
-/// Lets the kernel read ahead further than the FUSE library can ask for. Root only, and a matter of speed: a failure is
-/// logged.
+/// Lets the kernel read ahead further than the FUSE library can ask for. Root only, and a matter of speed: a
+/// failure is logged.
 pub fn set_read_ahead(mount: &Mount, kib: u32) {
     let path = format!("/sys/class/bdi/{}:{}/read_ahead_kb", mount.major, mount.minor);
     if let Err(error) = std::fs::write(&path, kib.to_string()) {

@@ -1,8 +1,8 @@
 //! Mount namespaces (`-N`).
 //!
-//! As mount(8) does, dfs-mount enters the target namespace only for the calls that concern the mount point. Each runs on
-//! a short-lived thread. The settings, `/dev/fuse`, `/proc`, name resolution and the log belong to the original
-//! namespace, so the target needs nothing but the mount point.
+//! As mount(8) does, dfs-mount enters the target namespace only for the calls that concern the mount point.
+//! Each runs on a short-lived thread. The settings, `/dev/fuse`, `/proc`, name resolution and the log belong
+//! to the original namespace, so the target needs nothing but the mount point.
 
 use super::failure::Failure;
 use std::fs::File;
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// The original `/proc`, once a target namespace is open. The target may have none, or that of another pid namespace.
+/// The original `/proc`, once a target namespace is open. The target may have none, or that of another pid
+/// namespace.
 static ORIGINAL_PROC: OnceLock<File> = OnceLock::new();
 
 /// The mount namespace that contains the mount point. An open one stays alive until this is dropped.
@@ -82,8 +83,8 @@ impl MountNamespace {
         std::thread::scope(|scope| {
             let thread =
                 std::thread::Builder::new().name("namespace".to_owned()).spawn_scoped(scope, || {
-                    // SAFETY: the descriptor is open, and neither call touches memory. setns(2) refuses a thread that shares
-                    // its root and working directory with others, hence the unshare.
+                    // SAFETY: the descriptor is open, and neither call touches memory. setns(2) refuses a
+                    // thread that shares its root and working directory with others, hence the unshare.
                     let entered = unsafe {
                         libc::unshare(libc::CLONE_FS) == 0
                             && libc::setns(file.as_raw_fd(), libc::CLONE_NEWNS) == 0

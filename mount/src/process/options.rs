@@ -236,7 +236,8 @@ impl Options {
         Ok(())
     }
 
-    /// Parses the SOURCE of mount(8): `[dfs#]HOST:PORT[,HOST:PORT…][:/SUBDIR]`; any other name is only a label.
+    /// Parses the SOURCE of mount(8): `[dfs#]HOST:PORT[,HOST:PORT…][:/SUBDIR]`; any other name is only a
+    /// label.
     ///
     /// # Errors
     /// One line about an invalid source or directory.

@@ -1,5 +1,5 @@
-//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount process
-//! keep their values.
+//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount
+//! process keep their values.
 
 use super::failure::Failure;
 use super::mountpoint;
@@ -10,7 +10,8 @@ use std::path::Path;
 /// Changes a mount. What was written before it became read-only is durable when this returns.
 ///
 /// # Errors
-/// No dfs is mounted there; a file is open to write, or removed and open, and the mount is to be read-only; only root may do it.
+/// No dfs is mounted there; a file is open to write, or removed and open, and the mount is to be read-only;
+/// only root may do it.
 pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
     let shown = named.display();
     let place = mountpoint::resolve(named).map_err(|error| Failure::usage(format!("{shown}: {error}")))?;

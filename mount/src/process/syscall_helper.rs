@@ -1,7 +1,7 @@
 //! Helper process for system calls that may block on this mount.
 //!
-//! If a thread of dfs-mount made such a call, it could hang in the kernel with the FUSE device open. Not even SIGKILL
-//! could then end the mount.
+//! If a thread of dfs-mount made such a call, it could hang in the kernel with the FUSE device open. Not even
+//! SIGKILL could then end the mount.
 
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;

@@ -1,7 +1,7 @@
 //! Unmounting (`dfs-mount --unmount` and `umount.fuse.dfs`).
 //!
-//! The command returns when all written data is durable and the mount's process has exited, so `umount /mnt/dfs;
-//! poweroff` loses nothing.
+//! The command returns when all written data is durable and the mount's process has exited, so
+//! `umount /mnt/dfs; poweroff` loses nothing.
 
 use super::daemonize::wait_for_end;
 use super::failure::Failure;
@@ -14,20 +14,23 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
+/// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation
+/// time-out.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long an unmount waits for the flush, also of a hard mount. The mount and its data then stay.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(limits::OPERATION_MS + limits::OPERATION_SLACK_MS);
 /// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
 const LAZY_FLUSH: Duration = Duration::from_secs(10);
-/// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
+/// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it
+/// busy while the call lasts.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Flushes and unmounts; with [`UnmountMode::Abort`] only the latter.
 ///
 /// # Errors
-/// Nothing of dfs is mounted there; it is busy; bytes could not be written (then it stays mounted, unless `how` says otherwise).
+/// Nothing of dfs is mounted there; it is busy; bytes could not be written (then it stays mounted, unless
+/// `how` says otherwise).
 pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     let shown = named.display();
     // A forced unmount sends no request to the mount, which may not respond.
@@ -114,7 +117,8 @@ fn flush_within(place: &Path, bound: Duration) -> io::Result<u32> {
     flushed.recv_timeout(bound).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Makes everything durable that was written through a mount, and returns the id of the process that serves it.
+/// Makes everything durable that was written through a mount, and returns the id of the process that serves
+/// it.
 pub fn flush(place: &Path) -> io::Result<u32> {
     let root = File::open(place)?;
     // SAFETY: the descriptor is open. Dirty pages of shared mappings go to the process.

@@ -1,10 +1,12 @@
 //! Watchdog: a child process that aborts the FUSE connection if dfs-mount cannot finish exiting.
 //!
-//! A notification can wait uninterruptibly for a page or a directory that an unanswered request keeps locked. If
-//! dfs-mount is killed or crashes then, that thread keeps `/dev/fuse` open, so the kernel never ends the request. Only
-//! another process can break this deadlock, through the connection's `abort` file in the fusectl file system.
+//! A notification can wait uninterruptibly for a page or a directory that an unanswered request keeps locked.
+//! If dfs-mount is killed or crashes then, that thread keeps `/dev/fuse` open, so the kernel never ends the
+//! request. Only another process can break this deadlock, through the connection's `abort` file in the
+//! fusectl file system.
 //!
-//! The watchdog's standard output is that file. Its standard input is a pipe that closes with dfs-mount's last thread.
+//! The watchdog's standard output is that file. Its standard input is a pipe that closes with dfs-mount's
+//! last thread.
 
 use crate::{detached_mount, procfs};
 use std::ffi::{CStr, OsStr};
@@ -26,7 +28,8 @@ const FUSECTL: &str = "/sys/fs/fuse/connections";
 pub struct Watchdog(Child);
 
 impl Watchdog {
-    /// Starts the watchdog of the mount with this minor device number. A failure is logged: the mount works without it.
+    /// Starts the watchdog of the mount with this minor device number. A failure is logged: the mount works
+    /// without it.
     pub fn start(minor: u32) -> Option<Self> {
         let warn = |error: &io::Error| {
             tracing::warn!(%error, "no watchdog: a killed dfs-mount may need umount -f; is {FUSECTL} mounted?");

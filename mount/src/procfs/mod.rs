@@ -1,5 +1,5 @@
-//! Thread inspection through `/proc`: the pending signals, current system call, rights and mounts of a thread that
-//! made a request.
+//! Thread inspection through `/proc`: the pending signals, current system call, rights and mounts of a thread
+//! that made a request.
 
 mod instance;
 mod mounts;
@@ -25,7 +25,8 @@ static STATUS: ThreadFiles = ThreadFiles::new("status");
 /// Every permission check in a shared directory reads this.
 static SYSCALL: ThreadFiles = ThreadFiles::new("syscall");
 
-/// One file of `/proc/TID`, kept open for recent threads. Opening and closing it takes longer than reading it.
+/// One file of `/proc/TID`, kept open for recent threads. Opening and closing it takes longer than reading
+/// it.
 struct ThreadFiles {
     name: &'static str,
     /// Indexed by thread id.
@@ -82,9 +83,9 @@ pub enum ImplicitClose {
     Execs,
 }
 
-/// Parses `/proc/TID/status`. A thread in execve(2) has no code yet, and an exiting thread has no memory. A kernel
-/// thread, such as the NFS server's, has no memory either but does handle errors. `stat`, the text of `/proc/TID/stat`,
-/// distinguishes the two.
+/// Parses `/proc/TID/status`. A thread in execve(2) has no code yet, and an exiting thread has no memory. A
+/// kernel thread, such as the NFS server's, has no memory either but does handle errors. `stat`, the text of
+/// `/proc/TID/stat`, distinguishes the two.
 #[must_use]
 pub fn parse_implicit_close(status: &str, stat: impl FnOnce() -> Option<String>) -> Option<ImplicitClose> {
     match field(status, "VmExe:") {
@@ -171,8 +172,8 @@ pub fn parse_user(status: &str) -> Option<u32> {
     field(status, "Uid:")?.split_ascii_whitespace().nth(3)?.parse().ok()
 }
 
-/// A thread's own file system uid, even if a stacked file system acts with other credentials. `None` if the thread is
-/// gone or in another pid namespace.
+/// A thread's own file system uid, even if a stacked file system acts with other credentials. `None` if the
+/// thread is gone or in another pid namespace.
 #[must_use]
 pub fn user(thread: u32) -> Option<u32> {
     parse_user(&status(thread)?)
@@ -242,14 +243,16 @@ pub fn own_thread() -> u32 {
     unsafe { libc::gettid() }.unsigned_abs()
 }
 
-/// Whether the text of `/proc/TID/syscall` is of a thread that waits in one of these system calls; `None` while it runs, and does not say.
+/// Whether the text of `/proc/TID/syscall` is of a thread that waits in one of these system calls; `None`
+/// while it runs, and does not say.
 #[must_use]
 pub fn parse_in_call(syscall: &str, calls: &[libc::c_long]) -> Option<bool> {
     let number = syscall.split_ascii_whitespace().next()?;
     (number != "running").then(|| number.parse().is_ok_and(|number| calls.contains(&number)))
 }
 
-/// Whether a thread waits in one of these system calls, as [`parse_in_call`]; no when it is gone, or this process may not know.
+/// Whether a thread waits in one of these system calls, as [`parse_in_call`]; no when it is gone, or this
+/// process may not know.
 #[must_use]
 pub fn in_call(thread: u32, calls: &[libc::c_long]) -> Option<bool> {
     syscall(thread).map_or(Some(false), |text| parse_in_call(&text, calls))

@@ -1,7 +1,7 @@
 //! The mount table: the kernel's mounts of this file system, with their flags (proc_pid_mountinfo(5)).
 //!
-//! One FUSE connection serves all bind mounts, and a request does not name its mount. The mount namespace of the calling
-//! thread and its open descriptors narrow that down.
+//! One FUSE connection serves all bind mounts, and a request does not name its mount. The mount namespace of
+//! the calling thread and its open descriptors narrow that down.
 
 use super::{field, instance, text};
 use std::fs::File;
@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long the table of another mount namespace is cached. An open file would report changes, but would also keep that
-/// namespace and its mounts alive.
+/// How long the table of another mount namespace is cached. An open file would report changes, but would also
+/// keep that namespace and its mounts alive.
 const FOREIGN_TTL: Duration = Duration::from_millis(20);
 /// The most namespaces whose tables are cached, and the most threads whose namespaces are.
 const FOREIGN_MAX: usize = 64;
@@ -75,7 +75,8 @@ impl MountTable {
         }
     }
 
-    /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in `/proc`.
+    /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in
+    /// `/proc`.
     fn recent_namespace(&self, thread: u32) -> Option<PathBuf> {
         let mut cached = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -161,7 +162,8 @@ pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> impl I
         let id = number("mnt_id:").filter(|_| number("ino:") == Some(st_ino))?;
         mounts.iter().find(|mount| mount.id == id).copied()
     };
-    // Not `/proc/TID/syscall`: reading it waits for a thread in execve(2), which may be waiting for this mount.
+    // Not `/proc/TID/syscall`: reading it waits for a thread in execve(2), which may be waiting for this
+    // mount.
     let listing = instance::path(thread, "fdinfo").and_then(|path| std::fs::read_dir(path).ok());
     let entries = listing.into_iter().flatten().take(DESCRIPTORS_MAX);
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(mount_of)

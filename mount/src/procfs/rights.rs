@@ -44,8 +44,9 @@ pub fn rights(thread: u32) -> Rights {
     rights
 }
 
-/// The capabilities of a request that a thread makes under another uid than its own. If its user namespace is not this
-/// process's and maps that uid, the request is from an overlayfs that was mounted there, and has the mounter's.
+/// The capabilities of a request that a thread makes under another uid than its own. If its user namespace is
+/// not this process's and maps that uid, the request is from an overlayfs that was mounted there, and has the
+/// mounter's.
 #[must_use]
 pub fn mounter_capabilities(thread: u32, uid: u32) -> Option<Capabilities> {
     if shares_user_namespace(thread)? {
@@ -69,7 +70,8 @@ pub fn lacks_linux_immutable(thread: u32) -> bool {
     })
 }
 
-/// Whether a thread is in this process's user namespace, if that is known. Any user has all capabilities in a new one.
+/// Whether a thread is in this process's user namespace, if that is known. Any user has all capabilities in a
+/// new one.
 fn shares_user_namespace(thread: u32) -> Option<bool> {
     if let Ok(namespace) = std::fs::read_link(instance::path(thread, "ns/user")?) {
         return Some(std::fs::read_link("/proc/self/ns/user").ok()? == namespace);
@@ -96,8 +98,8 @@ fn parse_groups(status: &str) -> Vec<u32> {
     valid.take(limits::GROUPS_MAX).collect()
 }
 
-/// The ids that another user namespace maps. Its `uid_map` and `gid_map` show them as the reader's namespace numbers
-/// them, however deeply it is nested (user_namespaces(7)).
+/// The ids that another user namespace maps. Its `uid_map` and `gid_map` show them as the reader's namespace
+/// numbers them, however deeply it is nested (user_namespaces(7)).
 fn parse_id_map(map: &str) -> Vec<RangeInclusive<u32>> {
     let range = |line: &str| {
         let mut numbers = line.split_ascii_whitespace().skip(1).map(|number| number.parse::<u32>().ok());

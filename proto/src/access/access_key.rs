@@ -8,7 +8,8 @@ const PREFIX: &str = "DFS1";
 pub const SIGN_IN_LIFETIME_MS: u64 = 900_000;
 
 impl AccessKey {
-    /// `seed`: that of the oldest certificate authority, so that retiring it also locks out a former holder of the cluster key.
+    /// `seed`: that of the oldest certificate authority, so that retiring it also locks out a former holder
+    /// of the cluster key.
     #[must_use]
     pub fn derive(key: &ClusterKey, seed: &[u8], identity: u64) -> Self {
         let access_key = format!("{PREFIX}{identity:016X}");

@@ -1,5 +1,5 @@
-//! The inode numbers in requests and responses, by which the leader confines a session to its subtree. The matches have no
-//! wildcard, so a new operation does not compile until its inodes are listed.
+//! The inode numbers in requests and responses, by which the leader confines a session to its subtree. The
+//! matches have no wildcard, so a new operation does not compile until its inodes are listed.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 

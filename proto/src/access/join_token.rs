@@ -1,6 +1,7 @@
 //! Join tokens: the text with which a new machine finds a cluster, verifies it, and obtains a credential.
 //!
-//! Version 1 is `dfs1.ROLE.FINGERPRINT.SECRET@HOST:PORT,…`. The fingerprint and the secret have 32 hex digits each.
+//! Version 1 is `dfs1.ROLE.FINGERPRINT.SECRET@HOST:PORT,…`. The fingerprint and the secret have 32 hex digits
+//! each.
 
 use super::digest;
 use crate::address;

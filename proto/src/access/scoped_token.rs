@@ -1,7 +1,8 @@
 //! Access tokens of version 2, which name an identity and a byte range.
 //!
-//! The body is `version u8, rights u8` and then, as little-endian `u64`, chunk, expiry in milliseconds, identity, start and end.
-//! A MAC of 16 bytes follows. Its key is a *token key*, which gives a chunk daemon none of the cluster key's other powers.
+//! The body is `version u8, rights u8` and then, as little-endian `u64`, chunk, expiry in milliseconds,
+//! identity, start and end. A MAC of 16 bytes follows. Its key is a *token key*, which gives a chunk daemon
+//! none of the cluster key's other powers.
 
 use crate::ChunkId;
 use crate::token::{ClusterKey, Rights, TokenError};

@@ -1,7 +1,8 @@
 //! Envelope geometry: which chunk bytes store a range of plaintext.
 //!
-//! The chunk offset of an encrypted slice is the start of its envelope plus an offset into the plaintext. Splitting and trimming
-//! therefore work as for any slice. The arithmetic saturates, because the state machine applies it to clients' input.
+//! The chunk offset of an encrypted slice is the start of its envelope plus an offset into the plaintext.
+//! Splitting and trimming therefore work as for any slice. The arithmetic saturates, because the state
+//! machine applies it to clients' input.
 
 use super::{OVERHEAD, UNIT};
 use crate::v1::{CommitSlice, Envelope, Slice, SliceRow};

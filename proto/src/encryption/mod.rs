@@ -5,7 +5,8 @@
 //!   unit       ciphertext (up to 16 KiB) | tag (16) | key id (4) | nonce (12)
 //! ```
 //!
-//! `envelope.rs` maps slices to stored bytes, `units.rs` is the codec, and `cipher.rs` wraps the cryptographic library.
+//! `envelope.rs` maps slices to stored bytes, `units.rs` is the codec, and `cipher.rs` wraps the
+//! cryptographic library.
 
 mod cipher;
 mod envelope;
@@ -22,5 +23,6 @@ pub const FEATURE: &str = "encryption at rest";
 pub const UNIT: u64 = 16 << 10;
 /// The bytes that a unit stores besides its ciphertext.
 pub const OVERHEAD: u64 = 32;
-/// The most plaintext in one record. A full run of 1 MiB would not fit with its overhead, and becomes two equal records.
+/// The most plaintext in one record. A full run of 1 MiB would not fit with its overhead, and becomes two
+/// equal records.
 pub const RECORD_PLAINTEXT: u64 = crate::limits::RECORD_MAX as u64 / 2;

@@ -1,7 +1,8 @@
 //! The codec of encrypted units.
 //!
-//! Each chunk has its own derived key, and a unit's nonce contains its offset. Chunks are append-only, a retry goes to another chunk,
-//! and chunk ids are never reused, so no nonce repeats. The salt keeps that true if a master that was rolled back issues an id again.
+//! Each chunk has its own derived key, and a unit's nonce contains its offset. Chunks are append-only, a
+//! retry goes to another chunk, and chunk ids are never reused, so no nonce repeats. The salt keeps that true
+//! if a master that was rolled back issues an id again.
 
 use super::{Cipher, KEY_LEN, OVERHEAD, UNIT, stored_len};
 use crate::v1::{DataKey, Envelope, ErrorCode};

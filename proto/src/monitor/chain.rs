@@ -1,4 +1,5 @@
-//! The codec of the audit log: each block contains the hash of the one before it, and the log's state that of the last.
+//! The codec of the audit log: each block contains the hash of the one before it, and the log's state that of
+//! the last.
 
 use crate::access::digest;
 use crate::v1::{AuditBlock, AuditRecord, AuditState};

@@ -1,4 +1,5 @@
-//! What the servers and the `dfs` command share for monitoring: operation names, activity sums and the audit log's hash chain.
+//! What the servers and the `dfs` command share for monitoring: operation names, activity sums and the audit
+//! log's hash chain.
 
 pub mod chain;
 pub mod health;

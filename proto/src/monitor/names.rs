@@ -1,5 +1,5 @@
-//! The names of operations and errors in metrics, traces and the audit log. They are a fixed set. The state machine stores those of
-//! mutations, so changing one needs a new feature level.
+//! The names of operations and errors in metrics, traces and the audit log. They are a fixed set. The state
+//! machine stores those of mutations, so changing one needs a new feature level.
 
 use crate::v1::{ErrorCode, Kind, hold, mutation, query, request, tree_change};
 

@@ -1,6 +1,6 @@
-//! POSIX access control lists (POSIX.1e draft 17, acl(5)) in the format of the kernel's xattrs, version 2: a header
-//! `version u32`, then entries `tag u16, perm u16, id u32`, little endian. The access ACL and the mode say the same thing:
-//! the group bits of the mode are the ACL's mask.
+//! POSIX access control lists (POSIX.1e draft 17, acl(5)) in the format of the kernel's xattrs, version 2: a
+//! header `version u32`, then entries `tag u16, perm u16, id u32`, little endian. The access ACL and the mode
+//! say the same thing: the group bits of the mode are the ACL's mask.
 
 use crate::v1::{Attr, Cred, ErrorCode};
 use crate::{FsError, FsResult};
@@ -150,8 +150,8 @@ impl Acl {
         }
     }
 
-    /// A default list becomes the access list of a new inode that was asked for with `mode`: each limits the other.
-    /// Answers the mode that results. (posix_acl_create_masq() of the kernel.)
+    /// A default list becomes the access list of a new inode that was asked for with `mode`: each limits the
+    /// other. Answers the mode that results. (posix_acl_create_masq() of the kernel.)
     pub fn inherit(&mut self, mode: u32) -> u32 {
         let group = if self.perm(Tag::Mask).is_some() { Tag::Mask } else { Tag::GroupObj };
         for (tag, shift) in [(Tag::UserObj, 6), (group, 3), (Tag::Other, 0)] {
@@ -162,7 +162,8 @@ impl Acl {
         mode & !0o777 | self.mode()
     }
 
-    /// The kernel's posix_acl_permission(): for a caller other than the owner, the first matching entry decides.
+    /// The kernel's posix_acl_permission(): for a caller other than the owner, the first matching entry
+    /// decides.
     #[must_use]
     pub fn check(&self, cred: &Cred, attr: &Attr, want: u32) -> Verdict {
         let mask = self.perm(Tag::Mask).unwrap_or(7);

@@ -1,7 +1,8 @@
 //! Attribute update rules: how namespace operations change inode attributes.
 //!
-//! The state machine applies these rules. A client that holds the leases applies them too, when it acknowledges an
-//! asynchronous metadata operation before the masters have seen it. Sharing the rules keeps both results identical.
+//! The state machine applies these rules. A client that holds the leases applies them too, when it
+//! acknowledges an asynchronous metadata operation before the masters have seen it. Sharing the rules keeps
+//! both results identical.
 
 use super::capabilities::Capability;
 use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
@@ -24,7 +25,8 @@ pub const FLAG_NOATIME: u32 = 0x80;
 pub const STICKY: u32 = 0o1000;
 
 impl crate::v1::SetAttr {
-    /// Whether it changes the storage policy: the replication factor, the write quorum, the chunk size or the form.
+    /// Whether it changes the storage policy: the replication factor, the write quorum, the chunk size or the
+    /// form.
     #[must_use]
     pub const fn sets_policy(&self) -> bool {
         self.replicas.is_some()
@@ -70,14 +72,15 @@ impl Attr {
         self.changed(now);
     }
 
-    /// A change that was lost with its session is made later than it was done: others have seen later times by then.
+    /// A change that was lost with its session is made later than it was done: others have seen later times
+    /// by then.
     fn not_before_ctime(&self, now: Timestamp) -> Timestamp {
         self.ctime.filter(|ctime| ctime.key() > now.key()).unwrap_or(now)
     }
 
-    /// Somebody has read the inode, and the word of it comes late: the latest read counts. But if the inode was changed
-    /// after the read and has another access time than the read found, a program has set that one, and it stays.
-    /// Answers whether the read counts.
+    /// Somebody has read the inode, and the word of it comes late: the latest read counts. But if the inode
+    /// was changed after the read and has another access time than the read found, a program has set that
+    /// one, and it stays. Answers whether the read counts.
     pub fn was_read(&mut self, read: &TouchItem) -> bool {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         let is_later = |time| key(read.atime) > key(time);
@@ -103,7 +106,8 @@ impl Attr {
         self.modified(now);
     }
 
-    /// One name of the inode is gone. A directory has one only; its other links are "." and its children's "..".
+    /// One name of the inode is gone. A directory has one only; its other links are "." and its children's
+    /// "..".
     pub fn loses_name(&mut self, now: Timestamp) {
         self.nlink = if self.kind() == Kind::Dir { 0 } else { self.nlink - 1 };
         self.changed(now);
@@ -147,8 +151,8 @@ impl Attr {
         }
     }
 
-    /// The mode that is asked for, as the directory's set-group-id bit lets it be, before umask or default ACL:
-    /// inode_init_owner() and mode_strip_sgid() of the kernel.
+    /// The mode that is asked for, as the directory's set-group-id bit lets it be, before umask or default
+    /// ACL: inode_init_owner() and mode_strip_sgid() of the kernel.
     #[must_use]
     pub fn mode_of_newborn(&self, cred: &Cred, what: &Create) -> u32 {
         let inherits = self.mode & SET_GID != 0;
@@ -164,8 +168,8 @@ impl Attr {
         }
     }
 
-    /// Whether the caller may certainly change the names in this directory, whatever they stand for. False: only the master can
-    /// say, by ACLs, flags and owners.
+    /// Whether the caller may certainly change the names in this directory, whatever they stand for. False:
+    /// only the master can say, by ACLs, flags and owners.
     #[must_use]
     pub fn surely_lets_change_names(&self, cred: &Cred) -> bool {
         let plain = self.kind() == Kind::Dir && self.nlink > 0 && self.flags == 0 && !self.has_default_acl;
@@ -179,7 +183,8 @@ impl Attr {
         self.kind() == Kind::File && self.sure_bits(cred) & 4 != 0
     }
 
-    /// Whether the caller may certainly open this file for writing and truncate it, and a later chmod could not prevent the open.
+    /// Whether the caller may certainly open this file for writing and truncate it, and a later chmod could
+    /// not prevent the open.
     #[must_use]
     pub fn surely_lets_overwrite(&self, cred: &Cred) -> bool {
         self.surely_lets_read(cred)
@@ -188,8 +193,8 @@ impl Attr {
             && (cred.is_root() || cred.uid == self.uid)
     }
 
-    /// Whether the caller may certainly set and remove an extended attribute of this name, of which nothing else follows. False: only the
-    /// master can say.
+    /// Whether the caller may certainly set and remove an extended attribute of this name, of which nothing
+    /// else follows. False: only the master can say.
     #[must_use]
     pub fn surely_lets_label(&self, cred: &Cred, name: &[u8]) -> bool {
         let is_plain = self.flags == 0 && name.len() <= XATTR_NAME_MAX && !name.contains(&0);

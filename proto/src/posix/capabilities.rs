@@ -1,17 +1,20 @@
-//! Capabilities of callers other than uid 0, such as the root of a user namespace (capabilities(7), user_namespaces(7)).
+//! Capabilities of callers other than uid 0, such as the root of a user namespace (capabilities(7),
+//! user_namespaces(7)).
 //!
-//! A capability applies to an inode only if the caller's namespace maps its uid and its gid. The caller's id ranges
-//! therefore travel with its credentials, and the state machine compares them with the inode as it is then.
+//! A capability applies to an inode only if the caller's namespace maps its uid and its gid. The caller's id
+//! ranges therefore travel with its credentials, and the state machine compares them with the inode as it is
+//! then.
 //!
-//! Programs build [`Cred`] by literal, so it cannot gain a field. The capabilities follow the supplementary groups
-//! instead, after the one value that is no valid gid:
+//! Programs build [`Cred`] by literal, so it cannot gain a field. The capabilities follow the supplementary
+//! groups instead, after the one value that is no valid gid:
 //!
 //! ```text
 //! groups = gid… 0xffffffff set uid_range_count (first last)… (first last)…
 //!                                              └─ uids ────┘ └─ gids ────┘
 //! ```
 //!
-//! At feature level 1 the masters take these numbers for groups, so a client must send them only from level 2.
+//! At feature level 1 the masters take these numbers for groups, so a client must send them only from
+//! level 2.
 
 use crate::v1::{Attr, Cred};
 use std::ops::RangeInclusive;
@@ -19,8 +22,8 @@ use std::ops::RangeInclusive;
 /// Ends the supplementary groups.
 const SEPARATOR: u32 = u32::MAX;
 
-/// The capabilities that the masters honour, numbered as in linux/capability.h. A user namespace grants each of them
-/// over the inodes that it maps. Those that need the initial namespace remain with uid 0.
+/// The capabilities that the masters honour, numbered as in linux/capability.h. A user namespace grants each
+/// of them over the inodes that it maps. Those that need the initial namespace remain with uid 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capability {
     Chown = 0,
@@ -96,7 +99,8 @@ impl Cred {
         self.is_capable_for(capability, attr.uid, attr.gid)
     }
 
-    /// Whether the caller may give an inode this owner and group by `CAP_CHOWN`. `None` leaves an id unchanged.
+    /// Whether the caller may give an inode this owner and group by `CAP_CHOWN`. `None` leaves an id
+    /// unchanged.
     #[must_use]
     pub fn is_capable_of_chown(&self, attr: &Attr, uid: Option<u32>, gid: Option<u32>) -> bool {
         self.is_capable(Capability::Chown, attr)

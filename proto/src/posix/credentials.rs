@@ -19,7 +19,8 @@ impl Cred {
         Self { uid: Self::NOBODY, gid: Self::NOBODY, groups: Vec::new() }
     }
 
-    /// These credentials after root squashing (`root_squash`): no user or group id is 0, and there are no capabilities.
+    /// These credentials after root squashing (`root_squash`): no user or group id is 0, and there are no
+    /// capabilities.
     #[must_use]
     pub fn squashed(mut self) -> Self {
         self = self.without_capabilities();
@@ -42,7 +43,8 @@ impl Cred {
         self.gid == gid || groups.contains(&gid)
     }
 
-    /// Whether the caller may keep or set the set-group-id bit of an inode (`in_group_or_capable` of the kernel).
+    /// Whether the caller may keep or set the set-group-id bit of an inode (`in_group_or_capable` of the
+    /// kernel).
     #[must_use]
     pub fn in_group_or_capable(&self, attr: &Attr) -> bool {
         self.in_group(attr.gid) || self.is_capable(Capability::Fsetid, attr)
@@ -54,7 +56,8 @@ impl Cred {
         self.uid == attr.uid || self.is_capable(Capability::Fowner, attr)
     }
 
-    /// The mode of an inode after a write or chown by this caller. Unlike [`Cred::end_privileges`], it considers capabilities.
+    /// The mode of an inode after a write or chown by this caller. Unlike [`Cred::end_privileges`], it
+    /// considers capabilities.
     #[must_use]
     pub fn mode_without_privileges(&self, attr: &Attr) -> u32 {
         without_privileges(attr.mode, self.in_group_or_capable(attr))

@@ -1,4 +1,5 @@
-//! File timestamps, with nanosecond resolution and a range before 1970 and after 2038; and the clock skew warning.
+//! File timestamps, with nanosecond resolution and a range before 1970 and after 2038; and the clock skew
+//! warning.
 
 use crate::v1::Timestamp;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -54,7 +55,8 @@ impl Timestamp {
     }
 }
 
-/// The warning about a clock that is `offset_ms` ahead of the leader's, if that is [`crate::limits::CLOCK_WARNING_MS`] or more either way.
+/// The warning about a clock that is `offset_ms` ahead of the leader's, if that is
+/// [`crate::limits::CLOCK_WARNING_MS`] or more either way.
 #[must_use]
 pub fn skew_warning(owner: &str, offset_ms: i64) -> Option<String> {
     (offset_ms.unsigned_abs() >= crate::limits::CLOCK_WARNING_MS).then(|| {

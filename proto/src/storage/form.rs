@@ -1,6 +1,7 @@
 //! The geometry and the cost of a form.
 //!
-//! Fragments are contiguous: data fragment i is the i-th part of the chunk, padded with zeros. Their ids follow the chunk's.
+//! Fragments are contiguous: data fragment i is the i-th part of the chunk, padded with zeros. Their ids
+//! follow the chunk's.
 
 use crate::ChunkId;
 use crate::v1::{ChunkState, ErasurePolicy, Form, FormUsage, StorageReport};

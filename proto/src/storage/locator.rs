@@ -1,7 +1,8 @@
 //! Signed locators, and the access tokens that carry one (docs/formats/forms.md).
 //!
-//! Tokens are opaque to clients, so a client that knows nothing of forms passes the locator on to the daemon that it reads from.
-//! A locator grants nothing: the inner token does. Its signature keeps a client from directing the daemon to other data or hosts.
+//! Tokens are opaque to clients, so a client that knows nothing of forms passes the locator on to the daemon
+//! that it reads from. A locator grants nothing: the inner token does. Its signature keeps a client from
+//! directing the daemon to other data or hosts.
 
 use crate::token::ClusterKey;
 use crate::v1::{Form, Locator};

@@ -67,8 +67,8 @@ impl fmt::Display for BucketLocation {
 }
 
 impl BucketKeys {
-    /// Reads `NAME = VALUE` lines: a credentials file of the AWS tools, shell assignments, TOML, or the output of `dfs access key`.
-    /// Of several sections it takes `profile`.
+    /// Reads `NAME = VALUE` lines: a credentials file of the AWS tools, shell assignments, TOML, or the
+    /// output of `dfs access key`. Of several sections it takes `profile`.
     #[must_use]
     pub fn parse(text: &str, profile: Option<&str>) -> Self {
         let lines = || text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);

@@ -1,4 +1,5 @@
-//! Every RPC and every operation, with every kind of credential. The lists are compared with the `.proto` files.
+//! Every RPC and every operation, with every kind of credential. The lists are compared with the `.proto`
+//! files.
 
 use super::*;
 use dfs_proto::v1::tree_change::Op as Change;
@@ -141,9 +142,9 @@ async fn every_rpc_admits_exactly_its_roles() {
     secure.stop().await;
 }
 
-/// Root's own directory (0755) with a file (0600) and a symlink. The results are for an admin, a machine, a machine confined to this
-/// directory, a read-only one, one with root squash, a user, and a machine confined to another directory: `.` succeeds, `r` EROFS,
-/// `a` EACCES, `p` EPERM, `s` ESTALE, `d` ENODATA, `n` ENOENT.
+/// Root's own directory (0755) with a file (0600) and a symlink. The results are for an admin, a machine, a
+/// machine confined to this directory, a read-only one, one with root squash, a user, and a machine confined
+/// to another directory: `.` succeeds, `r` EROFS, `a` EACCES, `p` EPERM, `s` ESTALE, `d` ENODATA, `n` ENOENT.
 fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static str)> {
     vec![
         (op!(hold Open { ino: file, read: true }), "....aas"),

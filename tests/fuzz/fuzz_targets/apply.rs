@@ -1,5 +1,5 @@
-//! Whatever commands get into the log, the state machine answers each, panics at none, and keeps its invariants; then
-//! whatever is asked is answered.
+//! Whatever commands get into the log, the state machine answers each, panics at none, and keeps its
+//! invariants; then whatever is asked is answered.
 #![no_main]
 
 use dfs_master::state::{BATCH_VERSION, Kv, MemKv, apply, check_invariants, query};
@@ -18,8 +18,8 @@ fn cluster() -> MemKv {
         body: Some(Body::System(v1::System { op: Some(op) })),
         ..v1::Command::default()
     });
-    // A version without pending replication changes: their invariant needs correct commands from the leader (SetWishes,
-    // Reviewed), and the fuzzer sends arbitrary ones.
+    // A version without pending replication changes: their invariant needs correct commands from the leader
+    // (SetWishes, Reviewed), and the fuzzer sends arbitrary ones.
     let batch = v1::Batch { version: 1, commands: commands.into() };
     kv.apply(&apply(&kv, &batch).expect("sound").0).expect("memory");
     kv

@@ -1,5 +1,5 @@
-//! A chunk file with any bytes: a start takes it, repairs it or leaves it alone; a second start finds what the first
-//! one left.
+//! A chunk file with any bytes: a start takes it, repairs it or leaves it alone; a second start finds what
+//! the first one left.
 #![no_main]
 
 use dfs_chunkd::store::recovery::{self, Condition, Opened};

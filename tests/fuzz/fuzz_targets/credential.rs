@@ -1,4 +1,5 @@
-//! Credentials, certificate subjects, join tokens, access tokens of version 2, and a master's file of authorities.
+//! Credentials, certificate subjects, join tokens, access tokens of version 2, and a master's file of
+//! authorities.
 #![no_main]
 
 use dfs_env::tls::authority::{Authorities, decode_seeds};

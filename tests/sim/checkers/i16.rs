@@ -1,5 +1,6 @@
-//! I16: from the moment that files refer to a chunk, its form is complete, except for what a fault has taken since: all fragments,
-//! with the right parity and on different machines, and all objects. I2 covers the replicas of the old chunk.
+//! I16: from the moment that files refer to a chunk, its form is complete, except for what a fault has taken
+//! since: all fragments, with the right parity and on different machines, and all objects. I2 covers the
+//! replicas of the old chunk.
 
 use super::i2::Lost;
 use crate::bucket;

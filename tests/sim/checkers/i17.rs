@@ -1,4 +1,5 @@
-//! I17: the audit log has each acknowledged change of a directory's names exactly once. The check of I10 verifies its hash chain.
+//! I17: the audit log has each acknowledged change of a directory's names exactly once. The check of I10
+//! verifies its hash chain.
 
 use crate::workload::Violation;
 use dfs_master::state::Kv;

@@ -1,5 +1,5 @@
-//! I2, and what I1 says of bytes on disks: a chunk's bytes below its committed length never change, and every replica
-//! that the masters list has them.
+//! I2, and what I1 says of bytes on disks: a chunk's bytes below its committed length never change, and every
+//! replica that the masters list has them.
 
 use crate::chunks::{Replica, Replicas};
 use crate::workload::Violation;
@@ -85,7 +85,8 @@ impl Committed {
         })?;
         let earlier = self.seen.range((chunk, 0)..(chunk, committed)).next_back();
         let earlier = earlier.map(|((_, length), sum)| (*length, *sum));
-        // Sums of what is committed stay as they were seen first: comparing the same bytes again shows nothing new.
+        // Sums of what is committed stay as they were seen first: comparing the same bytes again shows
+        // nothing new.
         if !self.compared.insert((held.reading, committed, earlier.map(|(length, _)| length))) {
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! I6: every mutation is applied exactly once, whatever is retried. Each change of a directory's names advances the
-//! directory's version by one; each was acknowledged once, and nobody but its client changes it.
+//! I6: every mutation is applied exactly once, whatever is retried. Each change of a directory's names
+//! advances the directory's version by one; each was acknowledged once, and nobody but its client changes it.
 
 use crate::workload::Violation;
 use dfs_master::storage::SimStorage;

@@ -1,5 +1,5 @@
-//! What must be true some time after the last fault: every chunk that somebody needs has all its replicas, whole, on daemons
-//! that live; every half-dead one has been compacted; and no disk keeps what nobody needs.
+//! What must be true some time after the last fault: every chunk that somebody needs has all its replicas,
+//! whole, on daemons that live; every half-dead one has been compacted; and no disk keeps what nobody needs.
 
 use crate::chunks::{self, Replica};
 use crate::disk::SimDisk;

@@ -1,6 +1,8 @@
-//! A large cluster: three real masters, models of the chunk daemons and clients, and preloaded chunks. See `docs/SCALE.md`.
+//! A large cluster: three real masters, models of the chunk daemons and clients, and preloaded chunks. See
+//! `docs/SCALE.md`.
 //!
-//! `DFS_SIM_DAEMONS=N` runs N daemons, with 4 clients and 20,000 chunks for each. The assertions use counts and simulated time only.
+//! `DFS_SIM_DAEMONS=N` runs N daemons, with 4 clients and 20,000 chunks for each. The assertions use counts
+//! and simulated time only.
 
 mod meter;
 mod peers;
@@ -22,7 +24,8 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, SystemTime};
 use store::{Overlay, Preloaded};
 
-/// Daemons, and chunks for each, by default. A chunk report then has two messages, and placement uses samples.
+/// Daemons, and chunks for each, by default. A chunk report then has two messages, and placement uses
+/// samples.
 const SMALL: (u64, u64) = (40, 1_400);
 const CHUNKS_PER_DAEMON: u64 = 20_000;
 const CLIENTS_PER_DAEMON: u64 = 4;
@@ -32,7 +35,8 @@ const CHECK_STEPS: u32 = 20;
 /// The most simulated time for one phase, and the length of a phase that only measures.
 const PHASE_MAX: Duration = Duration::from_secs(200);
 const SAMPLE: Duration = Duration::from_secs(10);
-/// The most chunk lookups in one step, at any size. A leader that does unbounded work at once misses its Raft heartbeats.
+/// The most chunk lookups in one step, at any size. A leader that does unbounded work at once misses its Raft
+/// heartbeats.
 const STEP_LOOKUPS_MAX: u64 = 16_384;
 
 struct Cluster<'a> {
@@ -191,7 +195,8 @@ impl Cluster<'_> {
         self.phase("clients connect", |cluster| cluster.fleet.served_clients.get() == count);
     }
 
-    /// Kills the leader. Each daemon's next report lacks an early and a late replica, which the new leader must restore.
+    /// Kills the leader. Each daemon's next report lacks an early and a late replica, which the new leader
+    /// must restore.
     fn fail_over(&mut self) {
         let daemons = self.preloaded.daemons;
         let chunks = self.preloaded.chunks();

@@ -1,4 +1,5 @@
-//! Protocol-level models of a chunk daemon and a client. Each has its own gRPC connection to the leader, and stores no data.
+//! Protocol-level models of a chunk daemon and a client. Each has its own gRPC connection to the leader, and
+//! stores no data.
 
 use super::store::{CHUNK_BYTES, Preloaded, SEALED_EPOCH};
 use crate::world::{addresses, key};
@@ -203,7 +204,8 @@ async fn execute(fleet: Rc<Fleet>, node: u64, order: v1::Order, out: UnboundedSe
     drop(out.unbounded_send(NodeFrame { done: Some(done), ..NodeFrame::default() }));
 }
 
-/// Creates a file in the root directory, then looks it up with each keep-alive and allocates chunks. It holds leases on both inodes.
+/// Creates a file in the root directory, then looks it up with each keep-alive and allocates chunks. It holds
+/// leases on both inodes.
 #[derive(Default)]
 pub struct Client {
     number: u64,

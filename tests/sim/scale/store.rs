@@ -1,4 +1,5 @@
-//! A state store whose preloaded chunk rows and replica index are computed on demand, so that millions of chunks take no memory.
+//! A state store whose preloaded chunk rows and replica index are computed on demand, so that millions of
+//! chunks take no memory.
 
 use dfs_master::state::keys::{self, tag};
 use dfs_master::state::kv::{Each, Over, Skip};
@@ -14,7 +15,8 @@ use std::sync::{Arc, RwLock};
 pub const CHUNK_BYTES: u64 = 64 << 20;
 pub const SEALED_EPOCH: u32 = 2;
 
-/// Full, sealed chunks with three replicas each. They form rounds, in which each daemon is the first holder of one chunk.
+/// Full, sealed chunks with three replicas each. They form rounds, in which each daemon is the first holder
+/// of one chunk.
 pub struct Preloaded {
     pub daemons: u64,
     /// 0 until the chunks are loaded.

@@ -1,7 +1,8 @@
 //! The Reed-Solomon code, on equally long, aligned ranges of a chunk's fragments.
 //!
-//! The library's decoder has a fixed cost of about 0.3 ms, and transforms all fragments. The code is linear, so a missing fragment is
-//! a weighted sum of any K others. The weights come from one decode of unit vectors, and the library's vector engine applies them.
+//! The library's decoder has a fixed cost of about 0.3 ms, and transforms all fragments. The code is linear,
+//! so a missing fragment is a weighted sum of any K others. The weights come from one decode of unit vectors,
+//! and the library's vector engine applies them.
 
 use crate::lock;
 use bytes::Bytes;
@@ -118,7 +119,8 @@ impl Decoder {
     }
 }
 
-/// Decodes blocks in which source i has a one in element i. Element i of the target is then the weight of source i.
+/// Decodes blocks in which source i has a one in element i. Element i of the target is then the weight of
+/// source i.
 fn weights((form, sources, target): &Pattern) -> Result<Weights, Error> {
     let field = tables::get_exp_log();
     let data = form.data as usize;

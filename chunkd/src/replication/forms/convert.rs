@@ -1,4 +1,5 @@
-//! Conversion at the leader's command: builds the fragments or the objects of a new chunk from pieces of others.
+//! Conversion at the leader's command: builds the fragments or the objects of a new chunk from pieces of
+//! others.
 
 use super::{codec, joined, padded};
 use crate::replication::copy::{Copier, Throttle};
@@ -64,7 +65,8 @@ impl<'o> Contents<'o> {
 }
 
 impl Copier {
-    /// Returns the checksums of the fragments that passed the decode. The leader compares them with what the holders read back.
+    /// Returns the checksums of the fragments that passed the decode. The leader compares them with what the
+    /// holders read back.
     pub async fn encode(&self, order: EncodeOrder) -> FsResult<OrderDone> {
         let gather = order.contents.unwrap_or_default();
         let form = order.form.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Reads from fragments. A degraded read decodes only the range that it needs, from that range of K other fragments.
+//! Reads from fragments. A degraded read decodes only the range that it needs, from that range of K other
+//! fragments.
 
 use super::{Forms, codec, joined};
 use crate::replication::read_stream::requested;
@@ -154,8 +155,8 @@ impl Forms {
     }
 }
 
-/// The error that leaves the most hope: a holder may return, and a smaller range may avoid corrupt units. Another daemon's disk
-/// error becomes `ErrorUnavailable`, so that it is not taken for a fault of this one.
+/// The error that leaves the most hope: a holder may return, and a smaller range may avoid corrupt units.
+/// Another daemon's disk error becomes `ErrorUnavailable`, so that it is not taken for a fault of this one.
 fn least_final(one: FsError, other: FsError) -> FsError {
     let rank = |error: &FsError| {
         [ErrorCode::ErrorCorrupt, ErrorCode::ErrorNoChunk].iter().position(|code| *code == error.code)

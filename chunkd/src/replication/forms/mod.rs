@@ -1,6 +1,7 @@
 //! Erasure-coded and tiered chunks. Any daemon serves any of them, given its locator.
 //!
-//! Daemons decode, and not clients: a decode reads other files' bytes, which a restricted identity must not see.
+//! Daemons decode, and not clients: a decode reads other files' bytes, which a restricted identity must not
+//! see.
 
 mod codec;
 mod convert;

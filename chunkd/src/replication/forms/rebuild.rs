@@ -1,4 +1,5 @@
-//! Repair without a source replica: rebuilds a fragment from the others, and a fragment or a replica from the tier.
+//! Repair without a source replica: rebuilds a fragment from the others, and a fragment or a replica from the
+//! tier.
 
 use super::{Forms, codec, padded};
 use crate::replication::copy::{Copier, Failed, StagedHandle};

@@ -1,4 +1,5 @@
-//! The tiers that the leader has announced, and reads from them through a bounded block cache. Keys stay in memory.
+//! The tiers that the leader has announced, and reads from them through a bounded block cache. Keys stay in
+//! memory.
 
 use super::joined;
 use crate::lock;
@@ -113,7 +114,8 @@ impl Tiers {
         Ok(joined(parts))
     }
 
-    /// Starts or joins the fetch of a block. It outlives its readers, so a slow bucket still fills the cache for their retries.
+    /// Starts or joins the fetch of a block. It outlives its readers, so a slow bucket still fills the cache
+    /// for their retries.
     fn fetch(&self, tier: &Arc<Tier>, objects: &ChunkObjects, offset: u64) -> FsResult<Fetch> {
         let id = (objects.chunk, offset);
         let mut blocks = lock(&tier.blocks);

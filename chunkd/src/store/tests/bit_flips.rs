@@ -118,7 +118,8 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
                     let scrubbed = store.verify(chunk.id).await.is_ok() && found.sealed;
                     if scrubbed {
                         let now = std::fs::read(&place).expect("read");
-                        // A header that was rebuilt does not know how much the chunk might have held before it was sealed.
+                        // A header that was rebuilt does not know how much the chunk might have held before
+                        // it was sealed.
                         let same = now[FILE_HEADER..] == chunk.file[FILE_HEADER..];
                         assert!(is_whole && same, "{shown}: a scrub found nothing");
                         healed += 1;
@@ -129,7 +130,8 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
                     // Zeroes written ahead, or the epoch of a fence: no data follows it.
                     healed += 1;
                 } else if length < whole && !found.damaged {
-                    // The last record seems to be one that was never synced. The master knows how long the chunk must be.
+                    // The last record seems to be one that was never synced. The master knows how long the
+                    // chunk must be.
                     shorter += 1;
                 } else {
                     damaged += 1;

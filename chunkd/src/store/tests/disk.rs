@@ -1,7 +1,8 @@
 //! An in-memory disk for tests. It counts syncs and fails on demand.
 //!
-//! A power cut loses unsynced data, each sector of each write independently, so writes may persist out of order. After
-//! a failed sync it behaves like Linux: the dirty data counts as written, and reads return it until it is evicted.
+//! A power cut loses unsynced data, each sector of each write independently, so writes may persist out of
+//! order. After a failed sync it behaves like Linux: the dirty data counts as written, and reads return it
+//! until it is evicted.
 
 use crate::lock;
 use dfs_env::disk::{Disk, DiskFile, OpenMode, Space};
@@ -84,7 +85,8 @@ pub struct Faults {
     pub forgotten: Mutex<Vec<(Range<u64>, bool)>>,
     /// How many more changes the machine lives to make.
     pub changes_left: Mutex<Option<u64>>,
-    /// Syncs below this path hang while it is set, and so do writes as soon as one does: the file system's journal waits.
+    /// Syncs below this path hang while it is set, and so do writes as soon as one does: the file system's
+    /// journal waits.
     pub hung: Mutex<Option<PathBuf>>,
     pub hanging: AtomicU64,
     resumed: Condvar,
@@ -140,7 +142,8 @@ pub struct TestDisk {
 }
 
 impl TestDisk {
-    /// The power goes. `keep` decides of each unsynced sector, and of each unsynced file length, whether it stays.
+    /// The power goes. `keep` decides of each unsynced sector, and of each unsynced file length, whether it
+    /// stays.
     pub fn cut_power(&self, mut keep: impl FnMut() -> bool) {
         *lock(&self.faults.changes_left) = None;
         let mut names = lock(&self.names);

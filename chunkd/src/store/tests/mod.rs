@@ -718,7 +718,8 @@ proptest! {
                 let range = usize::try_from(entry.offset).expect("small")..usize::try_from(entry.end()).expect("small");
                 assert!(read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]);
             }
-            // Whatever the crash left, the master can always end the chunk at what was synced, and again after that.
+            // Whatever the crash left, the master can always end the chunk at what was synced, and again
+            // after that.
             let seal = ChunkCommand::Seal { epoch: Epoch(3), length: synced };
             if found.chunk != 0 {
                 let length = store.order(ID, seal).await.expect("sealed").length;
@@ -744,7 +745,8 @@ proptest! {
             let disk = TestDisk::default();
             let store = open(&disk).await;
             *lock(&disk.faults.changes_left) = Some(changes);
-            // The client: every record is synced, some are committed. Then the chunk is fenced and sealed there.
+            // The client: every record is synced, some are committed. Then the chunk is fenced and sealed
+            // there.
             let committed = entries(&lengths)[committed.index(lengths.len())].end();
             let mut synced = 0;
             let mut end = 0;

@@ -1,4 +1,5 @@
-//! Reads, fetches and verifications that race with the deletion or the replacement of a replica: none of them reports damage.
+//! Reads, fetches and verifications that race with the deletion or the replacement of a replica: none of them
+//! reports damage.
 
 use super::disk::{Point, TestDisk};
 use super::{ID, build, open, path};
@@ -8,7 +9,8 @@ use std::sync::mpsc;
 
 const LENGTH: u64 = 300;
 const EPOCH: Epoch = Epoch(2);
-/// How long a change pauses for a reader. A correct reader waits for the change, so the result does not depend on this time.
+/// How long a change pauses for a reader. A correct reader waits for the change, so the result does not
+/// depend on this time.
 const PAUSE: Duration = Duration::from_millis(100);
 const BOUND: Duration = Duration::from_secs(20);
 

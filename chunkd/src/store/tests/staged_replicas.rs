@@ -1,5 +1,5 @@
-//! Tests of staged replicas: a copy equals its source, is installed atomically, and leaves the old replica intact until
-//! then.
+//! Tests of staged replicas: a copy equals its source, is installed atomically, and leaves the old replica
+//! intact until then.
 
 use super::disk::TestDisk;
 use super::{ID, build, bytes_of, code, entries, open, path, read, store_of};
@@ -247,7 +247,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Wherever the power goes: afterwards there is what was there before, or the whole copy; the copy once it was answered.
+    /// Wherever the power goes: afterwards there is what was there before, or the whole copy; the copy once
+    /// it was answered.
     #[test]
     fn a_power_cut_inside_a_copy_leaves_the_old_replica_or_the_new_one(
         lengths in proptest::collection::vec(prop_oneof![1_usize..50, 500_usize..30_000], 1..6),

@@ -1,4 +1,5 @@
-//! `dfs audit verify`: checks the hash chain on this machine, and optionally against an anchor from an earlier check.
+//! `dfs audit verify`: checks the hash chain on this machine, and optionally against an anchor from an
+//! earlier check.
 
 use super::pages::Pages;
 use crate::Result;

@@ -10,7 +10,8 @@ use std::path::PathBuf;
 use tokio::task::consume_budget;
 
 pub enum Workspace {
-    /// Its calls block the thread, because a hand-off would cost more than many of them. `consume_budget` lets an interrupt in.
+    /// Its calls block the thread, because a hand-off would cost more than many of them. `consume_budget`
+    /// lets an interrupt in.
     Local(PathBuf),
     Cluster(FileSystem, Vec<u8>),
 }

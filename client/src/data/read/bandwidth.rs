@@ -1,7 +1,7 @@
 //! Bandwidth estimation for this client's own link, across all chunk daemons. No I/O.
 //!
-//! On a slow link every reply is late, and no daemon is at fault. Hedging or retrying makes it worse, because each
-//! reply crosses the link even if nothing waits for it any more.
+//! On a slow link every reply is late, and no daemon is at fault. Hedging or retrying makes it worse, because
+//! each reply crosses the link even if nothing waits for it any more.
 
 use super::readahead::BLOCK;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -47,7 +47,8 @@ impl Bandwidth {
         UnderWay { pace: self, bytes, all: inner.under_way }
     }
 
-    /// Halves the estimate after a time-out: the link may have become too slow for any response to measure it.
+    /// Halves the estimate after a time-out: the link may have become too slow for any response to measure
+    /// it.
     pub(crate) fn missed(&self) {
         let mut inner = self.lock();
         inner.rate = Some((inner.rate.unwrap_or(FIRST) / 2).max(SLOWEST));

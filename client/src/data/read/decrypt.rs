@@ -1,8 +1,9 @@
 //! Decrypting reads: fetches the encrypted units that cover a part, and authenticates them.
 //!
-//! A long part is decrypted when it arrives, and the block cache holds its plaintext. A short part gets its ciphertext through the
-//! cache, so that small-file readahead works without knowing the neighbours' envelopes. If authentication fails, the replicas are
-//! tried one by one: checksums cannot tell which of them was changed.
+//! A long part is decrypted when it arrives, and the block cache holds its plaintext. A short part gets its
+//! ciphertext through the cache, so that small-file readahead works without knowing the neighbours'
+//! envelopes. If authentication fails, the replicas are tried one by one: checksums cannot tell which of them
+//! was changed.
 
 use super::block_cache::Run;
 use super::chunk_locations::ChunkLocations;
@@ -84,7 +85,8 @@ impl Decryptor {
     /// `ticket`: the stored bytes, if they were already requested.
     async fn fetch(&self, units: &Units, ticket: Option<Ticket>) -> FsResult<Run> {
         let Part { place, from, len, .. } = units.stored();
-        // Authentication detects all that checksums do. After any failure the verified read below has the replica repaired.
+        // Authentication detects all that checksums do. After any failure the verified read below has the
+        // replica repaired.
         if ticket.is_none() {
             let access = self.accesses.get(place, from, len, false).await?;
             let units = *units;
@@ -108,7 +110,8 @@ impl Decryptor {
         units.decrypt(&access, &fetched)
     }
 
-    /// Tries each replica in turn. Repeats that for the operation time-out while one that does not respond may have the data.
+    /// Tries each replica in turn. Repeats that for the operation time-out while one that does not respond
+    /// may have the data.
     async fn search_replicas(&self, units: &Units) -> FsResult<Run> {
         let Part { place, from, len, .. } = units.stored();
         let peers = self.fetcher.peers();
@@ -182,7 +185,8 @@ impl Reader {
         }
     }
 
-    /// Reads a part unit by unit, so that replicas that are corrupt in different places can supply it together.
+    /// Reads a part unit by unit, so that replicas that are corrupt in different places can supply it
+    /// together.
     async fn salvage(&self, units: &Units) -> FsResult<Bytes> {
         let part = &units.part;
         let mut data = BytesMut::with_capacity(part.len);

@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 /// Time-out of one read from one daemon, not counting the allowance for a slow link.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// The most that one round over all replicas counts towards the time-out. A longer round means a slow link, or that
-/// this process was paused: its connections broke meanwhile, and it had no time to reconnect.
+/// The most that one round over all replicas counts towards the time-out. A longer round means a slow link,
+/// or that this process was paused: its connections broke meanwhile, and it had no time to reconnect.
 const ROUND: Duration = Duration::from_secs(10);
 /// How long a short-circuit read may take before the client also asks the daemons.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -66,7 +66,8 @@ impl Fetcher {
         short_circuit.read_at_once(&files, file.id, from - file.start, len).map(|run| file.in_chunk(run))
     }
 
-    /// Reads ciphertext without verifying its checksums here. None: use [`Fetcher::fetch`], which also reports damage.
+    /// Reads ciphertext without verifying its checksums here. None: use [`Fetcher::fetch`], which also
+    /// reports damage.
     pub(super) async fn unverified(&self, access: &ChunkAccess, from: u64, len: usize) -> Option<Run> {
         self.get(access, from, len, Checksums::Skip).await.ok()
     }
@@ -83,9 +84,9 @@ impl Fetcher {
     /// Fetches `[from, from + len)` of a chunk. The result may include surrounding bytes.
     ///
     /// # Errors
-    /// ErrorNoChunk: the chunk is gone, and the caller must fetch the layout again. ErrorCorrupt: no responding replica
-    /// has the whole range; a one-byte read returns its checksum unit if any replica has that. ErrorIo: no replica
-    /// responded within the operation time-out.
+    /// ErrorNoChunk: the chunk is gone, and the caller must fetch the layout again. ErrorCorrupt: no
+    /// responding replica has the whole range; a one-byte read returns its checksum unit if any replica has
+    /// that. ErrorIo: no replica responded within the operation time-out.
     pub(crate) async fn fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let chunk = place.chunk;
         let mut pause = Duration::from_millis(20);
@@ -149,9 +150,10 @@ impl Fetcher {
         }
     }
 
-    /// Tries the replicas in turn, and hedges to the next one when one is slow. Returns the most informative error:
-    /// unreachable (may recover), then corrupt, then missing. For more than one byte, corrupt ranks first: that replica
-    /// may still have the bytes needed, so the caller retries it with a smaller range before waiting for the others.
+    /// Tries the replicas in turn, and hedges to the next one when one is slow. Returns the most informative
+    /// error: unreachable (may recover), then corrupt, then missing. For more than one byte, corrupt ranks
+    /// first: that replica may still have the bytes needed, so the caller retries it with a smaller range
+    /// before waiting for the others.
     async fn read_replicas(
         &self,
         access: &ChunkAccess,
@@ -254,7 +256,8 @@ impl Fetcher {
         };
         verify(reply, from, len, checksums).inspect_err(|error| {
             if error.code == ErrorCode::ErrorNoChunk {
-                // The chunk was probably compacted or moved. The caller asks the masters for its new location.
+                // The chunk was probably compacted or moved. The caller asks the masters for its new
+                // location.
                 tracing::debug!(%chunk, address = peer.address(), "a replica is gone");
             } else {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a replica could not be read");

@@ -1,5 +1,5 @@
-//! Layout cache: maps file ranges to chunk ranges. It holds the committed slices that the master returned, updated
-//! by this client's own commits.
+//! Layout cache: maps file ranges to chunk ranges. It holds the committed slices that the master returned,
+//! updated by this client's own commits.
 
 use crate::leases::{LeaseTerm, Leases};
 use dfs_proto::InodeNo;
@@ -106,7 +106,8 @@ struct LayoutTable {
 /// The layout cache.
 pub struct Layouts {
     inner: Mutex<LayoutTable>,
-    /// The leases that validate entries. None: a private cache for one read, which has just queried the master.
+    /// The leases that validate entries. None: a private cache for one read, which has just queried the
+    /// master.
     leases: Option<Arc<Leases>>,
 }
 
@@ -162,8 +163,8 @@ impl Layouts {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The segments of `[from, to)`, if they are cached for this version of the inode (0: any version). An older layout
-    /// would show holes where the file has since grown, a newer one where it was truncated.
+    /// The segments of `[from, to)`, if they are cached for this version of the inode (0: any version). An
+    /// older layout would show holes where the file has since grown, a newer one where it was truncated.
     #[must_use]
     pub fn get(&self, ino: InodeNo, from: u64, to: u64, version: u64) -> Option<Vec<Segment>> {
         let mut inner = self.lock();
@@ -171,7 +172,8 @@ impl Layouts {
         self.covers(known, ino, from, to, version).then(|| known.segments(from, to))
     }
 
-    /// At most `count` slices from the start of `first` on, and the offset up to which they are complete. None: `first` is not cached.
+    /// At most `count` slices from the start of `first` on, and the offset up to which they are complete.
+    /// None: `first` is not cached.
     pub(super) fn slices_from(
         &self,
         ino: InodeNo,
@@ -234,9 +236,11 @@ impl Layouts {
         }
     }
 
-    /// Caches a response for `[from, to)`, unless the layout has changed since the query or there is no lease.
+    /// Caches a response for `[from, to)`, unless the layout has changed since the query or there is no
+    /// lease.
     pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, ticket: LayoutTicket) {
-        // Read the term first: if the lease begins later, the change that makes this query stale is already recorded.
+        // Read the term first: if the lease begins later, the change that makes this query stale is already
+        // recorded.
         let term = self.leases.as_ref().and_then(|leases| leases.term(ino));
         let mut inner = self.lock();
         if to <= from || *inner.last_change(ino) > ticket.0 || !self.is_current(ino, term) {
@@ -253,9 +257,9 @@ impl Layouts {
                 && (old.version == version || self.leases.is_none())
         };
         let known = if let Some(mut old) = inner.remove(ino).filter(grows) {
-            // Extend the window. Its version is that of its oldest part. Defragmentation merges slices without a new
-            // version, so trim any slice, old or new, that crosses an end of the response. Overlapping slices would
-            // show a hole after the shorter one.
+            // Extend the window. Its version is that of its oldest part. Defragmentation merges slices
+            // without a new version, so trim any slice, old or new, that crosses an end of the response.
+            // Overlapping slices would show a hole after the shorter one.
             if old.to <= to {
                 old.slices.split_off(&to);
             }
@@ -276,7 +280,8 @@ impl Layouts {
     pub fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
         let mut inner = self.lock();
         inner.change(ino);
-        // The commit response may arrive late. A layout cached since then has these slices, or their replacements.
+        // The commit response may arrive late. A layout cached since then has these slices, or their
+        // replacements.
         let has_them =
             |known: &CachedLayout| version.is_some_and(|version| (1..=known.version).contains(&version));
         if inner.known.peek(&ino).is_some_and(has_them) {
@@ -302,7 +307,8 @@ impl Layouts {
         inner.insert(ino, known);
     }
 
-    /// Invalidates a layout that something else has changed, or may change because the lease is being returned.
+    /// Invalidates a layout that something else has changed, or may change because the lease is being
+    /// returned.
     pub fn forget(&self, ino: InodeNo) {
         let mut inner = self.lock();
         inner.change(ino);

@@ -1,7 +1,8 @@
 //! Layout prefetch: predicts whether a program that opens a file will open its neighbours too. No I/O.
 //!
-//! Files created one after another have consecutive inode numbers and are usually read in that order. The client
-//! then asks the master once for the layouts of a whole *block* of inodes, instead of once for each file.
+//! Files created one after another have consecutive inode numbers and are usually read in that order. The
+//! client then asks the master once for the layouts of a whole *block* of inodes, instead of once for each
+//! file.
 
 use dfs_proto::InodeNo;
 use dfs_proto::limits::INODES_BESIDE;
@@ -38,7 +39,8 @@ impl LayoutPrefetch {
         let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);
         let reads_on = adjacent.iter().flatten().any(all);
         let (goes_on, now) = match blocks.get(&block) {
-            // The block was prefetched, but that did not help: the file has changed since, or another client writes it.
+            // The block was prefetched, but that did not help: the file has changed since, or another client
+            // writes it.
             Some(BlockState::All) => (false, BlockState::All),
             Some(BlockState::One) => (true, BlockState::All),
             None if reads_on => (true, BlockState::All),

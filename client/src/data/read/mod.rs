@@ -6,8 +6,8 @@
 //!         readahead.rs ───────▶                     (chunk_locations/, replica_selection.rs)
 //! ```
 //!
-//! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network buffer and
-//! needs no copy. Random reads fetch only the requested range.
+//! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network
+//! buffer and needs no copy. Random reads fetch only the requested range.
 
 pub(crate) mod bandwidth;
 pub mod block_cache;
@@ -92,7 +92,8 @@ pub(crate) struct Reader {
 enum Pattern {
     Sequential,
     Random,
-    /// At random, in a file that exceeds the block cache. Neither the data nor its neighbours are likely to be read again in time.
+    /// At random, in a file that exceeds the block cache. Neither the data nor its neighbours are likely to
+    /// be read again in time.
     Scattered,
 }
 
@@ -230,8 +231,8 @@ impl Reader {
         self.layouts.learn(ino, layout, 0, layout.complete_to, ticket);
     }
 
-    /// The segments of `[from, to)` and their end, which is below `to` only with [`ANY_VERSION`]. `whole`: the read is
-    /// sequential.
+    /// The segments of `[from, to)` and their end, which is below `to` only with [`ANY_VERSION`]. `whole`:
+    /// the read is sequential.
     async fn segments(
         &self,
         ino: InodeNo,
@@ -246,8 +247,8 @@ impl Reader {
         let private = Layouts::new(None);
         let mut at = from;
         let mut end = to;
-        // In a heavily fragmented file, each random read would fetch thousands of slices and evict the cached ones.
-        // Allow that only occasionally, in case the hot region has moved.
+        // In a heavily fragmented file, each random read would fetch thousands of slices and evict the cached
+        // ones. Allow that only occasionally, in case the hot region has moved.
         let few = !whole
             && self.layouts.is_long(ino, version)
             && !self.scattered.fetch_add(1, Ordering::Relaxed).is_multiple_of(SCATTERED);
@@ -266,7 +267,8 @@ impl Reader {
             if !few {
                 self.layouts.learn(ino, &layout, at, complete, ticket);
             }
-            // This read began before any concurrent change, so it can use the response even if the cache rejects it.
+            // This read began before any concurrent change, so it can use the response even if the cache
+            // rejects it.
             private.learn(ino, &layout, at, complete, private.asking());
             if complete >= to {
                 let segments = private.get(ino, from, end, 0);
@@ -320,8 +322,9 @@ impl Reader {
         }
     }
 
-    /// Reads committed data; holes are zeros. `attr` gives the file size, for readahead, and the required version. With
-    /// [`ANY_VERSION`] it reads the current version, and the result is short if the file has shrunk.
+    /// Reads committed data; holes are zeros. `attr` gives the file size, for readahead, and the required
+    /// version. With [`ANY_VERSION`] it reads the current version, and the result is short if the file has
+    /// shrunk.
     pub(crate) async fn read(
         &self,
         ino: InodeNo,
@@ -345,7 +348,8 @@ impl Reader {
         let range = offset..end;
         let version = attr.version;
         let mut result = self.read_once(ino, range.clone(), version, pattern, plan.ahead.clone()).await;
-        // Compaction may have moved the data since the layout was cached, so query the master. It may move again meanwhile.
+        // Compaction may have moved the data since the layout was cached, so query the master. It may move
+        // again meanwhile.
         for _ in 0..LAYOUTS_MAX {
             match &result {
                 Err(error) if error.code == ErrorCode::ErrorNoChunk => {
@@ -496,7 +500,8 @@ impl Reader {
         })
     }
 
-    /// Fetches a whole region. A failure yields an empty run, because corruption next to a part must not fail its read.
+    /// Fetches a whole region. A failure yields an empty run, because corruption next to a part must not fail
+    /// its read.
     fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
         let fetcher = Arc::clone(&self.fetcher);
         let blocks = Arc::clone(&self.blocks);
@@ -540,16 +545,16 @@ impl Reader {
         run.part(part.from, part.len).ok_or_else(other_bytes)
     }
 
-    /// Reads a part by checksum units. Corruption next to the part then does not fail the read, and replicas that are
-    /// corrupt in different places can supply it together.
+    /// Reads a part by checksum units. Corruption next to the part then does not fail the read, and replicas
+    /// that are corrupt in different places can supply it together.
     async fn read_by_units(&self, part: &Part) -> FsResult<Bytes> {
         let mut at = part.from;
         let end = part.from + part.len as u64;
         let mut data = BytesMut::with_capacity(part.len);
         let mut most = 1;
         while at < end {
-            // A one-byte read returns its whole unit. Short records have short units, so grow the request until it hits
-            // a corrupt one.
+            // A one-byte read returns its whole unit. Short records have short units, so grow the request
+            // until it hits a corrupt one.
             let len = short(end - at).min(most);
             let run = match self.fetcher.fetch(part.place, at, len).await {
                 Err(error) if error.code == ErrorCode::ErrorCorrupt && len > 1 => {
@@ -570,7 +575,8 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// Evicts as much behind a sequential reader as it fetches ahead. A file that exceeds the cache would only displace other data.
+    /// Evicts as much behind a sequential reader as it fetches ahead. A file that exceeds the cache would
+    /// only displace other data.
     fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
         let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(2 * self.ahead + KEPT_BEHIND));
         if from >= to {

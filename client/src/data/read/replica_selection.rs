@@ -1,4 +1,5 @@
-//! Replica selection: tracks each chunk daemon's streams, latency and failures, and ranks the replicas for a read.
+//! Replica selection: tracks each chunk daemon's streams, latency and failures, and ranks the replicas for a
+//! read.
 
 use super::bandwidth::Bandwidth;
 use super::short_circuit::{Files, Locality, ShortCircuit};
@@ -183,7 +184,8 @@ impl Peers {
         peer
     }
 
-    /// The replicas in order of preference: healthy before corrupt or slow, local before remote, idle before busy.
+    /// The replicas in order of preference: healthy before corrupt or slow, local before remote, idle before
+    /// busy.
     pub(crate) fn order(&self, chunk: ChunkId, replicas: &[Replica]) -> Vec<Arc<Peer>> {
         let mut rated = self.rated(chunk, replicas);
         // All clients favour the same replica, so that the daemons' page caches hold a chunk only once.
@@ -197,8 +199,8 @@ impl Peers {
         rated.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// A local daemon with a healthy replica, and where its files are. A chunk always maps to the same daemon, so that
-    /// the page cache holds its data only once.
+    /// A local daemon with a healthy replica, and where its files are. A chunk always maps to the same
+    /// daemon, so that the page cache holds its data only once.
     pub(crate) fn nearest(&self, chunk: ChunkId, replicas: &[Replica]) -> Option<(Arc<Peer>, Arc<Files>)> {
         let sound = self
             .rated(chunk, replicas)

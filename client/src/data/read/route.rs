@@ -1,4 +1,5 @@
-//! Read routing by a chunk's form. Every listed daemon can serve every byte, but a fragment's holder does so without a further hop.
+//! Read routing by a chunk's form. Every listed daemon can serve every byte, but a fragment's holder does so
+//! without a further hop.
 
 use super::block_cache::Run;
 use super::replica_selection::{Peer, Peers};

@@ -1,8 +1,8 @@
-//! Short-circuit reads: the client reads sealed chunks on its own machine directly from their files. The chunk
-//! daemon's first reply says where the files are.
+//! Short-circuit reads: the client reads sealed chunks on its own machine directly from their files. The
+//! chunk daemon's first reply says where the files are.
 //!
-//! A sealed file is immutable, and the client verifies it as the daemon would. If anything is unusual (a missing or
-//! unsealed chunk, a slow disk), the client falls back to a normal read from the daemon.
+//! A sealed file is immutable, and the client verifies it as the daemon would. If anything is unusual (a
+//! missing or unsealed chunk, a slow disk), the client falls back to a normal read from the daemon.
 
 use super::SHORT;
 use super::block_cache::Run;
@@ -80,7 +80,8 @@ impl Files {
     fn open_sealed(&self, disk: &dyn Disk, chunk: ChunkId, mode: OpenMode) -> Option<Arc<dyn DiskFile>> {
         // Open the file for each read: an open file keeps its disk space after it is deleted.
         let file = self.directories.iter().find_map(|data| disk.open(&path_in(data, chunk), mode).ok())?;
-        // Always check: the directory may now belong to another cluster that has a chunk with the same number.
+        // Always check: the directory may now belong to another cluster that has a chunk with the same
+        // number.
         let header = ChunkFile { file: &*file, chunk }.file_header().ok()?.ok()?;
         (header.sealed && header.cluster[..] == self.cluster[..]).then_some(file)
     }
@@ -208,8 +209,8 @@ impl ShortCircuit {
         Ok(Some(run))
     }
 
-    /// A short, non-blocking read of a prefetched file on this thread. None: the data is not in the page cache, or
-    /// there is an error, which [`ShortCircuit::read`] will hit again and report.
+    /// A short, non-blocking read of a prefetched file on this thread. None: the data is not in the page
+    /// cache, or there is an error, which [`ShortCircuit::read`] will hit again and report.
     pub(crate) fn read_at_once(&self, files: &Files, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
         let id = (chunk, files.number);
         if len > SHORT || !self.prefetches.has(&id) {
@@ -224,7 +225,8 @@ impl ShortCircuit {
         Some(run)
     }
 
-    /// Prefetches a chunk file into the page cache. If another prefetch is running, the next read tries again.
+    /// Prefetches a chunk file into the page cache. If another prefetch is running, the next read tries
+    /// again.
     fn prefetch(&self, files: Arc<Files>, chunk: ChunkId) {
         let Ok(turn) = Arc::clone(&self.prefetcher).try_acquire_owned() else { return };
         self.prefetches.begun((chunk, files.number), self.env.clock.boot());

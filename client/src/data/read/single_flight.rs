@@ -79,7 +79,8 @@ impl SingleFlight {
         self.lock().bytes >= AHEAD_MAX
     }
 
-    /// Joins an in-flight fetch that includes `covers` (offset and length), or starts a fetch of `range`, which includes it.
+    /// Joins an in-flight fetch that includes `covers` (offset and length), or starts a fetch of `range`,
+    /// which includes it.
     pub(crate) fn join<F>(
         self: &Arc<Self>,
         handle: &Handle,

@@ -1,7 +1,8 @@
-//! Small-file readahead: predicts whether the data next to a small piece of a chunk will be read soon. No I/O.
+//! Small-file readahead: predicts whether the data next to a small piece of a chunk will be read soon. No
+//! I/O.
 //!
-//! Files written one after another are adjacent in a chunk and are usually read in that order. One fetch of a whole
-//! *region* then replaces one fetch for each file.
+//! Files written one after another are adjacent in a chunk and are usually read in that order. One fetch of a
+//! whole *region* then replaces one fetch for each file.
 
 use super::SHORT;
 use dfs_proto::ChunkId;

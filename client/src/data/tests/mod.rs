@@ -1,4 +1,5 @@
-//! Tests of the data plane against real chunk daemons and an in-memory fake master. This file holds the fixtures.
+//! Tests of the data plane against real chunk daemons and an in-memory fake master. This file holds the
+//! fixtures.
 
 mod failures;
 mod reads;

@@ -133,7 +133,8 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
         let bytes = reader.read(InodeNo(9), &ReadState::default(), &attr, at, 16 << 10).await.unwrap();
         assert!(bytes[..] == b"12345678\0\0\0\0\0\0\0\0".repeat(1 << 10));
     }
-    // The first two reads take one query each, which includes the following slices. The third starts with a small query.
+    // The first two reads take one query each, which includes the following slices. The third starts with a
+    // small query.
     let asked = cluster.books(|books| books.layout_queries) - before;
     assert!(asked <= 5, "{asked} questions");
 }

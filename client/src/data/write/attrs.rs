@@ -1,5 +1,6 @@
-//! Buffered attribute changes: attributes set on a file with uncommitted data go to the master in the same commit.
-//! This serves archive extraction, which writes a file, sets its times, owner and mode, and closes it. No I/O.
+//! Buffered attribute changes: attributes set on a file with uncommitted data go to the master in the same
+//! commit. This serves archive extraction, which writes a file, sets its times, owner and mode, and closes
+//! it. No I/O.
 
 use super::RunNo;
 use dfs_proto::cred::{PRIVILEGED, SET_GID};
@@ -17,7 +18,8 @@ pub struct AttrSet {
 }
 
 impl AttrSet {
-    /// The attributes that `change` sets at time `now`. None: it also changes something that cannot go with a commit.
+    /// The attributes that `change` sets at time `now`. None: it also changes something that cannot go with a
+    /// commit.
     #[must_use]
     pub fn of(change: &SetAttr, now: Timestamp) -> Option<Self> {
         let SetAttr { mode, uid, gid, atime, mtime, atime_now, mtime_now, .. } = *change;

@@ -1,14 +1,14 @@
 //! Backpressure when chunk daemons run out of space.
 //!
-//! A refused record ends its chunk, and the chunk's uncommitted data is discarded with it. A client that kept its
-//! usual window would resend the same data into the same space forever, and the cluster would never fill. So once a
-//! daemon has reported a lack of space, the client lowers its limit on uncommitted data in flight as free space
-//! shrinks, down to one record at a time. All space then gets used, and the masters report that the cluster is
-//! full.
+//! A refused record ends its chunk, and the chunk's uncommitted data is discarded with it. A client that kept
+//! its usual window would resend the same data into the same space forever, and the cluster would never fill.
+//! So once a daemon has reported a lack of space, the client lowers its limit on uncommitted data in flight
+//! as free space shrinks, down to one record at a time. All space then gets used, and the masters report that
+//! the cluster is full.
 //!
-//! The masters report that only if waiting cannot help: no absent daemon may have space, and no chunk is about to
-//! be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on a hard mount.
-//! With any other refusal the data stays buffered, as for an unresponsive cluster.
+//! The masters report that only if waiting cannot help: no absent daemon may have space, and no chunk is
+//! about to be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on
+//! a hard mount. With any other refusal the data stays buffered, as for an unresponsive cluster.
 
 use super::PoolKey;
 use super::chunk_pool::{OpenChunk, Pool};
@@ -19,7 +19,8 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FULL_MS;
 use std::time::Duration;
 
-/// Uncommitted data may use one part in this many of the daemons' free space, because other clients write there too.
+/// Uncommitted data may use one part in this many of the daemons' free space, because other clients write
+/// there too.
 const SHARE: u64 = 8;
 
 /// A period in which the masters report that every daemon is full.
@@ -43,14 +44,16 @@ impl Pool {
         }
     }
 
-    /// Adjusts the limit to the daemons' free space. Lifts it once that covers `memory`, the most that can be uncommitted.
+    /// Adjusts the limit to the daemons' free space. Lifts it once that covers `memory`, the most that can be
+    /// uncommitted.
     pub(super) fn ease(&mut self, free_bytes: u64, memory: u64) {
         self.tight = self.tight.filter(|_| free_bytes < memory).map(|_| free_bytes / SHARE);
     }
 }
 
 impl<P: PoolKey> OpenChunk<P> {
-    /// Whether a record may be sent while space is low: at most `most` bytes may follow the oldest uncommitted record.
+    /// Whether a record may be sent while space is low: at most `most` bytes may follow the oldest
+    /// uncommitted record.
     pub(super) fn may_follow(&self, len: usize, most: u64) -> bool {
         self.records.first_key_value().is_none_or(|(first, _)| self.end - first + len as u64 <= most)
     }
@@ -61,13 +64,15 @@ impl<P: PoolKey> Core<P> {
     pub(super) fn run_short(&mut self, policy: P) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
-        // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never requested.
+        // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never
+        // requested.
         for id in pool.open.clone() {
             self.retire(id);
         }
     }
 
-    /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may be.
+    /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may
+    /// be.
     pub(super) fn no_space_error(&self, inode: &Inode<P>) -> Option<FsError> {
         let pool = self.pools.get(&inode.policy).filter(|_| !inode.queued.is_empty())?;
         let full = pool.full.as_ref().filter(|_| pool.open.is_empty() && pool.spares.is_empty())?;

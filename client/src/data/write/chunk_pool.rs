@@ -10,8 +10,8 @@ use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Bytes of one chunk that may be sent and not acknowledged: enough to keep three disks busy, few enough that a
-/// small file does not wait long behind a large one.
+/// Bytes of one chunk that may be sent and not acknowledged: enough to keep three disks busy, few enough that
+/// a small file does not wait long behind a large one.
 pub const WINDOW_BYTES: u64 = 8 << 20;
 /// Records of one chunk that may be sent and not acknowledged.
 pub const WINDOW_RECORDS: usize = 1024;
@@ -163,7 +163,8 @@ impl<P: PoolKey> OpenChunk<P> {
         }
     }
 
-    /// Handles one replica's reply and returns the progress of all replicas. None: the reply adds no progress.
+    /// Handles one replica's reply and returns the progress of all replicas. None: the reply adds no
+    /// progress.
     pub fn answered(&mut self, from: &str, reply: &AppendReply) -> Option<ReplicaProgress> {
         if reply.id < self.since {
             // A late reply, which belongs to the previous replication mode.
@@ -189,7 +190,8 @@ impl<P: PoolKey> OpenChunk<P> {
     /// How long the chunk may stall. A sync gets extra time in proportion to the data that it covers.
     #[must_use]
     pub fn patience(&self, append_progress: Duration, failures: u32) -> Duration {
-        // After consecutive failures the cluster is slow rather than broken. Shorter time-outs would only add load.
+        // After consecutive failures the cluster is slow rather than broken. Shorter time-outs would only add
+        // load.
         let base = append_progress * (1 << failures.min(2));
         if self.sync_sent <= self.synced {
             return base;

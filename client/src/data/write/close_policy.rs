@@ -1,9 +1,9 @@
 //! Close policy: decides whether close(2) may return before the file's data is stored.
 //!
-//! A program that does not fsync learns of an error from its next call on the file, and close is the last one. So
-//! close waits after any sign of trouble (a refusal, a broken connection). It also waits if no recent reply shows
-//! that the cluster is healthy, because a cluster that has just lost power sends nothing. While replies keep
-//! arriving, close does not wait for a small file, and many such files are stored in parallel.
+//! A program that does not fsync learns of an error from its next call on the file, and close is the last
+//! one. So close waits after any sign of trouble (a refusal, a broken connection). It also waits if no recent
+//! reply shows that the cluster is healthy, because a cluster that has just lost power sends nothing. While
+//! replies keep arriving, close does not wait for a small file, and many such files are stored in parallel.
 
 use super::PoolKey;
 use super::core::Core;
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// Close always waits for a file with more buffered bytes than this.
 pub(super) const SMALL: u64 = 4 << 20;
-/// The master and the daemons must have replied within this time, and so must any daemon with a reply outstanding.
+/// The master and the daemons must have replied within this time, and so must any daemon with a reply
+/// outstanding.
 const RECENT: Duration = Duration::from_millis(200);
 /// For how long a failure is remembered.
 const REMEMBERED: Duration = Duration::from_secs(10);

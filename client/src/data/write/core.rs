@@ -49,14 +49,15 @@ pub struct Core<P = PoolPolicy> {
     pub(super) default_policy: P,
     /// Policies that differ from the default. The cache is bounded, and an evicted inode uses the default.
     pub(super) policies: lru::LruCache<InodeNo, P>,
-    /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from its seed.
+    /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from
+    /// its seed.
     pub(super) inodes: BTreeMap<InodeNo, Inode<P>>,
     pub(super) chunks: HashMap<ChunkId, OpenChunk<P>>,
     pub(super) pools: BTreeMap<P, Pool>,
     /// Inodes with queued runs. They send one record each, round robin.
     pub(super) line: VecDeque<InodeNo>,
-    /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller syncs, when the
-    /// batch is full, or at the next tick.
+    /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller
+    /// syncs, when the batch is full, or at the next tick.
     batch: BTreeSet<InodeNo>,
     /// Inodes that may use a prepared commit as soon as their data is sent.
     pub(super) hasty: Vec<InodeNo>,
@@ -196,7 +197,8 @@ impl<P: PoolKey> Core<P> {
         self.inodes.entry(ino).or_insert_with(|| Inode::new(policy, now))
     }
 
-    /// Keeps an unreported error for the next write or flush. `told_sync`: a sync of all files has already reported it.
+    /// Keeps an unreported error for the next write or flush. `told_sync`: a sync of all files has already
+    /// reported it.
     pub fn keep_error(&mut self, ino: InodeNo, error: FsError, told_sync: bool, now: Duration) {
         if WriteBackError::is_timeout(&error) {
             return;
@@ -214,16 +216,17 @@ impl<P: PoolKey> Core<P> {
         error
     }
 
-    /// Takes the error for a write, and keeps a copy for the next sync or close. The program may miss the first report:
-    /// it may have been killed, and if a later request of a split write(2) fails, the kernel returns a short count.
+    /// Takes the error for a write, and keeps a copy for the next sync or close. The program may miss the
+    /// first report: it may have been killed, and if a later request of a split write(2) fails, the kernel
+    /// returns a short count.
     fn take_error_to_write(&mut self, ino: InodeNo, now: Duration) -> Option<FsError> {
         let error = self.take_error(ino)?;
         self.inode(ino, now).told_write = Some(error.clone());
         Some(error)
     }
 
-    /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may have been
-    /// lost with it.
+    /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may
+    /// have been lost with it.
     pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         if !WriteBackError::is_timeout(error) {
             self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
@@ -346,7 +349,8 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    /// Handles the inode's last close. If it is clean, the write that was to clear suid, sgid and capabilities was abandoned.
+    /// Handles the inode's last close. If it is clean, the write that was to clear suid, sgid and
+    /// capabilities was abandoned.
     pub fn keep_priv(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get_mut(&ino).filter(|inode| inode.is_clean()) {
             inode.kill_priv = None;
@@ -354,8 +358,8 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    /// Buffers an attribute change, to be committed soon with the data written before it. False: there is no such data,
-    /// another user's change is buffered, or a caller waits for the buffered change.
+    /// Buffers an attribute change, to be committed soon with the data written before it. False: there is no
+    /// such data, another user's change is buffered, or a caller waits for the buffered change.
     pub fn set_attrs(
         &mut self,
         ino: InodeNo,
@@ -368,7 +372,8 @@ impl<P: PoolKey> Core<P> {
         if inode.attrs_unsettled().any(|attrs| attrs.cred != *cred) {
             return false;
         }
-        // A waiter for the earlier change would also have to wait for this one and the data in between, and could starve.
+        // A waiter for the earlier change would also have to wait for this one and the data in between, and
+        // could starve.
         let run = inode.attrs.as_ref().map(|attrs| attrs.run);
         if run.is_some_and(|run| inode.waiters.iter().any(|(target, _)| *target >= run)) {
             return false;
@@ -386,7 +391,8 @@ impl<P: PoolKey> Core<P> {
         true
     }
 
-    /// Requests a sync and commit of all of an inode's data. Returns the waiter to wake then, or None if it is clean.
+    /// Requests a sync and commit of all of an inode's data. Returns the waiter to wake then, or None if it
+    /// is clean.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -398,7 +404,8 @@ impl<P: PoolKey> Core<P> {
         Ok(waiter)
     }
 
-    /// Registers a waiter for all of an inode's data, and also starts the current batch. None: there is nothing to wait for.
+    /// Registers a waiter for all of an inode's data, and also starts the current batch. None: there is
+    /// nothing to wait for.
     pub(super) fn await_all(
         &mut self,
         ino: InodeNo,
@@ -422,8 +429,8 @@ impl<P: PoolKey> Core<P> {
         Ok(Some(waiter))
     }
 
-    /// Orders a name change after all writes to an inode so far, and adds the inode to the next batch. Returns the
-    /// waiter to wake after the commit, or None if the inode is clean.
+    /// Orders a name change after all writes to an inode so far, and adds the inode to the next batch.
+    /// Returns the waiter to wake after the commit, or None if the inode is clean.
     ///
     /// # Errors
     /// The inode's unreported write-back error, which stays pending.
@@ -443,8 +450,8 @@ impl<P: PoolKey> Core<P> {
         Ok(Some(waiter))
     }
 
-    /// Whether an operation that is ordered after the inode's data may return before that is stored. Storing it must be
-    /// certain, and take only one commit.
+    /// Whether an operation that is ordered after the inode's data may return before that is stored. Storing
+    /// it must be certain, and take only one commit.
     #[must_use]
     pub fn may_be_followed(&self, ino: InodeNo, now: Duration) -> bool {
         self.inodes.get(&ino).is_none_or(|inode| inode.error.is_none() && inode.is_one_commit())
@@ -463,8 +470,8 @@ impl<P: PoolKey> Core<P> {
         self.dispatch(now);
     }
 
-    /// Applies the close policy. True: the inode joins the next batch, and the caller need not wait. `size`: the file
-    /// is known to have no holes up to this offset. None: it may have holes.
+    /// Applies the close policy. True: the inode joins the next batch, and the caller need not wait. `size`:
+    /// the file is known to have no holes up to this offset. None: it may have holes.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -506,7 +513,8 @@ impl<P: PoolKey> Core<P> {
         unsettled.then(|| Dirty { end: end.unwrap_or(0), whole, mtime: inode.mtime, set })
     }
 
-    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have no holes.
+    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have
+    /// no holes.
     #[must_use]
     pub fn moves_holes(&self, ino: InodeNo, dense: Option<u64>) -> bool {
         let written = self.inodes.get(&ino).filter(|inode| !inode.extents.is_empty());
@@ -539,8 +547,8 @@ impl<P: PoolKey> Core<P> {
         self.dispatch(now);
     }
 
-    /// Removes an inode with its data in memory and in open chunks. A prepared commit stays: the masters must receive
-    /// its outcome, and if it is durable its data is not lost.
+    /// Removes an inode with its data in memory and in open chunks. A prepared commit stays: the masters must
+    /// receive its outcome, and if it is durable its data is not lost.
     fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode<P>> {
         let mut inode = self.inodes.remove(&ino)?;
         self.recovered.remove(&ino);
@@ -590,8 +598,8 @@ impl<P: PoolKey> Core<P> {
         self.actions.extend(woken);
     }
 
-    /// Commits an inode's oldest records if they are requested and synced, and buffered attributes once no earlier data
-    /// is left. Does nothing while another commit of the inode is in flight.
+    /// Commits an inode's oldest records if they are requested and synced, and buffered attributes once no
+    /// earlier data is left. Does nothing while another commit of the inode is in flight.
     pub(super) fn try_commit(&mut self, ino: InodeNo, now: Duration) {
         self.commit(ino, false, now);
     }
@@ -680,7 +688,8 @@ impl<P: PoolKey> Core<P> {
             Err(error)
                 if matches!(error.code, ErrorCode::ErrorStaleEpoch | ErrorCode::ErrorSessionExpired) =>
             {
-                // The response does not say which chunk was fenced, so abandon all chunks that the commit named.
+                // The response does not say which chunk was fenced, so abandon all chunks that the commit
+                // named.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
                 let request_seal = error.code == ErrorCode::ErrorStaleEpoch;
                 // If the lease was lost, the next commit starts with a recovery (`vfs/recovery/`).
@@ -704,7 +713,8 @@ impl<P: PoolKey> Core<P> {
                 self.try_commit(ino, now);
                 self.wake_satisfied(ino);
             }
-            // A confirmation failed. Either the file or session is gone with its prepared commit, or it is retried later.
+            // A confirmation failed. Either the file or session is gone with its prepared commit, or it is
+            // retried later.
             Err(error) if commit.records.is_empty() && commit.attrs.is_none() => {
                 if matches!(error.code, ErrorCode::ErrorStale | ErrorCode::ErrorConflict) {
                     let before = inode.prepared.take().map_or_else(Vec::new, |before| before.records);
@@ -843,8 +853,8 @@ impl<P: PoolKey> Core<P> {
             self.used += inode.requeue(&record);
         }
         self.line_up(ino);
-        // A flush may now wait for later records whose sync was never requested. Or later records are already synced
-        // and were waiting for these, which a newer write may have overwritten entirely.
+        // A flush may now wait for later records whose sync was never requested. Or later records are already
+        // synced and were waiting for these, which a newer write may have overwritten entirely.
         self.mark_syncs(ino);
         self.try_commit(ino, now);
         self.wake_satisfied(ino);

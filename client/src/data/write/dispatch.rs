@@ -1,5 +1,5 @@
-//! Record dispatch: assigns records to chunks, and allocates, seals and abandons chunks. This is the chunk half of
-//! [`Core`].
+//! Record dispatch: assigns records to chunks, and allocates, seals and abandons chunks. This is the chunk
+//! half of [`Core`].
 
 use super::chunk_pool::{
     CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,
@@ -70,7 +70,8 @@ impl<P: PoolKey> Core<P> {
         let len = front.bytes.len();
         let last = inode.chunk;
         let tight = self.pools.get(&policy).and_then(|pool| pool.tight);
-        // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this data.
+        // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this
+        // data.
         let most = tight.filter(|_| !inode.is_followed());
         let Some(id) = self.pick(policy, last, len, most, now) else { return false };
         let request_id = self.id();
@@ -174,7 +175,8 @@ impl<P: PoolKey> Core<P> {
         usable
     }
 
-    /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the stripes are long.
+    /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the
+    /// stripes are long.
     fn pick_stripe(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
         let busy = self.chunks.get(&busy)?;
         let pool = self.pools.get_mut(&policy)?;
@@ -217,8 +219,8 @@ impl<P: PoolKey> Core<P> {
         self.actions.push(Action::Seal { chunk, failed, suspects: suspects.to_vec() });
     }
 
-    /// Handles the end of a seal request, successful or not. After a failure the master seals the chunk when the
-    /// session ends.
+    /// Handles the end of a seal request, successful or not. After a failure the master seals the chunk when
+    /// the session ends.
     pub fn sealed(&mut self, now: Duration) {
         self.seals = self.seals.saturating_sub(1);
         if self.seals == SEALS_MAX - 1 {
@@ -273,7 +275,8 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    /// Requests the marked syncs: on the chunk's last append if that is still unsent, or else in a separate request.
+    /// Requests the marked syncs: on the chunk's last append if that is still unsent, or else in a separate
+    /// request.
     fn request_syncs(&mut self, now: Duration) {
         if self.sync_wanted.is_empty() {
             return;
@@ -444,8 +447,8 @@ impl<P: PoolKey> Core<P> {
         self.dispatch(now);
     }
 
-    /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `request_seal`: the master does not
-    /// know yet, so request the seal.
+    /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `request_seal`: the
+    /// master does not know yet, so request the seal.
     pub(super) fn give_up(
         &mut self,
         id: ChunkId,
@@ -481,7 +484,8 @@ impl<P: PoolKey> Core<P> {
         let mut affected = Vec::new();
         for pool in self.pools.values_mut() {
             pool.open.retain(|open| *open != id);
-            // A new data key fences all chunks at once. Trying many spares in turn, with back-off, would exceed the time-out.
+            // A new data key fences all chunks at once. Trying many spares in turn, with back-off, would
+            // exceed the time-out.
             let all_fenced =
                 error.code == ErrorCode::ErrorStaleEpoch && pool.failures > 1 && pool.spares.len() > OPEN_MAX;
             let (bad, good) = pool.spares.drain(..).partition(|spare| all_fenced || suspect(&spare.access));
@@ -504,8 +508,8 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    /// Abandons stalled chunks. A daemon that replies for other chunks is alive but busy, and reports stalls itself. It
-    /// gets a longer, but still bounded, time-out.
+    /// Abandons stalled chunks. A daemon that replies for other chunks is alive but busy, and reports stalls
+    /// itself. It gets a longer, but still bounded, time-out.
     pub(super) fn check_chunks(&mut self, now: Duration) {
         let mut late = Vec::new();
         for (id, chunk) in self.chunks.iter().filter(|(_, chunk)| chunk.is_waiting()) {

@@ -1,5 +1,5 @@
-//! I/O driver of the write path: executes the state machine's actions (appends to daemons, commits and allocations
-//! at the master) and runs its timers.
+//! I/O driver of the write path: executes the state machine's actions (appends to daemons, commits and
+//! allocations at the master) and runs its timers.
 
 use super::Under;
 use super::attrs::AttrSet;
@@ -41,8 +41,8 @@ const FLUSHES_AT_ONCE: usize = 256;
 
 /// Callbacks for commits and for data that is worth caching.
 pub(crate) trait Hooks: Send + Sync + 'static {
-    /// Reports committed slices. Called before their data leaves the write path, so that a reader finds it in one place
-    /// or the other.
+    /// Reports committed slices. Called before their data leaves the write path, so that a reader finds it in
+    /// one place or the other.
     fn committed(&self, ino: InodeNo, slices: &[v1::CommitSlice], attr: Option<&Attr>);
     /// Offers chunk data that this client wrote for caching.
     fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes);
@@ -65,7 +65,8 @@ struct Flush {
 struct WriterState {
     core: Core,
     awake: RunningClock,
-    /// Append streams by address. They are numbered, so that the end of an old stream is not mistaken for a newer one's.
+    /// Append streams by address. They are numbered, so that the end of an old stream is not mistaken for a
+    /// newer one's.
     links: HashMap<String, (u64, AppendLink)>,
     next_link: u64,
     flushes: HashMap<Waiter, Flush>,
@@ -213,7 +214,8 @@ impl Writer {
             if actions.is_empty() {
                 break;
             }
-            // Send commits first. A prepared commit takes longer than its data: the masters log it and then apply it.
+            // Send commits first. A prepared commit takes longer than its data: the masters log it and then
+            // apply it.
             let commits = actions.extract_if(.., |action| matches!(action, Action::Commit { .. }));
             self.commit_together(state, commits);
             for action in actions {
@@ -259,9 +261,9 @@ impl Writer {
         WriteBackError::new(ino, error, &self.unreported)
     }
 
-    /// Wraps an earlier error for a sync or close. `reported`: a write has already returned it, so it is not kept again if
-    /// this caller misses it. Otherwise a program that exits on the error, and has its files closed implicitly, would
-    /// get it again at every start.
+    /// Wraps an earlier error for a sync or close. `reported`: a write has already returned it, so it is not
+    /// kept again if this caller misses it. Otherwise a program that exits on the error, and has its files
+    /// closed implicitly, would get it again at every start.
     fn earlier_error(&self, ino: InodeNo, error: FsError, reported: bool) -> WriteBackError {
         let failure = self.write_back_error(ino, error);
         if reported {
@@ -302,8 +304,8 @@ impl Writer {
         })
     }
 
-    /// Handles the end of an append stream. One lock covers removing and reporting it, so the core accounts for every
-    /// append sent to it, and later appends go to a new stream.
+    /// Handles the end of an append stream. One lock covers removing and reporting it, so the core accounts
+    /// for every append sent to it, and later appends go to a new stream.
     fn link_down(&self, address: &str, number: u64, error: &FsError) {
         let mut state = self.lock();
         if state.links.get(address).is_some_and(|(current, _)| *current == number) {
@@ -321,8 +323,8 @@ impl Writer {
         }
     }
 
-    /// Reports `followed` to the session. This is deferred because the session's lock is taken before the write path's.
-    /// Every later commit waits for it.
+    /// Reports `followed` to the session. This is deferred because the session's lock is taken before the
+    /// write path's. Every later commit waits for it.
     fn report_followed(&self) {
         let _in_order = self.report_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let followed = std::mem::take(&mut self.lock().followed);
@@ -398,7 +400,8 @@ impl Writer {
 
     fn alloc(&self, policy: PoolPolicy, count: u32) {
         self.spawn(|this| async move {
-            // Requests can overtake each other, and the master avoids a daemon only once it has the failure report.
+            // Requests can overtake each other, and the master avoids a daemon only once it has the failure
+            // report.
             let _in_time = tokio::time::timeout(FAILURE_REPORT_WAIT, this.failure_reports.closed()).await;
             let request = v1::AllocChunks {
                 count,
@@ -443,8 +446,8 @@ impl Writer {
         self.with(|core, now| core.append(ino, offset, data, mtime, now))
     }
 
-    /// Buffers data, and waits for memory if necessary. Returns the number of bytes accepted: all, or fewer if the
-    /// lease in `under` ended.
+    /// Buffers data, and waits for memory if necessary. Returns the number of bytes accepted: all, or fewer
+    /// if the lease in `under` ended.
     pub(crate) async fn write(
         &self,
         ino: InodeNo,
@@ -511,7 +514,8 @@ impl Writer {
         }
     }
 
-    /// Waits briefly for memory. False: none was freed. Fails if the wait since `began` exceeds the operation time-out.
+    /// Waits briefly for memory. False: none was freed. Fails if the wait since `began` exceeds the operation
+    /// time-out.
     async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> FsResult<bool> {
         let waited = self.time().saturating_sub(began);
         if !self.operation_timeout.is_zero() && waited > self.operation_timeout {
@@ -521,7 +525,8 @@ impl Writer {
         Ok(tokio::time::timeout(LOOK, freed).await.is_ok())
     }
 
-    /// Syncs and commits all of an inode's data. Returns the attributes after the last commit, if there was one.
+    /// Syncs and commits all of an inode's data. Returns the attributes after the last commit, if there was
+    /// one.
     pub(crate) async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
         self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::heard)
     }
@@ -531,8 +536,8 @@ impl Writer {
         self.wait_for(ino, |core, now| core.sync(ino, plain, now)).await.map(drop)
     }
 
-    /// Waits until a write's data is durable, or committed with `commits`. Errors that earlier writes returned do not
-    /// fail it.
+    /// Waits until a write's data is durable, or committed with `commits`. Errors that earlier writes
+    /// returned do not fail it.
     pub(crate) async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
         let register = |core: &mut Core, now: Duration| {
             if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }

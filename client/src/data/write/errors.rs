@@ -1,7 +1,7 @@
 //! Write-back errors: delivers the error for lost data to the callers that wait for it.
 //!
-//! A caller that was killed or timed out receives nothing. If no waiter received the error, it is kept for the next
-//! call on the file. If one did, it is not reported again.
+//! A caller that was killed or timed out receives nothing. If no waiter received the error, it is kept for
+//! the next call on the file. If one did, it is not reported again.
 
 use dfs_proto::{FsError, InodeNo};
 use std::sync::atomic::{AtomicBool, Ordering};

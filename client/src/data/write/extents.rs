@@ -1,4 +1,5 @@
-//! Dirty extents: the uncommitted byte ranges of one inode, which reads overlay on the committed data. No I/O.
+//! Dirty extents: the uncommitted byte ranges of one inode, which reads overlay on the committed data. No
+//! I/O.
 
 use super::RunNo;
 use bytes::Bytes;
@@ -45,8 +46,8 @@ impl Piece {
     }
 }
 
-/// A map from file ranges to dirty bytes. Pieces never overlap and are never empty; an unsent piece is at most
-/// `RECORD_MAX` long. A newer write hides older data in any state.
+/// A map from file ranges to dirty bytes. Pieces never overlap and are never empty; an unsent piece is at
+/// most `RECORD_MAX` long. A newer write hides older data in any state.
 #[derive(Debug, Default)]
 pub struct Extents {
     pieces: BTreeMap<u64, Piece>,
@@ -240,7 +241,8 @@ impl Extents {
         Run { no: *next, offset, bytes, since }
     }
 
-    /// Removes and returns a run's still visible data within a range, because it is committed or about to be recut.
+    /// Removes and returns a run's still visible data within a range, because it is committed or about to be
+    /// recut.
     pub fn take(&mut self, run: RunNo, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         let mut taken = Vec::new();
         let before = self.pieces.range(..from).next_back();
@@ -276,7 +278,8 @@ impl Extents {
         self.pieces.insert(offset, Piece::Cut { run, bytes: bytes.clone() });
     }
 
-    /// Cuts a run's still visible data within a range into new runs, because the record that carried it failed.
+    /// Cuts a run's still visible data within a range into new runs, because the record that carried it
+    /// failed.
     pub fn recut(&mut self, run: RunNo, from: u64, to: u64, since: Duration, next: &mut RunNo) -> Vec<Run> {
         let mut runs = Vec::new();
         for (offset, bytes) in self.take(run, from, to) {

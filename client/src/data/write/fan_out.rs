@@ -1,9 +1,9 @@
 //! Client fan-out: small records that a caller waits for go to all replicas of their chunk in parallel.
 //!
-//! Other records use chain replication: the first replica forwards them, so a stream crosses the client's link
-//! once. For a small record the extra hop costs more than the extra bytes. Records must not overtake each other, so
-//! a chunk switches between the two modes only while no acknowledgement is outstanding. A stream that waits for the
-//! switch closes the current fan-out to further records.
+//! Other records use chain replication: the first replica forwards them, so a stream crosses the client's
+//! link once. For a small record the extra hop costs more than the extra bytes. Records must not overtake
+//! each other, so a chunk switches between the two modes only while no acknowledgement is outstanding. A
+//! stream that waits for the switch closes the current fan-out to further records.
 
 use dfs_proto::v1::{AppendReply, Replica};
 
@@ -62,8 +62,8 @@ impl FanOut {
         !self.over && end - self.begun <= FAN_OUT_BYTES
     }
 
-    /// Records that a writer wants to extend the chunk to `end`. If that exceeds the fan-out, the fan-out closes: the
-    /// writer waits for the outstanding replies, and no other record overtakes it.
+    /// Records that a writer wants to extend the chunk to `end`. If that exceeds the fan-out, the fan-out
+    /// closes: the writer waits for the outstanding replies, and no other record overtakes it.
     pub fn wanted(&mut self, end: u64) {
         self.over = !self.reaches(end);
     }

@@ -24,7 +24,8 @@ pub struct Record {
     pub epoch: Epoch,
     /// Where it begins in the chunk.
     pub chunk_offset: u64,
-    /// The chunk offset at which the daemons' record ends. For a piece of a pack, that is the end of the pack.
+    /// The chunk offset at which the daemons' record ends. For a piece of a pack, that is the end of the
+    /// pack.
     pub record_end: u64,
 }
 
@@ -45,7 +46,8 @@ impl Record {
         self.offset + self.len()
     }
 
-    /// In an encrypted chunk this lies a little before the end of its stored bytes, and still within its record.
+    /// In an encrypted chunk this lies a little before the end of its stored bytes, and still within its
+    /// record.
     #[must_use]
     pub fn chunk_end(&self) -> u64 {
         self.chunk_offset + self.len()
@@ -325,8 +327,8 @@ impl<P: PoolKey> Inode<P> {
             self.last_run.0 += 1;
             attrs.run = self.last_run;
         }
-        // The write that hid the record's other bytes may not be cut yet. The record's waiters must wait for that write
-        // instead. Otherwise, after a crash, the file could show data older than both.
+        // The write that hid the record's other bytes may not be cut yet. The record's waiters must wait for
+        // that write instead. Otherwise, after a crash, the file could show data older than both.
         let awaited = |(target, _): &(RunNo, Waiter)| *target >= record.run;
         if record.run <= self.target || self.waiters.iter().any(awaited) {
             self.cut_all();

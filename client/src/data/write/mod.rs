@@ -1,5 +1,5 @@
-//! Write path: buffers writes in memory, appends them as records to open chunks, and commits them to their files. A
-//! commit names only data that is on disk on every replica.
+//! Write path: buffers writes in memory, appends them as records to open chunks, and commits them to their
+//! files. A commit names only data that is on disk on every replica.
 //!
 //! ```text
 //!            write()                cut: 1 MiB full,             dispatch: a chunk has space
@@ -12,13 +12,13 @@
 //!                      dropped from memory ◀────────────── committed ◀──── commit in flight (one an inode)
 //! ```
 //!
-//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock), and `driver::Writer` does the I/O.
-//! The invariants:
+//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock), and `driver::Writer` does the
+//! I/O. The invariants:
 //!
-//! * Written data stays in memory until the master has committed it, or until an error is recorded in its place. A
-//!   failed chunk or an outage costs time, never data.
-//! * An inode's records are committed in the order in which they were cut, so a slow earlier write never overwrites
-//!   a later one.
+//! * Written data stays in memory until the master has committed it, or until an error is recorded in its
+//!   place. A failed chunk or an outage costs time, never data.
+//! * An inode's records are committed in the order in which they were cut, so a slow earlier write never
+//!   overwrites a later one.
 //! * A commit takes effect only when every replica has its records on disk (`commit/prepared.rs` prepares one
 //!   earlier).
 //! * Memory is bounded. The bound covers unsent data and every uncommitted run and record.
@@ -85,7 +85,8 @@ pub struct PoolPolicy {
     pub min_replicas: u32,
 }
 
-/// Identifies a pool of chunks. The write core compares keys and passes them to the driver in [`Action::Alloc`].
+/// Identifies a pool of chunks. The write core compares keys and passes them to the driver in
+/// [`Action::Alloc`].
 ///
 /// The client uses [`PoolPolicy`]. The compatibility paths under `dfs_client::write` use [`Policy`].
 pub trait PoolKey: Copy + Ord {
@@ -136,11 +137,12 @@ pub struct Settings {
 /// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action<P = PoolPolicy> {
-    /// Send an append to a replica of its chunk, in action order. The driver encrypts it and fills in the checksums.
+    /// Send an append to a replica of its chunk, in action order. The driver encrypts it and fills in the
+    /// checksums.
     Append { address: String, request: v1::AppendRequest, encryption: Option<Encryption> },
-    /// Send a commit to the master as `cred`; answer with [`core::Core::committed`]. `last_for`: name changes that wait
-    /// for this commit and for no later one of the inode. `made`: the slices that are part of the file once it
-    /// succeeds.
+    /// Send a commit to the master as `cred`; answer with [`core::Core::committed`]. `last_for`: name changes
+    /// that wait for this commit and for no later one of the inode. `made`: the slices that are part of the
+    /// file once it succeeds.
     Commit {
         ino: InodeNo,
         id: CommitId,

@@ -1,9 +1,9 @@
-//! Record packing: short pieces bound for one chunk at the same time are sent and stored as one record, a *pack*.
-//! No I/O.
+//! Record packing: short pieces bound for one chunk at the same time are sent and stored as one record, a
+//! *pack*. No I/O.
 //!
-//! A daemon's cost for a short record hardly depends on its length, so batched small files and scattered writes to
-//! one file share that cost. A replica holds a record entirely or not at all, and is truncated only between
-//! records. A commit therefore names the end of the pack, wherever its own data lies within it.
+//! A daemon's cost for a short record hardly depends on its length, so batched small files and scattered
+//! writes to one file share that cost. A replica holds a record entirely or not at all, and is truncated only
+//! between records. A commit therefore names the end of the pack, wherever its own data lies within it.
 
 use super::Action;
 use super::PoolKey;
@@ -16,8 +16,8 @@ use std::ops::Range;
 
 /// The longest piece that is packed. Copying a longer one costs more than a record of its own.
 const PIECE_MAX: usize = 32 << 10;
-/// The longest pack. A corrupt header costs a replica the whole pack. Daemons also treat longer records as part of a
-/// stream, and do not keep them in memory.
+/// The longest pack. A corrupt header costs a replica the whole pack. Daemons also treat longer records as
+/// part of a stream, and do not keep them in memory.
 const PACK_MAX: usize = 64 << 10;
 
 /// Consecutive appends to one chunk.
@@ -29,8 +29,8 @@ struct Pack {
 }
 
 impl<P: PoolKey> Core<P> {
-    /// Packs the short appends among the actions from `first` on. No commit names their records yet, and none requests
-    /// a sync.
+    /// Packs the short appends among the actions from `first` on. No commit names their records yet, and none
+    /// requests a sync.
     pub(super) fn pack(&mut self, first: usize) {
         if self.actions.len() < first + 2 {
             return;

@@ -1,10 +1,10 @@
-//! Running-time clock for the write path's time-outs. It stops while this process does not run, for example during
-//! a suspend, so that the pause is not blamed on a server. No I/O.
+//! Running-time clock for the write path's time-outs. It stops while this process does not run, for example
+//! during a suspend, so that the pause is not blamed on a server. No I/O.
 
 use std::time::Duration;
 
-/// The most that one reading advances the clock while there is work. The clock is then read many times a second, so a
-/// longer gap is a pause.
+/// The most that one reading advances the clock while there is work. The clock is then read many times a
+/// second, so a longer gap is a pause.
 const MOST: Duration = Duration::from_secs(1);
 
 /// The boot clock, minus the time during which the process did not run.
@@ -21,7 +21,8 @@ impl RunningClock {
         Self { looked_at: boot, away: Duration::ZERO }
     }
 
-    /// The running time when the boot clock shows `boot`. `busy`: whether there was work since the last reading.
+    /// The running time when the boot clock shows `boot`. `busy`: whether there was work since the last
+    /// reading.
     pub fn now(&mut self, boot: Duration, busy: impl FnOnce() -> bool) -> Duration {
         let passed = boot.saturating_sub(self.looked_at);
         self.looked_at = boot;

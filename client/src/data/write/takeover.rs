@@ -1,5 +1,5 @@
-//! Write path snapshots, for the takeover of a session by another process. Buffered data is committed first, so a
-//! snapshot has only open chunks and unreported errors.
+//! Write path snapshots, for the takeover of a session by another process. Buffered data is committed first,
+//! so a snapshot has only open chunks and unreported errors.
 
 use super::PoolPolicy;
 use super::core::Core;
@@ -12,7 +12,8 @@ use futures::StreamExt;
 const FLUSHES_AT_ONCE: usize = 256;
 
 impl DataPlane {
-    /// Commits the data that is buffered now. Unlike [`DataPlane::flush_all`], it leaves every error unreported.
+    /// Commits the data that is buffered now. Unlike [`DataPlane::flush_all`], it leaves every error
+    /// unreported.
     pub(crate) async fn write_back(&self) {
         let dirty = self.writer.with(|core, _| {
             let dirty = core.inodes.iter().filter(|(_, inode)| !inode.is_clean());

@@ -1,9 +1,9 @@
 //! Replay of asynchronous metadata operations that were sent together with a commit that did not succeed.
 //!
-//! Each operation names the last unanswered commit sent before it (`Behind.needs` on the wire), and the master
-//! applies it only if that commit succeeded. A failed commit therefore holds back everything sent after it. The
-//! session collects those operations and returns them to the front of the ordered queue, where they wait for their
-//! data again and get new sequence numbers. Until then it sends no later operation.
+//! Each operation names the last unanswered commit sent before it (`Behind.needs` on the wire), and the
+//! master applies it only if that commit succeeded. A failed commit therefore holds back everything sent
+//! after it. The session collects those operations and returns them to the front of the ordered queue, where
+//! they wait for their data again and get new sequence numbers. Until then it sends no later operation.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
@@ -102,8 +102,8 @@ impl SessionState {
         }
     }
 
-    /// Marks for replay the unanswered requests from `from` on that depend on a commit, in case the master did not
-    /// apply them. Queued operations that follow data wait for its commit again.
+    /// Marks for replay the unanswered requests from `from` on that depend on a commit, in case the master
+    /// did not apply them. Queued operations that follow data wait for its commit again.
     pub fn come_back(&mut self, from: u64) {
         let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
         for (seq, _) in self.requests.pending.range(from..).filter(|(_, pending)| needs(pending)) {
@@ -135,11 +135,12 @@ impl SessionState {
         self.async_meta.replay.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
     }
 
-    /// Once the master has held back every request marked for replay, returns them to the front of the queue in order.
-    /// Commits go to their own positions.
+    /// Once the master has held back every request marked for replay, returns them to the front of the queue
+    /// in order. Commits go to their own positions.
     pub fn go_on(&mut self, outcome: &mut Outcome) {
         self.async_meta.replay.back.retain(|seq, _| self.requests.pending.contains_key(seq));
-        // The outcome of every commit with dependents must be known before a request is sent without its sequence number.
+        // The outcome of every commit with dependents must be known before a request is sent without its
+        // sequence number.
         let all = self
             .async_meta
             .replay
@@ -200,8 +201,8 @@ impl SessionState {
         }
     }
 
-    /// The data that an already sent operation follows is committed or lost. False: the operation was not sent, or is
-    /// back in the queue.
+    /// The data that an already sent operation follows is committed or lost. False: the operation was not
+    /// sent, or is back in the queue.
     pub fn followed_sent(
         &mut self,
         place: QueuePosition,

@@ -1,4 +1,5 @@
-//! Asynchronous resizes in the session: the open that precedes an O_TRUNC, and the order of the file's later commits.
+//! Asynchronous resizes in the session: the open that precedes an O_TRUNC, and the order of the file's later
+//! commits.
 
 use crate::async_meta::tracker::{self, Barrier};
 use crate::session::Session;
@@ -28,8 +29,8 @@ impl SessionState {
 }
 
 impl Session {
-    /// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait as for a resize.
-    /// False: ask the master.
+    /// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait
+    /// as for a resize. False: ask the master.
     pub(crate) fn open_async(&self, cred: &Cred, open: v1::Open) -> bool {
         let mut state = self.shared.state();
         let now = Instant::now();
@@ -55,7 +56,8 @@ impl Session {
         true
     }
 
-    /// Waits until a file's resizes are answered. `ErrorConflict`: its buffered writes relied on one that was refused.
+    /// Waits until a file's resizes are answered. `ErrorConflict`: its buffered writes relied on one that was
+    /// refused.
     pub(crate) async fn await_resizes(&self, ino: InodeNo, written: Option<v1::Timestamp>) -> FsResult<()> {
         let (count, barrier) = {
             let tracker = &self.shared.state().async_meta.tracker;
@@ -73,7 +75,8 @@ impl Session {
         Ok(())
     }
 
-    /// Calls `drop_writes` if a file's buffered writes relied on a refused resize. Later writes can be committed again.
+    /// Calls `drop_writes` if a file's buffered writes relied on a refused resize. Later writes can be
+    /// committed again.
     pub(crate) fn settle_refused_resize(&self, ino: InodeNo, drop_writes: impl FnOnce()) {
         if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), u64::MAX, None) {
             drop_writes();

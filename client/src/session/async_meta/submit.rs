@@ -1,5 +1,5 @@
-//! Submission of asynchronous metadata operations: queues each one, compares the master's answer with the predicted
-//! outcome, and records failures.
+//! Submission of asynchronous metadata operations: queues each one, compares the master's answer with the
+//! predicted outcome, and records failures.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
@@ -43,7 +43,8 @@ pub struct PendingOp {
     pub other: InodeNo,
     /// The time of the change.
     pub ctime: Option<v1::Timestamp>,
-    /// The operation follows uncommitted data of `ino`. Call `SessionState::followed` when that data is committed.
+    /// The operation follows uncommitted data of `ino`. Call `SessionState::followed` when that data is
+    /// committed.
     pub after_bytes: bool,
 }
 
@@ -64,7 +65,8 @@ impl PendingOp {
     }
 }
 
-/// The attributes and the version of the changed inode in an answer. For a create, the version is the parent directory's.
+/// The attributes and the version of the changed inode in an answer. For a create, the version is the parent
+/// directory's.
 fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
     match body {
         Body::Entry(entry) if entry.created => (entry.attr, Some(entry.dir_version)),
@@ -85,8 +87,9 @@ enum Prediction {
 }
 
 impl PendingRequest {
-    /// Advances the operation's time to at least `time`, when the data before it was written or that file's attributes
-    /// were set. Returns the inodes whose times are then later than the client reported to applications.
+    /// Advances the operation's time to at least `time`, when the data before it was written or that file's
+    /// attributes were set. Returns the inodes whose times are then later than the client reported to
+    /// applications.
     pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         match (&mut self.pending_op, &mut self.request.behind) {
@@ -100,8 +103,8 @@ impl PendingRequest {
 }
 
 impl SessionState {
-    /// Queues an operation that the client is about to acknowledge, for this session. Returns its position, and the
-    /// lease to evict if the lease on a created inode exceeds the limit.
+    /// Queues an operation that the client is about to acknowledge, for this session. Returns its position,
+    /// and the lease to evict if the lease on a created inode exceeds the limit.
     ///
     /// # Errors
     /// The program is to wait for the answer.
@@ -150,15 +153,16 @@ impl SessionState {
         Ok((place, surplus.map(|(ino, held)| self.leasing.recall_of(ino, held, None))))
     }
 
-    /// Whether a file's commit must be ordered among unanswered asynchronous operations. If there are none, or the
-    /// client has no write lease, the commit is sent like any other request.
+    /// Whether a file's commit must be ordered among unanswered asynchronous operations. If there are none,
+    /// or the client has no write lease, the commit is sent like any other request.
     pub fn orders_commits(&self, ino: u64) -> bool {
         self.lifecycle.broken.is_none()
             && self.async_meta.tracker.touches(ino)
             && self.leasing.leases.may_write(InodeNo(ino))
     }
 
-    /// Queues a commit among asynchronous operations. `last_for`: the operations that wait only for this commit.
+    /// Queues a commit among asynchronous operations. `last_for`: the operations that wait only for this
+    /// commit.
     pub fn submit_commit(
         &mut self,
         cred: &Cred,
@@ -209,10 +213,11 @@ impl SessionState {
         self.release();
     }
 
-    /// The data that an operation waited for is committed, with these attributes as the result, or is lost. If it is
-    /// lost, the operation fails, so that no name refers to missing data. Later operations that remove a name fail too,
-    /// because their target may be the only copy left: a program may keep the file that it replaces or has copied until
-    /// the new file has its name. Only an unlink or an xattr change does not need the data.
+    /// The data that an operation waited for is committed, with these attributes as the result, or is lost.
+    /// If it is lost, the operation fails, so that no name refers to missing data. Later operations that
+    /// remove a name fail too, because their target may be the only copy left: a program may keep the file
+    /// that it replaces or has copied until the new file has its name. Only an unlink or an xattr change does
+    /// not need the data.
     pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
@@ -256,9 +261,9 @@ impl SessionState {
         }
     }
 
-    /// The master applied an operation that was sent with the last commit of its file's data, and that commit is
-    /// unanswered. Both were therefore applied in the session that first sent them, under its lease: a later session
-    /// would have held the operation back.
+    /// The master applied an operation that was sent with the last commit of its file's data, and that commit
+    /// is unanswered. Both were therefore applied in the session that first sent them, under its lease: a
+    /// later session would have held the operation back.
     pub fn was_made_with_bytes(&self, pending_op: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
             self.leasing.leases.was_brought_to(pending_op.ino, version);
@@ -277,8 +282,8 @@ impl SessionState {
         outcome.mistaken.extend([pending_op.ino, pending_op.other]);
     }
 
-    /// The barrier for a commit of an inode's data, or for the getattr before that commit: the inode's earlier
-    /// asynchronous operations, except those that wait for this data.
+    /// The barrier for a commit of an inode's data, or for the getattr before that commit: the inode's
+    /// earlier asynchronous operations, except those that wait for this data.
     pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> Barrier {
         let before = self.before(op).max(self.async_meta.tracker.of(ino));
         let waits = self.sent_after_bytes_of(ino).or_else(|| self.async_meta.queue.after_bytes_of(ino));
@@ -610,7 +615,8 @@ mod tests {
         rename(&mut state, OTHER, false);
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack));
         assert!(sent(&mut state).is_empty(), "all that comes back goes in its order");
-        // The stream may break before the other request is held back. The master still knows that it refused the commit.
+        // The stream may break before the other request is held back. The master still knows that it refused
+        // the commit.
         state.connection.disconnected(String::new());
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);

@@ -1,9 +1,9 @@
 //! Delegated locks: advisory locks that the client grants and releases without contacting the master.
 //!
-//! A client that holds a file's write lease and all of its locks may decide about them locally. The master signals
-//! this when it grants a lock, and recalls the lease before it grants or reports a lock to another client. The
-//! client sends its current locks when it returns the lease, or ahead of its next lock request for that file. A
-//! database that only one machine uses thus needs no messages for locking.
+//! A client that holds a file's write lease and all of its locks may decide about them locally. The master
+//! signals this when it grants a lock, and recalls the lease before it grants or reports a lock to another
+//! client. The client sends its current locks when it returns the lease, or ahead of its next lock request
+//! for that file. A database that only one machine uses thus needs no messages for locking.
 
 use super::opens::Opens;
 use crate::leases::{Kind, LeaseTerm, Leases};

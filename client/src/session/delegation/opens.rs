@@ -1,5 +1,6 @@
-//! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive. The
-//! client registers them when it returns the lease, or before a request that requires an open file. No I/O.
+//! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive.
+//! The client registers them when it returns the lease, or before a request that requires an open file. No
+//! I/O.
 
 use dfs_proto::operation::Effect;
 use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};

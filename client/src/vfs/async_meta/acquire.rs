@@ -1,4 +1,5 @@
-//! Acquisition of the write leases that asynchronous operations need on existing directories and their entries.
+//! Acquisition of the write leases that asynchronous operations need on existing directories and their
+//! entries.
 
 use crate::vfs::{ClientState, own_cred};
 use dfs_proto::limits::DIR_PAGE_MAX;
@@ -23,7 +24,8 @@ impl ClientState {
         self.async_meta.order().0.last_lookup = Some((dir, ino));
     }
 
-    /// Acquires the write lease of a file that is opened with O_TRUNC. A program that overwrites many gets those of their siblings too.
+    /// Acquires the write lease of a file that is opened with O_TRUNC. A program that overwrites many gets
+    /// those of their siblings too.
     pub(in crate::vfs) async fn lease_for_overwrite(&self, cred: &Cred, ino: InodeNo) -> FsResult<()> {
         if self.session.leases().may_write(ino) || !self.allows_async(cred) {
             return Ok(());
@@ -40,7 +42,8 @@ impl ClientState {
         self.take_write_lease(ino).await
     }
 
-    /// Queues for the write lease of a directory that this client is changing rapidly while other clients use it too.
+    /// Queues for the write lease of a directory that this client is changing rapidly while other clients use
+    /// it too.
     pub(in crate::vfs) async fn take_turn(&self, cred: &Cred, dir: InodeNo) {
         let leases = self.session.leases();
         if leases.may_write(dir)
@@ -75,8 +78,8 @@ impl ClientState {
         }
     }
 
-    /// Acquires write leases on the next page of a directory's entries, for a program that is about to rename or remove
-    /// existing entries one after another. False: there are no more.
+    /// Acquires write leases on the next page of a directory's entries, for a program that is about to rename
+    /// or remove existing entries one after another. False: there are no more.
     pub(in crate::vfs) async fn take_entries(&self, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         let Some(term) = leases.term(dir) else { return false };
@@ -107,15 +110,16 @@ impl ClientState {
         if !has_write_lease {
             return false;
         }
-        // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no write lease.
+        // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no
+        // write lease.
         let is_leased = |ino| leases.may_write(ino);
         let mut taken = page.entries.iter().map(|entry| InodeNo(entry.ino)).filter(|ino| is_leased(*ino));
         taken.all(|ino| order.0.idle_leases.add(dir, ino, is_leased));
         !page.entries.is_empty()
     }
 
-    /// Acquires write leases on an inode and its siblings, for a program that sets attributes of existing inodes one
-    /// after another, as `chown -R` does. False: that does not help.
+    /// Acquires write leases on an inode and its siblings, for a program that sets attributes of existing
+    /// inodes one after another, as `chown -R` does. False: that does not help.
     pub(in crate::vfs) async fn lease_siblings(&self, cred: &Cred, ino: InodeNo) -> bool {
         if !self.allows_async(cred) {
             return false;

@@ -1,5 +1,5 @@
-//! Asynchronous metadata operations, VFS side: decides whether a namespace or attribute change can be acknowledged
-//! before the master applies it, and applies it to the caches.
+//! Asynchronous metadata operations, VFS side: decides whether a namespace or attribute change can be
+//! acknowledged before the master applies it, and applies it to the caches.
 //!
 //! With write leases on every inode involved, the client computes the outcome by the same rules as the master
 //! (`dfs_proto::attr`).
@@ -13,8 +13,8 @@
 //!                                                                          fsync and the next change there fail
 //! ```
 //!
-//! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or directory
-//! waits for all of them.
+//! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or
+//! directory waits for all of them.
 
 mod acquire;
 mod resize;
@@ -43,13 +43,15 @@ use std::time::Duration;
 const TAKEN_MAX: usize = 4096;
 /// The interval after which the client lists a directory again whose entries have changed meanwhile.
 const LIST_AGAIN: Duration = Duration::from_secs(1);
-/// How often a directory of a few pages may be listed within that interval. Each synchronous mutation invalidates its
-/// cached listing.
+/// How often a directory of a few pages may be listed within that interval. Each synchronous mutation
+/// invalidates its cached listing.
 const LISTED_MAX: u32 = 8;
 const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
-/// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with sibling inodes.
+/// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with
+/// sibling inodes.
 const SET_MANY: u32 = 8;
-/// After links and moves of this many bytes, one is synchronous. They may enter a quota, which allows for only so much in flight.
+/// After links and moves of this many bytes, one is synchronous. They may enter a quota, which allows for
+/// only so much in flight.
 const MOVED_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Default)]
@@ -85,7 +87,8 @@ pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
-    /// The sizes of the files that were linked or moved, and the growth of resized ones, since the last such operation that was synchronous.
+    /// The sizes of the files that were linked or moved, and the growth of resized ones, since the last such
+    /// operation that was synchronous.
     pub moved_bytes: Arc<AtomicU64>,
 }
 
@@ -122,7 +125,8 @@ impl AsyncMeta {
 }
 
 impl Order<'_> {
-    /// Whether listing a directory of this size is worthwhile. It is not if its listing was invalidated repeatedly just before.
+    /// Whether listing a directory of this size is worthwhile. It is not if its listing was invalidated
+    /// repeatedly just before.
     fn lists(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
         let most = if names <= FEW_NAMES { LISTED_MAX } else { 1 };
         let before = self.0.listed.filter(|(last, since, _)| *last == dir && now < *since + LIST_AGAIN);
@@ -259,7 +263,8 @@ impl ClientState {
         Some(())
     }
 
-    /// Renames an inode asynchronously, ordered after its written data. None: only the master can decide the outcome.
+    /// Renames an inode asynchronously, ordered after its written data. None: only the master can decide the
+    /// outcome.
     pub(super) fn rename_async(
         &self,
         cred: &Cred,
@@ -281,7 +286,8 @@ impl ClientState {
             None => None,
         };
         if bytes && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
-            // The target's buffered data would be dropped before the data that replaces it is certain to be committed.
+            // The target's buffered data would be dropped before the data that replaces it is certain to be
+            // committed.
             return None;
         }
         // Checking that a directory does not move below itself needs all its new ancestors.
@@ -334,8 +340,8 @@ impl ClientState {
             self.cache.did(&to);
             self.cache.did_names(parent, from.version, Some(name), None);
             self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
-            // Index the lease under the new directory, so that a client that reads the directory needs no callback for
-            // this inode.
+            // Index the lease under the new directory, so that a client that reads the directory needs no
+            // callback for this inode.
             order
                 .0
                 .idle_leases
@@ -349,7 +355,8 @@ impl ClientState {
         Some(())
     }
 
-    /// Adds a hard link asynchronously, ordered after the file's written data. None: only the master can decide the outcome.
+    /// Adds a hard link asynchronously, ordered after the file's written data. None: only the master can
+    /// decide the outcome.
     pub(super) fn link_async(&self, cred: &Cred, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         if !self.allows_async(cred) || !is_plain(name) {
             return None;
@@ -381,8 +388,8 @@ impl ClientState {
         Some(linked)
     }
 
-    /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously. None: only the master can
-    /// decide the outcome.
+    /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously. None: only the
+    /// master can decide the outcome.
     pub(super) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         if !self.allows_async(cred) {
             return None;
@@ -407,8 +414,8 @@ impl ClientState {
         Some(attr)
     }
 
-    /// Caches all names of a write-leased directory, so that the client knows without a query which names are free.
-    /// False: they were already cached, there are too many, or this client changed them meanwhile.
+    /// Caches all names of a write-leased directory, so that the client knows without a query which names are
+    /// free. False: they were already cached, there are too many, or this client changed them meanwhile.
     pub(super) async fn learn_names(&self, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         if !leases.may_write(dir) || self.cache.unknown_after(dir).is_none() {
@@ -440,21 +447,23 @@ impl ClientState {
         true
     }
 
-    /// Whether a file keeps its write lease after the last close. It does while its directory is leased, so that it can
-    /// be renamed and removed asynchronously. Otherwise other clients should be able to read its attributes without a
-    /// callback.
+    /// Whether a file keeps its write lease after the last close. It does while its directory is leased, so
+    /// that it can be renamed and removed asynchronously. Otherwise other clients should be able to read its
+    /// attributes without a callback.
     pub(super) fn keeps_lease(&self, file: &FileState) -> bool {
         if !file.written.load(Ordering::Relaxed) {
             return true;
         }
         let is_leased = |ino| self.session.leases().may_write(ino);
         let mut order = self.async_meta.order();
-        // An earlier open may have created it (dpkg reopens what it has unpacked), or it may have moved since.
+        // An earlier open may have created it (dpkg reopens what it has unpacked), or it may have moved
+        // since.
         let home = order.0.idle_leases.home(file.ino).or_else(|| file.home());
         home.is_some_and(|dir| is_leased(dir) && order.0.idle_leases.add(dir, file.ino, is_leased))
     }
 
-    /// The masters have moved a file to another directory. A client that reads that directory should need no callback for it.
+    /// The masters have moved a file to another directory. A client that reads that directory should need no
+    /// callback for it.
     pub(super) fn moved(&self, dir: InodeNo, ino: InodeNo) {
         let is_leased = |ino| self.session.leases().may_write(ino);
         // Even if the directory is not leased: the next close must know where the file is.
@@ -465,8 +474,8 @@ impl ClientState {
         }
     }
 
-    /// Another client wants to read or change a directory: downgrades the idle leases on its entries, so that it can
-    /// read them too.
+    /// Another client wants to read or change a directory: downgrades the idle leases on its entries, so that
+    /// it can read them too.
     pub(super) fn share_names(&self, dir: InodeNo) {
         let others = {
             let mut order = self.async_meta.order();
@@ -474,7 +483,8 @@ impl ClientState {
             let idle_leases = &mut order.0.idle_leases;
             let (dirs, others): (Vec<InodeNo>, Vec<InodeNo>) =
                 idle_leases.take(dir).into_iter().partition(|ino| idle_leases.has_in(*ino));
-            // Subdirectories that contain idle leases stay write-leased. They are shared when another client reads them.
+            // Subdirectories that contain idle leases stay write-leased. They are shared when another client
+            // reads them.
             dirs.into_iter().all(|ino| idle_leases.add(dir, ino, |_| true));
             others
         };
@@ -493,7 +503,8 @@ impl ClientState {
             self.cache.forget_name(entry.parent, entry.name);
         }
         if matches!(change, mutation::Op::Create(_)) {
-            // A writer gets the error on the file. Other programs get it when they sync the file or change its directory.
+            // A writer gets the error on the file. Other programs get it when they sync the file or change
+            // its directory.
             if self.files.is_written(InodeNo(made.ino)) {
                 self.data.keep_error(InodeNo(made.ino), error.clone());
             }
@@ -521,8 +532,8 @@ impl ClientState {
         }
     }
 
-    /// Sets or removes an xattr asynchronously, ordered after the inode's written data. None: only the master can
-    /// decide the outcome.
+    /// Sets or removes an xattr asynchronously, ordered after the inode's written data. None: only the master
+    /// can decide the outcome.
     pub(super) fn xattr_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
         let (mutation::Op::SetXattr(v1::SetXattr { name, .. })
         | mutation::Op::RemoveXattr(v1::RemoveXattr { name, .. })) = change
@@ -549,9 +560,9 @@ impl ClientState {
         Some(())
     }
 
-    /// Submits an operation that the client is about to acknowledge. `before`: the inode that it changes, whose version
-    /// then rises by one. `after_bytes`: it waits until that inode's data is committed, and the caller must call
-    /// [`ClientState::follow`]. None: the program must wait for the master.
+    /// Submits an operation that the client is about to acknowledge. `before`: the inode that it changes,
+    /// whose version then rises by one. `after_bytes`: it waits until that inode's data is committed, and the
+    /// caller must call [`ClientState::follow`]. None: the program must wait for the master.
     fn submit_async(
         &self,
         cred: &Cred,
@@ -577,14 +588,16 @@ impl ClientState {
         Some(place)
     }
 
-    /// Has the operation sent once the inode's written data is committed. The cache already reflects the operation.
+    /// Has the operation sent once the inode's written data is committed. The cache already reflects the
+    /// operation.
     fn follow(&self, changed: &Attr, after_bytes: bool, place: QueuePosition) {
         if after_bytes {
             self.data.follow(InodeNo(changed.ino), place);
         }
     }
 
-    /// Counts a file that is about to get a name in another directory. False: the master must check its quotas first.
+    /// Counts a file that is about to get a name in another directory. False: the master must check its
+    /// quotas first.
     fn may_move(&self, file: Attr) -> bool {
         self.may_charge(self.overlaid(file).size)
     }
@@ -622,19 +635,21 @@ impl ClientState {
         self.named(ino).filter(|named| !named.bytes).map(|named| named.attr)
     }
 
-    /// A write-leased, cached inode whose data is either all committed, or all uncommitted and certain to be committed soon.
+    /// A write-leased, cached inode whose data is either all committed, or all uncommitted and certain to be
+    /// committed soon.
     fn named(&self, ino: InodeNo) -> Option<Named> {
         // Check this first: the cached attributes already cover any data that has left the buffer.
         let bytes = self.data.dirty(ino).is_some();
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
-        // On a hard mount, data may wait forever, so no operation that frees space for it may be queued behind it.
+        // On a hard mount, data may wait forever, so no operation that frees space for it may be queued
+        // behind it.
         let may_wait = attr.size == 0 && self.config.operation_timeout.is_some();
         let certain = (!bytes || may_wait) && self.data.may_be_followed(ino);
         (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Named { attr, bytes })
     }
 
-    /// An inode that may lose a name. If that is its last name and the file is not open here, the operation need not
-    /// follow its data. The data is stored only for other clients that have the file open, if any.
+    /// An inode that may lose a name. If that is its last name and the file is not open here, the operation
+    /// need not follow its data. The data is stored only for other clients that have the file open, if any.
     fn loses_name(&self, ino: InodeNo) -> Option<Named> {
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
         let ends = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);

@@ -1,7 +1,9 @@
-//! Asynchronous resizing: truncation to zero, and growth by ftruncate or fallocate, under the file's write lease.
+//! Asynchronous resizing: truncation to zero, and growth by ftruncate or fallocate, under the file's write
+//! lease.
 //!
-//! Growth commutes with buffered writes, which all lie below the new size. But a resize must not overlap a commit of the file,
-//! or the client could not predict the version. So it needs a moment without one, and later commits wait for its answer.
+//! Growth commutes with buffered writes, which all lie below the new size. But a resize must not overlap a
+//! commit of the file, or the client could not predict the version. So it needs a moment without one, and
+//! later commits wait for its answer.
 
 use crate::vfs::ClientState;
 use dfs_proto::limits::FILE_SIZE_MAX;
@@ -11,10 +13,12 @@ use std::sync::atomic::Ordering;
 
 /// The unit of `Attr::blocks`.
 const SECTOR: u64 = 512;
-/// The leader may truncate a larger file in several steps, and the session's later operations would wait for them all.
+/// The leader may truncate a larger file in several steps, and the session's later operations would wait for
+/// them all.
 const EMPTIED_MAX: u64 = 16 << 20;
 
-/// The new size and the allocated blocks that it adds, if they are predictable. `file` includes the buffered writes.
+/// The new size and the allocated blocks that it adds, if they are predictable. `file` includes the buffered
+/// writes.
 fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
     match *change {
         mutation::Op::SetAttr(
@@ -50,7 +54,8 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
 }
 
 impl ClientState {
-    /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the master.
+    /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the
+    /// master.
     pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
         let _order = self.async_meta.order();
         let attr = self.at_rest(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
@@ -62,7 +67,8 @@ impl ClientState {
         .then_some(attr)
     }
 
-    /// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the master can decide the outcome.
+    /// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the
+    /// master can decide the outcome.
     pub(in crate::vfs) async fn resize(
         &self,
         cred: &Cred,

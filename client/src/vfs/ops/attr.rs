@@ -36,20 +36,22 @@ impl Client {
         cred.uid == 0 && !self.inner.session.squashes_root()
     }
 
-    /// The credential that the masters use for a caller. It differs from `cred` under root squashing and for a user identity.
+    /// The credential that the masters use for a caller. It differs from `cred` under root squashing and for
+    /// a user identity.
     #[must_use]
     pub fn taken_for(&self, cred: &Cred) -> Cred {
         self.inner.taken_for(cred)
     }
 
-    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster is at feature level 2, and
-    /// does not squash this client's root.
+    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster is at feature
+    /// level 2, and does not squash this client's root.
     #[must_use]
     pub fn accepts_capabilities(&self) -> bool {
         self.inner.session.level() >= FeatureLevel::V2 && !self.inner.session.squashes_root()
     }
 
-    /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays valid.
+    /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays
+    /// valid.
     #[must_use]
     pub fn attr_at_once(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
         if self.inner.session.leases().lost_at(ino).is_some() {
@@ -58,8 +60,8 @@ impl Client {
         self.cached_attr(ino)
     }
 
-    /// The cached attributes of an inode: what [`Client::getattr`] would return, without waiting. The duration is how
-    /// long they stay valid.
+    /// The cached attributes of an inode: what [`Client::getattr`] would return, without waiting. The
+    /// duration is how long they stay valid.
     #[must_use]
     pub fn cached_attr(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
         // The attributes depend on what becomes of the data buffered under the lost lease.
@@ -70,7 +72,8 @@ impl Client {
         Some((self.inner.overlaid(attr), left))
     }
 
-    /// What [`Client::lookup`] would answer, if that is known. A name that is known to be absent is ErrorNotFound.
+    /// What [`Client::lookup`] would answer, if that is known. A name that is known to be absent is
+    /// ErrorNotFound.
     #[must_use]
     pub fn cached_lookup(&self, parent: InodeNo, name: &[u8]) -> Option<FsResult<(Attr, Duration)>> {
         let (attr, left) = self.looked_up(parent, name)?;
@@ -92,8 +95,8 @@ impl Client {
         Some((ino?, left))
     }
 
-    /// Whether a cached name still refers to `attr`'s inode, whose lease still has this term, and no other client has
-    /// changed the owner.
+    /// Whether a cached name still refers to `attr`'s inode, whose lease still has this term, and no other
+    /// client has changed the owner.
     #[must_use]
     pub fn is_name_of(&self, parent: InodeNo, name: &[u8], attr: &Attr, term: LeaseTerm) -> bool {
         let ino = InodeNo(attr.ino);
@@ -103,8 +106,8 @@ impl Client {
             && self.inner.cache.attr_in(ino, term).is_some_and(has_owner)
     }
 
-    /// The last known attributes of the inode that a cached name refers to. They may be stale, so this is only for
-    /// root, to whom owner and mode do not matter.
+    /// The last known attributes of the inode that a cached name refers to. They may be stale, so this is
+    /// only for root, to whom owner and mode do not matter.
     #[must_use]
     pub fn known_name(&self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         let (ino, _) = self.inner.cache.name(parent, name)?;
@@ -112,8 +115,8 @@ impl Client {
         Some(self.inner.overlaid(attr))
     }
 
-    /// Whether the block count in a file's attributes is an estimate. Only the master knows how much of a sparse file
-    /// is allocated, once it has applied the commit.
+    /// Whether the block count in a file's attributes is an estimate. Only the master knows how much of a
+    /// sparse file is allocated, once it has applied the commit.
     #[must_use]
     pub fn guesses_blocks(&self, ino: InodeNo) -> bool {
         let dense = self.inner.cache.last_attr(ino).filter(is_dense);
@@ -132,7 +135,8 @@ impl Client {
         self.inner.cache.name(parent, name).map_or(Duration::ZERO, |(_, left)| left)
     }
 
-    /// The term of the inode's lease, if there is one. Data read in a term stays valid as long as the term lasts.
+    /// The term of the inode's lease, if there is one. Data read in a term stays valid as long as the term
+    /// lasts.
     #[must_use]
     pub fn lease_term(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.session.leases().term(ino)
@@ -171,17 +175,18 @@ impl Client {
     /// ErrorStale when the inode is gone, or has no name and no program here has it open; and the session's.
     pub async fn getattr_by_handle(&self, ino: InodeNo) -> FsResult<Attr> {
         let attr = self.getattr(ino).await?;
-        // For the master, a closed file stays open until its data is stored. For any other inode that a program still
-        // holds, the kernel has the inode and does not ask.
+        // For the master, a closed file stays open until its data is stored. For any other inode that a
+        // program still holds, the kernel has the inode and does not ask.
         let is_left = attr.nlink == 0 && !self.inner.files.is_open(ino);
         if is_left { Err(ErrorCode::ErrorStale.into()) } else { Ok(attr) }
     }
 
-    /// Changes attributes; a size cuts or extends the file. Mode, owner and times of a file with bytes that are not
-    /// committed go to the master together with the bytes; any other change but growth flushes them first. An open
-    /// file that is given the size that it has only gets other times.
+    /// Changes attributes; a size cuts or extends the file. Mode, owner and times of a file with bytes that
+    /// are not committed go to the master together with the bytes; any other change but growth flushes them
+    /// first. An open file that is given the size that it has only gets other times.
     ///
-    /// Clearing set-user-id, set-group-id and capabilities, as an unprivileged truncate does, is decided here.
+    /// Clearing set-user-id, set-group-id and capabilities, as an unprivileged truncate does, is decided
+    /// here.
     ///
     /// # Errors
     /// ErrorNotPermitted, ErrorAccess, ErrorFileTooBig, ErrorInvalid, and those of a flush.
@@ -276,9 +281,9 @@ impl ClientState {
         }
     }
 
-    /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace` truncates
-    /// every file after the last byte that it wrote. None: the size differs or is uncertain, or there are privileges to
-    /// clear or preallocated blocks to release.
+    /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace`
+    /// truncates every file after the last byte that it wrote. None: the size differs or is uncertain, or
+    /// there are privileges to clear or preallocated blocks to release.
     fn without_size(&self, change: &v1::SetAttr) -> Option<v1::SetAttr> {
         let ino = InodeNo(change.ino);
         // A caller that does not have the file open needs write permission, which the master checks.
@@ -290,8 +295,8 @@ impl ClientState {
         keeps.then_some(v1::SetAttr { size: None, by_handle: false, mtime_now, ..*change })
     }
 
-    /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the master will
-    /// certainly accept it. Returns the resulting attributes.
+    /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the
+    /// master will certainly accept it. Returns the resulting attributes.
     pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let ino = InodeNo(change.ino);
         let set = AttrSet::of(change, self.master.now())?;
@@ -318,8 +323,9 @@ impl ClientState {
         if attr.kind != v1::Kind::File as i32 {
             return self.with_atime(attr);
         }
-        // The cache gets a commit's answer before the data leaves memory. Read in the other order, the attributes could
-        // predate the commit while the data is gone, and the file would seem shorter than it was.
+        // The cache gets a commit's answer before the data leaves memory. Read in the other order, the
+        // attributes could predate the commit while the data is gone, and the file would seem shorter than it
+        // was.
         let lost = self.session.leases().lost_at(ino).is_some();
         let dirty = self.data.dirty(ino).filter(|_| !lost);
         if let Some(known) = self.cache.last_attr(ino).filter(|known| known.version > attr.version) {
@@ -328,7 +334,8 @@ impl ClientState {
         if let Some(dirty) = dirty {
             let committed_blocks = attr.blocks;
             if dirty.end > attr.size {
-                // Roughly: a hole before the written bytes would be counted, but never more than fits in memory.
+                // Roughly: a hole before the written bytes would be counted, but never more than fits in
+                // memory.
                 let grown = (dirty.end - attr.size).min(self.config.write_memory);
                 attr.blocks = if is_dense(&attr) {
                     attr.blocks.max((attr.size + grown).div_ceil(512))
@@ -338,7 +345,8 @@ impl ClientState {
                 attr.size = dirty.end;
             }
             if dirty.whole && dirty.end == attr.size {
-                // All its holes are filled, as in a file that was first extended to its size and then written.
+                // All its holes are filled, as in a file that was first extended to its size and then
+                // written.
                 attr.blocks = committed_blocks.max(attr.size.div_ceil(512));
             }
             let mut changed = |seen: Timestamp| {
@@ -401,8 +409,8 @@ impl ClientState {
         }
     }
 
-    /// The last attributes of a removed directory, FIFO, socket or device, which a program may still hold. If another
-    /// client removed it, these are the attributes last cached here.
+    /// The last attributes of a removed directory, FIFO, socket or device, which a program may still hold. If
+    /// another client removed it, these are the attributes last cached here.
     fn left_of(&self, ino: InodeNo) -> Option<Attr> {
         self.removed.attr(ino).or_else(|| {
             let last = Attr { nlink: 0, ..self.cache.last_attr(ino)? };

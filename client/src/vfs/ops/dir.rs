@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Client {
-    /// The entries that follow `cookie` (0: from the start), at most `max` of them; with `plus` each with its attributes.
+    /// The entries that follow `cookie` (0: from the start), at most `max` of them; with `plus` each with its
+    /// attributes.
     ///
     /// # Errors
     /// ErrorNotDir, ErrorAccess, and the session's.
@@ -27,8 +28,8 @@ impl Client {
         Ok(page)
     }
 
-    /// As [`Client::read_dir`], with the edition of the entries, if known. While that is the directory's edition, they
-    /// match what the master would answer. Pass their attributes through [`Client::listed`].
+    /// As [`Client::read_dir`], with the edition of the entries, if known. While that is the directory's
+    /// edition, they match what the master would answer. Pass their attributes through [`Client::listed`].
     ///
     /// # Errors
     /// As [`Client::read_dir`].
@@ -64,15 +65,15 @@ impl Client {
         Ok((page, edition))
     }
 
-    /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices (no root
-    /// squashing).
+    /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices
+    /// (no root squashing).
     #[must_use]
     pub fn edition(&self, dir: InodeNo) -> Option<Edition> {
         self.inner.cache.edition(dir).filter(|_| !self.inner.session.squashes_root())
     }
 
-    /// The first entries of a cached listing, without attributes, if still valid: what [`Client::read_dir`] would
-    /// return, without waiting. The caller must have opened the directory, and so may list it.
+    /// The first entries of a cached listing, without attributes, if still valid: what [`Client::read_dir`]
+    /// would return, without waiting. The caller must have opened the directory, and so may list it.
     #[must_use]
     pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
         let edition = self.inner.cache.edition(dir);
@@ -103,8 +104,8 @@ impl Client {
 }
 
 impl ClientState {
-    /// Records that a directory was listed. Attributes without a valid lease suffice: the master never moves an
-    /// access time back.
+    /// Records that a directory was listed. Attributes without a valid lease suffice: the master never moves
+    /// an access time back.
     fn directory_accessed(&self, dir: InodeNo) {
         if let Some(attr) = self.cache.last_attr(dir) {
             self.accessed(&attr);

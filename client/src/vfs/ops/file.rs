@@ -20,8 +20,8 @@ use std::time::Duration;
 const READ_ATTEMPTS: u32 = 8;
 /// Close does not wait while fewer closed files than this are still being stored.
 const LEFT_MAX: usize = 1024;
-/// How often the client checks whether a closed file is stored, and the maximum number of checks while the file is
-/// still open here. Other writers may continue forever, and their own close waits for their data.
+/// How often the client checks whether a closed file is stored, and the maximum number of checks while the
+/// file is still open here. Other writers may continue forever, and their own close waits for their data.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 8;
 
@@ -56,9 +56,9 @@ impl Drop for Opening<'_> {
 }
 
 impl Client {
-    /// Opens a regular file. The master checks permissions and keeps the inode while it is open. The first slices come
-    /// with the answer, so reading a small file needs no further request. Opening a file for reading that is cached
-    /// under a lease needs no request at all.
+    /// Opens a regular file. The master checks permissions and keeps the inode while it is open. The first
+    /// slices come with the answer, so reading a small file needs no further request. Opening a file for
+    /// reading that is cached under a lease needs no request at all.
     ///
     /// # Errors
     /// ErrorAccess, ErrorIsDir, ErrorStale, and the session's.
@@ -125,7 +125,8 @@ impl Client {
         Ok(file)
     }
 
-    /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has the open.
+    /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has
+    /// the open.
     async fn truncate_opened(&self, cred: &Cred, ino: InodeNo, may_write: bool) -> FsResult<()> {
         let cut = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
         if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(cut)).await?.is_some() {
@@ -168,7 +169,8 @@ impl Client {
             match inner.data.read(file.ino, &file.read_state, &attr, offset, len.min(left)).await {
                 // The layout was fetched after the file had changed.
                 Err(error) if error.code == ErrorCode::ErrorConflict && attempt < READ_ATTEMPTS => {}
-                // One part may have come from data cached or buffered here, and another from a later write by another client.
+                // One part may have come from data cached or buffered here, and another from a later write by
+                // another client.
                 Ok(_) if tenure.is_some() && leases.tenure(file.ino) != tenure && attempt < READ_ATTEMPTS => {
                 }
                 result => return result.inspect(|bytes| transfer.read(bytes.len())),
@@ -203,7 +205,8 @@ impl Client {
         Some(written.map(|()| transfer.wrote(data.len())))
     }
 
-    /// Writes. The bytes are buffered unless the file was opened with `sync`. Waits while too many bytes are buffered.
+    /// Writes. The bytes are buffered unless the file was opened with `sync`. Waits while too many bytes are
+    /// buffered.
     ///
     /// # Errors
     /// ErrorFileTooBig; ErrorNoSpace, ErrorIo, ErrorTimedOut, also of an earlier write in the background.
@@ -219,8 +222,8 @@ impl Client {
         file.fence().cancel(write).await.map(|()| transfer.wrote(data.len()))
     }
 
-    /// Takes what the kernel writes back of a shared mapping, without waiting, if that is possible; `None`: call
-    /// [`Client::write_back`].
+    /// Takes what the kernel writes back of a shared mapping, without waiting, if that is possible; `None`:
+    /// call [`Client::write_back`].
     pub fn try_write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
         if let Err(error) = check_end(offset, data.len() as u64) {
             return Some(Err(error));
@@ -232,8 +235,8 @@ impl Client {
         Some(written.map(|()| transfer.wrote(data.len())))
     }
 
-    /// Buffers what the kernel writes back of a shared mapping. Under any lease, it does not wait for another client:
-    /// that client may be waiting for the lease, and the lease for these pages.
+    /// Buffers what the kernel writes back of a shared mapping. Under any lease, it does not wait for another
+    /// client: that client may be waiting for the lease, and the lease for these pages.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -248,7 +251,8 @@ impl Client {
             .map(|()| transfer.wrote(data.len()))
     }
 
-    /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease is available now.
+    /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease
+    /// is available now.
     pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.take_read_lease(ino).await
     }
@@ -266,8 +270,8 @@ impl Client {
         self.append_marked(file, data, privileges, || ()).await.map(|(offset, ())| offset)
     }
 
-    /// As [`Client::append`]. `mark` is called before the file's new end is visible, and its result is returned to the
-    /// caller to hold. It must not access the lease table.
+    /// As [`Client::append`]. `mark` is called before the file's new end is visible, and its result is
+    /// returned to the caller to hold. It must not access the lease table.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -326,7 +330,8 @@ impl Client {
         }
     }
 
-    /// Everything written through this client is committed and durable, and an error of a write in the background is reported.
+    /// Everything written through this client is committed and durable, and an error of a write in the
+    /// background is reported.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -337,9 +342,10 @@ impl Client {
         file.fence().check()
     }
 
-    /// Implements close(2): reports a write-back error and starts the flush. Waits until the data is durable, unless it
-    /// is small, the file has no holes, and all is going well (`data/write/close_policy.rs`). In that case the flush
-    /// takes a few more milliseconds, and the next write or sync of the file gets any error.
+    /// Implements close(2): reports a write-back error and starts the flush. Waits until the data is durable,
+    /// unless it is small, the file has no holes, and all is going well (`data/write/close_policy.rs`). In
+    /// that case the flush takes a few more milliseconds, and the next write or sync of the file gets any
+    /// error.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -385,8 +391,8 @@ impl Client {
         self.fsync_for(file.ino, report).await;
     }
 
-    /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit on a
-    /// majority of masters. All earlier asynchronous metadata operations are then durable too.
+    /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit
+    /// on a majority of masters. All earlier asynchronous metadata operations are then durable too.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -396,9 +402,9 @@ impl Client {
         outcome
     }
 
-    /// As [`Client::fsync`], for a program that may stop waiting for the result. `report` returns whether the program
-    /// received it. If it did not, and no other caller waited, the next write, sync or close of the file reports the
-    /// lost data.
+    /// As [`Client::fsync`], for a program that may stop waiting for the result. `report` returns whether the
+    /// program received it. If it did not, and no other caller waited, the next write, sync or close of the
+    /// file reports the lost data.
     pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(FsResult<()>) -> bool) {
         let stored = match self.inner.sync(ino).await {
             // Operations that wait for the same data would add a second time-out.
@@ -433,9 +439,10 @@ impl Client {
         self.inner.data.noted()
     }
 
-    /// Releases an open file without waiting for the master. In the background, the client stores the remaining data
-    /// and then closes the file, because the master accepts data and its attribute changes only for open files. A write
-    /// lease becomes a read lease, so that other clients can read the file without a recall.
+    /// Releases an open file without waiting for the master. In the background, the client stores the
+    /// remaining data and then closes the file, because the master accepts data and its attribute changes
+    /// only for open files. A write lease becomes a read lease, so that other clients can read the file
+    /// without a recall.
     ///
     /// # Errors
     /// When the session is broken for good.
@@ -447,7 +454,8 @@ impl Client {
         let inner = &self.inner;
         let ino = file.ino;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
-        // A reader has acquired no write lease. Any that exists serves namespace operations in the file's directory.
+        // A reader has acquired no write lease. Any that exists serves namespace operations in the file's
+        // directory.
         if remains == AfterClose::Nothing {
             inner.abandon(ino);
         }
@@ -472,7 +480,8 @@ impl Client {
         inner.background.spawn(async move {
             // An error is kept for the next caller, because no caller waits here.
             for look in 0.. {
-                // An unanswered open does not keep the file open at the master, which accepts data only for open files.
+                // An unanswered open does not keep the file open at the master, which accepts data only for
+                // open files.
                 let others_write = look >= LOOKS && files.is_opened(ino);
                 if data.dirty(ino).is_none() || others_write || session.fatal_error().is_some() {
                     break;
@@ -551,7 +560,8 @@ impl ClientState {
         self.data.sync(ino, self.plain(ino)).await
     }
 
-    /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from seeing it.
+    /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from
+    /// seeing it.
     fn plain(&self, ino: InodeNo) -> Option<u64> {
         let may_prepare = self.session.leases().may_write(ino)
             && self.session.may_prepare()
@@ -561,7 +571,8 @@ impl ClientState {
         plain.map(|attr| attr.size)
     }
 
-    /// Buffers data under write leases, so that it is not visible here before it could be visible to other clients.
+    /// Buffers data under write leases, so that it is not visible here before it could be visible to other
+    /// clients.
     async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<()> {
         let mut done = 0;
         loop {
@@ -595,9 +606,9 @@ impl ClientState {
         }
     }
 
-    /// Refuses a write to a file that has become immutable since it was opened, or before the end of an append-only
-    /// file. The masters would refuse the data later, when no caller waits. Stale flags refuse nothing, because another
-    /// client may have cleared them.
+    /// Refuses a write to a file that has become immutable since it was opened, or before the end of an
+    /// append-only file. The masters would refuse the data later, when no caller waits. Stale flags refuse
+    /// nothing, because another client may have cleared them.
     pub async fn check_mutable(&self, ino: InodeNo, offset: u64) -> FsResult<()> {
         if !self.was_fixed(ino) {
             return Ok(());
@@ -624,13 +635,14 @@ impl ClientState {
         self.ends_privileges(privileges) && known().is_some_and(|attr| attr.is_privileged())
     }
 
-    /// Whether a write clears privileges. The kernel assumes that root's write does not, even where the masters squash root.
+    /// Whether a write clears privileges. The kernel assumes that root's write does not, even where the
+    /// masters squash root.
     fn ends_privileges(&self, privileges: &Privileges) -> bool {
         *privileges != Privileges::Keep || self.session.squashes_root()
     }
 
-    /// Marks the data of a write that clears privileges. This applies to a write that finds some, and to the first
-    /// write through each open, because the cached attributes may be stale.
+    /// Marks the data of a write that clears privileges. This applies to a write that finds some, and to the
+    /// first write through each open, because the cached attributes may be stale.
     fn mark_written(&self, file: &OpenFile, privileges: &Privileges, loses: bool) {
         file.state.modified.store(true, Ordering::Relaxed);
         if self.ends_privileges(privileges) && (!file.dropped.swap(true, Ordering::Relaxed) || loses) {

@@ -1,5 +1,5 @@
-//! Advisory locks: fcntl and flock. The master holds them, or the session does while no other client uses the file
-//! (`session/delegation/locks.rs`). The session reclaims them after a failover.
+//! Advisory locks: fcntl and flock. The master holds them, or the session does while no other client uses the
+//! file (`session/delegation/locks.rs`). The session reclaims them after a failover.
 
 use crate::vfs::{Client, ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};
@@ -17,8 +17,8 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an attempt is repeated because files were closed meanwhile.
 const ATTEMPTS: u32 = 10;
 
-/// Closes that release locks. The kernel does not wait for them, but a program that closed a file and then requests its
-/// lock must find the lock free.
+/// Closes that release locks. The kernel does not wait for them, but a program that closed a file and then
+/// requests its lock must find the lock free.
 #[derive(Default)]
 pub(in crate::vfs) struct Closings {
     state: Mutex<ClosingState>,
@@ -42,7 +42,8 @@ impl Closings {
         self.state().ended
     }
 
-    /// Waits for the closes in progress on an inode. Returns whether any close has ended since `ended` was read.
+    /// Waits for the closes in progress on an inode. Returns whether any close has ended since `ended` was
+    /// read.
     async fn settle(&self, ino: InodeNo, ended: u64) -> bool {
         loop {
             let notified = self.ended.notified();
@@ -138,8 +139,8 @@ impl Client {
         self.inner.lock(lock).await
     }
 
-    /// Announces a close that will release this owner's locks on a file. Call it in the order of the closes and lock
-    /// requests; [`Client::close_locks`] does the release.
+    /// Announces a close that will release this owner's locks on a file. Call it in the order of the closes
+    /// and lock requests; [`Client::close_locks`] does the release.
     #[must_use]
     pub fn closing(&self, ino: InodeNo, owner: u64) -> Closing {
         *self.inner.closings.state().under_way.entry(ino).or_default() += 1;
@@ -179,7 +180,8 @@ impl Client {
 }
 
 impl ClientState {
-    /// After a lock conflict, waits for closes that may release the lock. Returns whether any has ended since `ended` was read.
+    /// After a lock conflict, waits for closes that may release the lock. Returns whether any has ended since
+    /// `ended` was read.
     async fn has_freed(&self, ino: InodeNo, ended: u64) -> bool {
         let freed = self.closings.settle(ino, ended).await;
         if freed || !self.session.has_locks_on(ino) {

@@ -111,8 +111,8 @@ impl Client {
                 self.inner.files.unlinked(ino);
                 self.inner.session.leases().made_unseen(ino);
             }
-            // A new file has no slices, so its first read needs no query. The exception is a file that another local
-            // program has already written to, which the attributes show.
+            // A new file has no slices, so its first read needs no query. The exception is a file that
+            // another local program has already written to, which the attributes show.
             if made.attr.size == 0 {
                 let layout =
                     v1::Layout { complete_to: u64::MAX, attr: Some(made.attr), ..v1::Layout::default() };
@@ -121,8 +121,9 @@ impl Client {
             self.inner.follow_policy(&made.attr);
             return Ok((made, OpenFile::new(state, flags, cred.uid, &self.inner.fences)));
         }
-        // The file existed, and the create did not check the permission to open it. The open that the create counted is
-        // closed only after the checked open is counted, so that the file cannot vanish in between.
+        // The file existed, and the create did not check the permission to open it. The open that the create
+        // counted is closed only after the checked open is counted, so that the file cannot vanish in
+        // between.
         let opened = self.open(cred, ino, flags).await;
         self.inner.session.close(ino).await?;
         let file = opened?;
@@ -148,16 +149,16 @@ impl Client {
         self.inner.remove(cred, parent, name, true).await
     }
 
-    /// Does what [`Client::unlink`] does, or [`Client::rmdir`] for a `directory`, if that needs no waiting. None: call
-    /// those methods.
+    /// Does what [`Client::unlink`] does, or [`Client::rmdir`] for a `directory`, if that needs no waiting.
+    /// None: call those methods.
     #[must_use]
     pub fn remove_at_once(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> Option<()> {
         check_name(name).ok().filter(|()| self.inner.session.lets_change(parent))?;
         self.inner.remove_async(cred, parent, name, directory)
     }
 
-    /// Renames, replacing any inode that has the new name; with `exchange`, swaps two names. The moved file's buffered
-    /// data is committed first, so that no crash shows an empty file under the new name.
+    /// Renames, replacing any inode that has the new name; with `exchange`, swaps two names. The moved file's
+    /// buffered data is committed first, so that no crash shows an empty file under the new name.
     ///
     /// # Errors
     /// As rename(2), and those of the flush.
@@ -199,7 +200,8 @@ impl Client {
         self.rename_sync(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await
     }
 
-    /// Renames, and atomically leaves an overlayfs whiteout (a character device 0:0) under the old name. Always synchronous.
+    /// Renames, and atomically leaves an overlayfs whiteout (a character device 0:0) under the old name.
+    /// Always synchronous.
     ///
     /// # Errors
     /// Those of [`Client::rename`].
@@ -269,7 +271,8 @@ impl Client {
         new_name: &[u8],
     ) -> FsResult<Attr> {
         check_name(new_name)?;
-        // A nameless file may get its name even if the caller gives up, so its last close must no longer drop its data.
+        // A nameless file may get its name even if the caller gives up, so its last close must no longer drop
+        // its data.
         self.inner.files.linked(ino);
         self.inner.session.before_change(&[new_parent], false).await?;
         let mut made = self.inner.link_async(cred, ino, new_parent, new_name);
@@ -338,7 +341,8 @@ impl ClientState {
         removed
     }
 
-    /// Commits a buffered chown of a file that is about to lose its name: in a sticky directory, the master checks the owner.
+    /// Commits a buffered chown of a file that is about to lose its name: in a sticky directory, the master
+    /// checks the owner.
     async fn settle_owner(&self, cred: &Cred, parent: InodeNo, name: &[u8]) {
         if cred.uid != 0
             && !self.data.is_clean()
@@ -391,8 +395,8 @@ impl ClientState {
         if let Some(moved) = moved {
             self.session.leases().renamed(moved);
         }
-        // Renaming one link onto another of the same inode leaves both names, and the master answers as if nothing had
-        // been replaced. With several links, the client cannot tell the two cases apart.
+        // Renaming one link onto another of the same inode leaves both names, and the master answers as if
+        // nothing had been replaced. With several links, the client cannot tell the two cases apart.
         let links = |attr: &Attr| !is_dir(attr) && attr.nlink > 1;
         let same = old == new || (replaced.is_none() && renamed.moved.as_ref().is_some_and(links));
         // The answer does not include a whiteout's inode number.
@@ -446,8 +450,9 @@ impl ClientState {
         }
     }
 
-    /// Drops the unstored data of a file that has no name and is not open here, unless other clients or the trash may need it.
-    /// If there is no space for the data, it is dropped anyway, because removing files is how users free space.
+    /// Drops the unstored data of a file that has no name and is not open here, unless other clients or the
+    /// trash may need it. If there is no space for the data, it is dropped anyway, because removing files is
+    /// how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
         let is_unneeded = self.session.leases().is_ours_alone(ino)
             && (!self.session.uses_trash() || self.data.lacks_room(ino));
@@ -458,8 +463,8 @@ impl ClientState {
         }
     }
 
-    /// Flushes the buffered data of the inode that a name refers to. Usually no inode has any, and no query is needed.
-    /// The next operation reports a missing name. False: there was nothing to flush.
+    /// Flushes the buffered data of the inode that a name refers to. Usually no inode has any, and no query
+    /// is needed. The next operation reports a missing name. False: there was nothing to flush.
     async fn flush_named(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<bool> {
         match self.maybe_dirty(cred, parent, name).await {
             Some(ino) => self.flush_for_names(ino).await,

@@ -7,7 +7,8 @@ use dfs_proto::v1::{self, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use std::time::Duration;
 
-/// Ranges up to this size are copied by reading and writing. That is cheaper than a synchronous mutation at the master.
+/// Ranges up to this size are copied by reading and writing. That is cheaper than a synchronous mutation at
+/// the master.
 const COPIED_MAX: usize = 64 << 10;
 
 /// Smaller allocations skip the free space check, so only the write reports a lack of space.
@@ -15,7 +16,8 @@ const ALLOCATED_UNASKED: u64 = 1 << 20;
 /// Within this time, every chunk daemon has reported to the leader, including its space.
 const SPACE_REPORT_PERIOD: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
 
-/// A block that contains any data counts as data, as on a disk. Programs look up the block size and expect nothing smaller.
+/// A block that contains any data counts as data, as on a disk. Programs look up the block size and expect
+/// nothing smaller.
 const BLOCK: u64 = 4096;
 /// How many slices a seek examines first.
 const SEEK_SLICES: u32 = 4;
@@ -31,7 +33,8 @@ impl Client {
     /// fallocate(2).
     ///
     /// # Errors
-    /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than the free space), and those of the flush.
+    /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than the free space), and those
+    /// of the flush.
     #[expect(clippy::too_many_arguments, reason = "they are fallocate's, its mode as names")]
     pub async fn fallocate(
         &self,
@@ -74,8 +77,8 @@ impl Client {
         }
     }
 
-    /// Refuses an allocation that certainly exceeds the free space. Nothing is reserved, but a program that allocates
-    /// first gets the error early.
+    /// Refuses an allocation that certainly exceeds the free space. Nothing is reserved, but a program that
+    /// allocates first gets the error early.
     async fn check_free_space(&self, ino: InodeNo, length: u64) -> FsResult<()> {
         if length < ALLOCATED_UNASKED {
             return Ok(());
@@ -103,7 +106,8 @@ impl Client {
     /// The next byte of data, or of a hole, at `offset` or after it. The end of the file counts as a hole.
     ///
     /// # Errors
-    /// ErrorNoDeviceAddress (ENXIO) at or past the end of the file, or when no data follows; those of the flush.
+    /// ErrorNoDeviceAddress (ENXIO) at or past the end of the file, or when no data follows; those of the
+    /// flush.
     pub async fn seek(&self, file: &OpenFile, offset: u64, kind: SeekKind) -> FsResult<u64> {
         let inner = &self.inner;
         inner.flush_if_dirty(file.ino).await?;
@@ -136,8 +140,8 @@ impl Client {
         }
     }
 
-    /// Copies a range. A long one is copied by reference, without moving data; both files are flushed first, so that
-    /// the master's committed map matches what the program wrote. Returns how many bytes were copied.
+    /// Copies a range. A long one is copied by reference, without moving data; both files are flushed first,
+    /// so that the master's committed map matches what the program wrote. Returns how many bytes were copied.
     ///
     /// # Errors
     /// ErrorInvalid (overlapping ranges of one file), ErrorFileTooBig, and those of the flush.

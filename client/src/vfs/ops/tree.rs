@@ -9,7 +9,8 @@ use dfs_proto::{FsResult, InodeNo};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often a call is repeated, and how far apart, while the masters count the files of a newly upgraded cluster.
+/// How often a call is repeated, and how far apart, while the masters count the files of a newly upgraded
+/// cluster.
 const COUNTING_RETRIES: u32 = 50;
 const COUNTING_PAUSE: Duration = Duration::from_millis(200);
 
@@ -34,7 +35,8 @@ impl Client {
     /// Takes, locks or deletes a snapshot, purges trash entries, or sets a quota, a schedule or a retention.
     ///
     /// # Errors
-    /// `ErrorNotPermitted`, `ErrorNotDir`, `ErrorExists`, `ErrorNotFound`; `ErrorNotSupported` below feature level 4; and the session's.
+    /// `ErrorNotPermitted`, `ErrorNotDir`, `ErrorExists`, `ErrorNotFound`; `ErrorNotSupported` below feature
+    /// level 4; and the session's.
     pub async fn change_tree(
         &self,
         cred: &Cred,
@@ -55,7 +57,8 @@ impl Client {
         .await
     }
 
-    /// Fetches and merges all pages of a report; see [`v1::TreeQuery`]. Snapshots, versions and trash entries come oldest first.
+    /// Fetches and merges all pages of a report; see [`v1::TreeQuery`]. Snapshots, versions and trash entries
+    /// come oldest first.
     ///
     /// # Errors
     /// `ErrorAccess`, `ErrorNotFound`; `ErrorNotSupported` below feature level 4; and the session's.

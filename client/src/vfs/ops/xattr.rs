@@ -9,7 +9,8 @@ use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, acl, limits};
 
 impl Client {
-    /// Whether an inode is known to have no extended attribute of this name. [`Client::getxattr`] then needs no query.
+    /// Whether an inode is known to have no extended attribute of this name. [`Client::getxattr`] then needs
+    /// no query.
     #[must_use]
     pub fn lacks_xattr(&self, ino: InodeNo, name: &[u8]) -> bool {
         let known = || self.inner.cache.attr(ino);
@@ -131,8 +132,8 @@ impl Client {
 }
 
 impl ClientState {
-    /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p` does for each
-    /// file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
+    /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p`
+    /// does for each file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
     fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
         let (known, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
         let attr = self.overlaid(known);
@@ -153,8 +154,8 @@ impl ClientState {
     }
 }
 
-/// Whether the attributes show that an inode has no such extended attribute. The kernel asks for these before each
-/// write and each change of owner.
+/// Whether the attributes show that an inode has no such extended attribute. The kernel asks for these before
+/// each write and each change of owner.
 fn lacks(attr: &Attr, name: &[u8]) -> bool {
     match name {
         CAPABILITY => !attr.has_capability,

@@ -1,4 +1,5 @@
-//! The stored ETags of recently listed files. Each costs a query, so a listing fetches those of its next page in advance.
+//! The stored ETags of recently listed files. Each costs a query, so a listing fetches those of its next page
+//! in advance.
 
 use crate::files::found;
 use crate::lock;
@@ -19,7 +20,8 @@ type Entry = Arc<OnceCell<Option<String>>>;
 
 /// One tenant's cache.
 pub struct ListedEtags {
-    /// By inode and version, which every change of the data, the record or the permissions raises. A leaf lock.
+    /// By inode and version, which every change of the data, the record or the permissions raises. A leaf
+    /// lock.
     entries: Mutex<LruCache<(u64, u64), Entry>>,
     prefetches: Semaphore,
 }
@@ -48,7 +50,8 @@ impl ListedEtags {
         Ok(Object { inode, record })
     }
 
-    /// Loads the entries for a range of a directory's names in the background. The page that needs one reports its error.
+    /// Loads the entries for a range of a directory's names in the background. The page that needs one
+    /// reports its error.
     pub(super) fn prefetch(self: &Arc<Self>, dir: Arc<Inode>, names: Names, range: Range<usize>) {
         let cache = Arc::clone(self);
         tokio::spawn(async move {

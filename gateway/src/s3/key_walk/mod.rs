@@ -1,4 +1,5 @@
-//! Walks a bucket's keys in byte order. A directory sorts as its name with a slash, so a depth-first walk has that order.
+//! Walks a bucket's keys in byte order. A directory sorts as its name with a slash, so a depth-first walk has
+//! that order.
 
 pub mod listed_etags;
 

@@ -1,8 +1,8 @@
 //! Compaction policy: which sealed chunks are compacted, when, onto which daemons, and from which pieces.
 //!
-//! A chunk is *sparse* when less than half of it is live. Its live extents are copied into a new chunk, together with those of as
-//! many other sparse chunks as fit. A chunk that is still losing bytes waits for a while, because data deleted meanwhile need not
-//! be copied.
+//! A chunk is *sparse* when less than half of it is live. Its live extents are copied into a new chunk,
+//! together with those of as many other sparse chunks as fit. A chunk that is still losing bytes waits for a
+//! while, because data deleted meanwhile need not be copied.
 //!
 //! `run.rs` carries out the decisions.
 
@@ -18,13 +18,15 @@ use std::time::Duration;
 /// The most queued chunks. The chunk scanner finds the overflow again.
 const WAITING_MAX: usize = 1 << 18;
 
-/// Whether a chunk is sparse: it is sealed and less than half live. A chunk without live bytes is dropped instead.
+/// Whether a chunk is sparse: it is sealed and less than half live. A chunk without live bytes is dropped
+/// instead.
 #[must_use]
 pub fn is_sparse(chunk: &ChunkState) -> bool {
     chunk.phase() == Phase::Sealed && chunk.live > 0 && chunk.live.saturating_mul(2) < chunk.committed
 }
 
-/// Whether a chunk is sparse, or has live data that is not under the current data key. The converter compacts chunks that have a form.
+/// Whether a chunk is sparse, or has live data that is not under the current data key. The converter compacts
+/// chunks that have a form.
 #[must_use]
 pub fn needs_rewrite(chunk: &ChunkState, current_key: u32) -> bool {
     (is_sparse(chunk) && chunk.form.is_none())
@@ -89,7 +91,8 @@ impl Waiting {
         self.0.remove(&chunk);
     }
 
-    /// Backs off for `rest` after a failed compaction, doubling with each further failure. `suspect`: the chunk may lack bytes.
+    /// Backs off for `rest` after a failed compaction, doubling with each further failure. `suspect`: the
+    /// chunk may lack bytes.
     pub fn back_off(&mut self, chunk: ChunkId, now: Duration, rest: Duration, suspect: bool) {
         if let Some(seen) = self.0.get_mut(&chunk) {
             seen.backoff_until = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
@@ -108,14 +111,16 @@ impl Waiting {
         self.0.get(&chunk)?.form
     }
 
-    /// The number of queued chunks, and the bytes that compacting them would free, counting one replica of each.
+    /// The number of queued chunks, and the bytes that compacting them would free, counting one replica of
+    /// each.
     #[must_use]
     pub fn total(&self) -> (u64, u64) {
         (self.0.len() as u64, self.0.values().map(|seen| seen.gain.get()).sum())
     }
 
-    /// The chunks that are due: those that never failed first, then by most space freed. A chunk is due when it has lost no bytes
-    /// for `after`. One that keeps losing bytes is due after [`COMPACT_PATIENCE`] times as long.
+    /// The chunks that are due: those that never failed first, then by most space freed. A chunk is due when
+    /// it has lost no bytes for `after`. One that keeps losing bytes is due after [`COMPACT_PATIENCE`] times
+    /// as long.
     #[must_use]
     pub fn due(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
         let is_ripe = |seen: &Seen| {
@@ -128,8 +133,8 @@ impl Waiting {
     }
 }
 
-/// The maximum length of a new chunk: `replicas` daemons must have space for it, plus a margin, before the old chunks are
-/// dropped.
+/// The maximum length of a new chunk: `replicas` daemons must have space for it, plus a margin, before the
+/// old chunks are dropped.
 fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
     let mut free: Vec<u64> =
         candidates.iter().filter(|one| one.is_open()).map(|one| one.free.get()).collect();
@@ -138,9 +143,10 @@ fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
     free.last().map_or(ByteLen(0), |free| ByteLen(free - free / 16))
 }
 
-/// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with the same replication
-/// factor and key that fit with it into `capacity` and into that space. `copied`: bytes that running compactions will take of the space.
-/// If no chunk fits beside those, all wait. If none fits at all, the space is ignored: the attempt then fails and they back off.
+/// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with
+/// the same replication factor and key that fit with it into `capacity` and into that space. `copied`: bytes
+/// that running compactions will take of the space. If no chunk fits beside those, all wait. If none fits at
+/// all, the space is ignored: the attempt then fails and they back off.
 #[must_use]
 pub fn select_sources(
     mut chunks: Vec<ChunkState>,
@@ -173,9 +179,10 @@ pub fn select_sources(
     chosen
 }
 
-/// Chooses the daemons for the new chunk. Holders of the first source are preferred, because they copy locally; if they are too
-/// few, placement decides. `good`: the most good replicas that any source has. None: the result would have fewer replicas than
-/// that, or fewer than the replication factor although enough daemons are available.
+/// Chooses the daemons for the new chunk. Holders of the first source are preferred, because they copy
+/// locally; if they are too few, placement decides. `good`: the most good replicas that any source has. None:
+/// the result would have fewer replicas than that, or fewer than the replication factor although enough
+/// daemons are available.
 #[must_use]
 pub fn targets(
     first: &ChunkState,

@@ -1,8 +1,11 @@
-//! The compaction job: rewrites the live extents of sparse chunks into a new chunk and points the files at it.
+//! The compaction job: rewrites the live extents of sparse chunks into a new chunk and points the files at
+//! it.
 //!
-//! It also retires data keys: a chunk that is not under the current key is rewritten in the same way, by re-encryption.
+//! It also retires data keys: a chunk that is not under the current key is rewritten in the same way, by
+//! re-encryption.
 //!
-//! It deletes nothing. The garbage collector drops the old chunks after the grace period, like any unused chunk.
+//! It deletes nothing. The garbage collector drops the old chunks after the grace period, like any unused
+//! chunk.
 
 use super::plan::{self, Recipe, Waiting};
 use crate::chunks::manager::ChunkManager;
@@ -204,7 +207,8 @@ impl BackgroundJob for Compactor {
     }
 }
 
-/// Whether re-encryption may rewrite more data of this form as replicas. A tier can be much larger than the disks.
+/// Whether re-encryption may rewrite more data of this form as replicas. A tier can be much larger than the
+/// disks.
 fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
     /// The chunks that may wait for their form, while the disks are at most so full, in thousandths.
     const WAITING_MAX: u64 = 4;
@@ -252,8 +256,8 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     }
     let attained = chunks.first()?.attained_form();
     chunks.retain(|chunk| chunk.attained_form() == attained);
-    // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the middle of all of
-    // them.
+    // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the
+    // middle of all of them.
     let copied = ByteLen(inner.copied);
     let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
     inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
@@ -384,8 +388,8 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
     Ok(())
 }
 
-/// Releases the chunk ids that earlier leaders reserved. A new leader calls this before any daemon reports, so that replicas
-/// built under those ids count as garbage.
+/// Releases the chunk ids that earlier leaders reserved. A new leader calls this before any daemon reports,
+/// so that replicas built under those ids count as garbage.
 pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLeading> {
     let kv = master.node.kv();
     let (mut reserved, cluster) =
@@ -393,8 +397,8 @@ pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLead
             Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
             Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
         };
-    // After a restore, the lost history may have turned reserved ids into chunks that a newer backup refers to. They are kept,
-    // like the chunks created after the backup.
+    // After a restore, the lost history may have turned reserved ids into chunks that a newer backup refers
+    // to. They are kept, like the chunks created after the backup.
     reserved.retain(|chunk| !cluster.newer.iter().any(|range| chunk.get() < range.from));
     for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
         let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };

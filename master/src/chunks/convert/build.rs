@@ -25,7 +25,8 @@ pub async fn build(
     if form.tier != 0 || what.sources[0].form().tier_only {
         gather.wait_ms += 2000 * what.length / dfs_bucket::BYTES_PER_SECOND_MIN;
     }
-    // A daemon that has the first source reads it locally. The choice is random, so that a retry can avoid a faulty one.
+    // A daemon that has the first source reads it locally. The choice is random, so that a retry can avoid a
+    // faulty one.
     let (servers, _) = stripe::route(manager, &what.sources[0]);
     let worker = servers
         .into_iter()

@@ -98,7 +98,8 @@ pub async fn reexamine_file(manager: &ChunkManager, ino: InodeNo) -> io::Result<
     }
 }
 
-/// Adds what only the leader knows to a storage report, and expedites the conversions that its caller waits for.
+/// Adds what only the leader knows to a storage report, and expedites the conversions that its caller waits
+/// for.
 pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo, report: &mut StorageReport) {
     // A confined identity does not get the cluster's totals.
     if root == InodeNo::ROOT

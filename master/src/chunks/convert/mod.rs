@@ -1,12 +1,13 @@
-//! Conversion: rewrites the extents that are due for another form into a new chunk of that form. It also compacts chunks that have one.
+//! Conversion: rewrites the extents that are due for another form into a new chunk of that form. It also
+//! compacts chunks that have one.
 //!
 //! ```text
 //!   scanner ──▶ examine ──▶ queue ──▶ reserve ──▶ encode, upload or copy ──▶ read back ──▶ Relocate ──▶ the old chunk is collected
 //!                                        └────────────── any failure, or a new leader ──▶ release, delete what was built
 //! ```
 //!
-//! The old chunk is untouched until the new one is complete and verified (I16). It then follows the rules of any unused chunk, so
-//! cached layouts and backups stay valid.
+//! The old chunk is untouched until the new one is complete and verified (I16). It then follows the rules of
+//! any unused chunk, so cached layouts and backups stay valid.
 
 mod build;
 mod examine;
@@ -18,7 +19,8 @@ pub use run::Converter;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The conversion queue, behind one lock that is taken before those of compactions and tiers. After a failover the scanner refills it.
+/// The conversion queue, behind one lock that is taken before those of compactions and tiers. After a
+/// failover the scanner refills it.
 #[derive(Default)]
 pub struct Conversions {
     queue: Mutex<plan::Queue>,

@@ -1,4 +1,5 @@
-//! Conversion policy: when a chunk's files are examined, and which chunks are converted together. Times are since boot.
+//! Conversion policy: when a chunk's files are examined, and which chunks are converted together. Times are
+//! since boot.
 
 use crate::chunks::compact::plan::is_sparse;
 use dfs_proto::ChunkId;
@@ -13,8 +14,8 @@ const LOCAL_AT_ONCE: usize = 4;
 pub const TIER_AT_ONCE: usize = 2;
 /// The most entries of each set. The scanner finds the overflow again.
 const QUEUED_MAX: usize = 1 << 16;
-/// How long the result of an examination is used at most, and if the queue was full. Some changes, such as the end of a clone, leave
-/// no mark in the chunk's row.
+/// How long the result of an examination is used at most, and if the queue was full. Some changes, such as
+/// the end of a clone, leave no mark in the chunk's row.
 const VALID: Duration = Duration::from_secs(6 * 3600);
 const VALID_IF_FULL: Duration = Duration::from_secs(600);
 /// An open chunk is examined after this many merge delays.
@@ -22,7 +23,8 @@ const OPEN_DELAYS: u32 = 3;
 /// The merge delay while a user waits, and how long one request shortens it.
 const HURRIED_DELAY: Duration = Duration::from_secs(1);
 const HURRY: Duration = Duration::from_secs(5);
-/// The first backoff, and how often it doubles. After `ALONE` failures a chunk is converted by itself: it may lack bytes.
+/// The first backoff, and how often it doubles. After `ALONE` failures a chunk is converted by itself: it may
+/// lack bytes.
 const BACKOFF: Duration = Duration::from_secs(1);
 const DOUBLINGS: u32 = 5;
 const ALONE: u32 = 3;
@@ -168,7 +170,8 @@ impl Queue {
         self.set_due(chunk, &BTreeMap::new(), Duration::ZERO);
     }
 
-    /// Starts the next conversion: chunks of one class that fill half of `capacity`, or that have waited for `delay`.
+    /// Starts the next conversion: chunks of one class that fill half of `capacity`, or that have waited for
+    /// `delay`.
     pub fn next_batch(
         &mut self,
         now: Duration,

@@ -1,4 +1,5 @@
-//! The conversion job: takes batches from the queue, places and builds their new chunks, and points the files at them.
+//! The conversion job: takes batches from the queue, places and builds their new chunks, and points the files
+//! at them.
 
 use super::plan::{Batch, Class, Failure, TIER_AT_ONCE};
 use super::{build, examine};
@@ -19,7 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(250);
-/// While backups keep the old chunks, a conversion frees nothing. It then uses no daemon that is fuller than this, in thousandths.
+/// While backups keep the old chunks, a conversion frees nothing. It then uses no daemon that is fuller than
+/// this, in thousandths.
 const FILL_MAX_WHILE_HELD: u64 = 900;
 
 type Outcome<T> = Result<T, JobError<Failure>>;
@@ -147,7 +149,8 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkStat
     Ok((sources, recipe))
 }
 
-/// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair (I16).
+/// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair
+/// (I16).
 fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Outcome<Vec<NodeId>> {
     let master = &manager.leader.master;
     let length = target.fragment_len(what.length);

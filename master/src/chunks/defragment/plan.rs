@@ -1,7 +1,8 @@
 //! Defragmentation policy: which files are defragmented, when, and from which pieces.
 //!
-//! Small random writes leave a file in many slices. The leader notices this when a client reads the file's layout. Once the file
-//! has been idle for a while, its slices are copied into a new chunk in file order and merged.
+//! Small random writes leave a file in many slices. The leader notices this when a client reads the file's
+//! layout. Once the file has been idle for a while, its slices are copied into a new chunk in file order and
+//! merged.
 //!
 //! `run.rs` carries out the decisions.
 
@@ -82,7 +83,8 @@ impl Fragmented {
         self.0.get(&ino).is_some_and(|seen| seen.backoff_until > now)
     }
 
-    /// Whether a file, now at `version`, is due: it has been idle for `after`, or has kept changing for too long.
+    /// Whether a file, now at `version`, is due: it has been idle for `after`, or has kept changing for too
+    /// long.
     pub fn is_due(&mut self, ino: InodeNo, version: u64, now: Duration, after: Duration) -> bool {
         let Some(seen) = self.0.get_mut(&ino) else { return false };
         if seen.version != version {
@@ -146,8 +148,9 @@ impl Growing {
     }
 }
 
-/// Finds the runs worth merging in a page of a file's slices. Also returns the start of the next page, which includes a run that
-/// this page cut off. `may_move`: whether a slice can be copied now and is not shared with another file.
+/// Finds the runs worth merging in a page of a file's slices. Also returns the start of the next page, which
+/// includes a run that this page cut off. `may_move`: whether a slice can be copied now and is not shared
+/// with another file.
 ///
 /// # Errors
 /// Those of `may_move`.

@@ -1,6 +1,8 @@
-//! The defragmentation job: rewrites the slices of fragmented files into new chunks and points the files at them.
+//! The defragmentation job: rewrites the slices of fragmented files into new chunks and points the files at
+//! them.
 //!
-//! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has gone.
+//! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has
+//! gone.
 
 use super::plan::{self, Plan};
 use crate::chunks::job_error::JobError;
@@ -39,7 +41,8 @@ enum End {
     DataLost,
 }
 
-/// One pass over the files that are due. Their runs share a chunk, because a chunk per file would make too many.
+/// One pass over the files that are due. Their runs share a chunk, because a chunk per file would make too
+/// many.
 #[derive(Default)]
 struct Pass {
     plan: Plan,
@@ -68,7 +71,8 @@ impl Pass {
         let end = carry_out(manager, &plan, self.replicas).await;
         match end {
             Ok(End::Complete) => {}
-            // Skip the file until it changes. Otherwise everything before the lost byte would be copied again and again.
+            // Skip the file until it changes. Otherwise everything before the lost byte would be copied again
+            // and again.
             Ok(End::DataLost) if files.len() == 1 => {}
             Ok(End::DataLost) => {
                 files.iter().for_each(|ino| self.mark_incomplete(*ino));
@@ -196,7 +200,8 @@ async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Re
 struct Movable<'t> {
     manager: &'t ChunkManager,
     ino: InodeNo,
-    /// Cached results: whether a chunk is sealed and has only replicas, and whether an extent belongs to this file only.
+    /// Cached results: whether a chunk is sealed and has only replicas, and whether an extent belongs to this
+    /// file only.
     chunks: BTreeMap<u64, bool>,
     extents: BTreeMap<(u64, u64), bool>,
     /// Whether a slice waits for its chunk to be sealed.

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime};
 /// Tracks which idle chunks are past their grace period.
 #[derive(Default)]
 pub(super) struct Grace {
-    /// Chunks whose idle timestamp is in the future: a master with a fast clock set it, and the state's time never runs
-    /// backwards. They count as idle since this master first saw them, in time since boot. One map is for this scan, one for the
-    /// previous.
+    /// Chunks whose idle timestamp is in the future: a master with a fast clock set it, and the state's time
+    /// never runs backwards. They count as idle since this master first saw them, in time since boot. One map
+    /// is for this scan, one for the previous.
     ahead: BTreeMap<ChunkId, Duration>,
     before: BTreeMap<ChunkId, Duration>,
 }
@@ -22,7 +22,8 @@ impl Grace {
         self.before = std::mem::take(&mut self.ahead);
     }
 
-    /// Whether a chunk has been idle for `grace`. The current time is given as wall-clock time and as time since boot.
+    /// Whether a chunk has been idle for `grace`. The current time is given as wall-clock time and as time
+    /// since boot.
     pub fn is_over(
         &mut self,
         chunk: ChunkId,

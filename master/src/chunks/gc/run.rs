@@ -98,8 +98,8 @@ impl BackgroundJob for GarbageCollector {
                 });
                 let due: Vec<ChunkId> =
                     due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
-                // If a dropped chunk's deletions did not fit into the queue, its replicas would be left behind. So the chunk
-                // stays idle.
+                // If a dropped chunk's deletions did not fit into the queue, its replicas would be left
+                // behind. So the chunk stays idle.
                 if !due.is_empty()
                     && !manager.jobs.is_backlogged()
                     && drop_chunks(&manager, &due).await.is_err()
@@ -122,8 +122,9 @@ fn bytes_freed_by(manager: &ChunkManager, id: ChunkId) -> u64 {
         .map_or(0, |chunk| chunk.committed / u64::from(chunk.form().data.max(1)))
 }
 
-/// Whether an empty chunk was sealed by a key change that its idle client may not have noticed. Its replicas must stay while the token
-/// is valid: a first append would create them again, with plaintext or under the old key.
+/// Whether an empty chunk was sealed by a key change that its idle client may not have noticed. Its replicas
+/// must stay while the token is valid: a first append would create them again, with plaintext or under the
+/// old key.
 fn fences_old_key(manager: &ChunkManager, id: ChunkId, current_key: u32) -> bool {
     current_key != 0
         && replicas::read(manager, id).is_some_and(|chunk| {

@@ -1,4 +1,5 @@
-//! Admission of chunk daemons: a daemon serves one cluster history only (I11), and must support the cluster's feature level.
+//! Admission of chunk daemons: a daemon serves one cluster history only (I11), and must support the cluster's
+//! feature level.
 //!
 //! Every check runs before the daemon is registered, so a refusal leaves no trace in the state.
 //!
@@ -20,9 +21,11 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How many chunks of a daemon that is being replaced are checked for another replica: the daemon waits for its welcome meanwhile.
+/// How many chunks of a daemon that is being replaced are checked for another replica: the daemon waits for
+/// its welcome meanwhile.
 const CHUNKS_CHECKED: usize = 4096;
-/// How many refused daemons the status shows, and for how long after their last attempt. A daemon tries about once a second.
+/// How many refused daemons the status shows, and for how long after their last attempt. A daemon tries about
+/// once a second.
 const REFUSALS_MAX: usize = 64;
 const REFUSAL_SHOWN: Duration = Duration::from_secs(10);
 
@@ -30,7 +33,8 @@ const REFUSAL_SHOWN: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Granted,
-    /// The daemon is too old to say in its hello whether it holds chunks. Its first report decides: see [`check_report`].
+    /// The daemon is too old to say in its hello whether it holds chunks. Its first report decides: see
+    /// [`check_report`].
     AfterReport,
 }
 
@@ -66,8 +70,9 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
     Ok(if hello.max_level == 0 && !restored { Admission::AfterReport } else { Admission::Granted })
 }
 
-/// Judges a part of the first report of a daemon that is admitted [`Admission::AfterReport`]. A new daemon may hold open chunks that
-/// clients sent to its predecessor's address. Anything else comes from another master.
+/// Judges a part of the first report of a daemon that is admitted [`Admission::AfterReport`]. A new daemon
+/// may hold open chunks that clients sent to its predecessor's address. Anything else comes from another
+/// master.
 pub fn check_report(cluster: &v1::ClusterRow, node: u64, report: &v1::ChunkReport) -> FsResult<()> {
     let foreign = |found: &v1::ChunkFound| found.sealed || !state::was_given(cluster, ChunkId(found.chunk));
     if report.chunks.iter().any(foreign) { Err(unknown_chunks(node)) } else { Ok(()) }
@@ -86,8 +91,9 @@ fn unknown_chunks(node: u64) -> FsError {
     FsError::new(ErrorCode::ErrorWrongCluster, text)
 }
 
-/// A new daemon at the address of a registered one has a new disk, or a disk that is not mounted. In the second case what it stores is
-/// hidden when the disk is mounted. It is let in by itself only if the cluster does not depend on the old disk.
+/// A new daemon at the address of a registered one has a new disk, or a disk that is not mounted. In the
+/// second case what it stores is hidden when the disk is mounted. It is let in by itself only if the cluster
+/// does not depend on the old disk.
 fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> {
     let kv = manager.kv();
     let failed = |error| store_failed("reading a chunk daemon's replicas", &error);

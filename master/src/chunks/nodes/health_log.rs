@@ -1,5 +1,5 @@
-//! The daemon health log: one line for each change of a chunk daemon's or another master's state. A daemon becomes suspect or dead through silence,
-//! without any event, so the job polls.
+//! The daemon health log: one line for each change of a chunk daemon's or another master's state. A daemon
+//! becomes suspect or dead through silence, without any event, so the job polls.
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;

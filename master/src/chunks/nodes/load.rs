@@ -2,8 +2,8 @@
 
 use dfs_proto::v1::DiskLoad;
 
-/// Added to both sides of a ratio, so that small differences between fast or idle disks do not count. For reads it also covers the
-/// difference between the page cache and an SSD.
+/// Added to both sides of a ratio, so that small differences between fast or idle disks do not count. For
+/// reads it also covers the difference between the page cache and an SSD.
 const FLOORS: [u64; 3] = [1000, 200, 4000];
 /// The slowness, in percent, from which a daemon gets fewer new chunks, and from which readers avoid it.
 const TOLERATED: u64 = 200;
@@ -39,7 +39,8 @@ impl Medians {
     }
 }
 
-/// By how much placement lowers the weight of a daemon, in percent. The weight falls with the square of the slowness.
+/// By how much placement lowers the weight of a daemon, in percent. The weight falls with the square of the
+/// slowness.
 pub fn penalty(slowness: u64) -> u64 {
     100 - (100 * TOLERATED.pow(2) / slowness.max(TOLERATED).saturating_pow(2)).max(100 / DIVISOR_MAX)
 }

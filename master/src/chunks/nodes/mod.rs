@@ -1,4 +1,5 @@
-//! The chunk daemon registry: each daemon's health and free space as the leader sees them, and the channel for orders to it.
+//! The chunk daemon registry: each daemon's health and free space as the leader sees them, and the channel
+//! for orders to it.
 
 pub(crate) mod admission;
 pub(crate) mod health_log;
@@ -22,7 +23,8 @@ const ORDER_QUEUE: usize = 256;
 
 /// Reports of failed appends within this time count as one incident.
 const INCIDENT: Duration = Duration::from_secs(2);
-/// How long one incident makes a daemon doubted, and how long a second one makes it suspect and then distrusted.
+/// How long one incident makes a daemon doubted, and how long a second one makes it suspect and then
+/// distrusted.
 const DEGRADED_TIME: Duration = Duration::from_secs(5);
 const SUSPECT_TIME: Duration = Duration::from_secs(3);
 const UNRELIABLE_TIME: Duration = Duration::from_secs(10);
@@ -40,8 +42,8 @@ pub enum OrderError {
     TimedOut,
     #[error("the daemon refused: {0}")]
     Refused(FsError),
-    /// The daemon timed out waiting for its disk, which says nothing about the replica. If the disk stays slow, the daemon
-    /// reports it as failed, with all its replicas.
+    /// The daemon timed out waiting for its disk, which says nothing about the replica. If the disk stays
+    /// slow, the daemon reports it as failed, with all its replicas.
     #[error("the daemon's disk is too slow: {0}")]
     Slow(FsError),
 }
@@ -74,9 +76,9 @@ struct Node {
     unknown: u64,
 }
 
-/// Client reports of failed appends. A daemon that sends heartbeats may still be unreachable or too slow for a client. Excluding
-/// it at the first report would cost new chunks a replica whenever a machine is busy; never excluding it would fail some clients
-/// for ever.
+/// Client reports of failed appends. A daemon that sends heartbeats may still be unreachable or too slow for
+/// a client. Excluding it at the first report would cost new chunks a replica whenever a machine is busy;
+/// never excluding it would fail some clients for ever.
 #[derive(Clone, Copy, Debug)]
 struct AppendFailures {
     /// When the incident began.
@@ -123,7 +125,8 @@ impl Table {
 }
 
 impl Nodes {
-    /// The registry at an election: all registered daemons, none attached yet. A daemon is dead after a silence of `dead_after`.
+    /// The registry at an election: all registered daemons, none attached yet. A daemon is dead after a
+    /// silence of `dead_after`.
     pub fn new(clock: Arc<dyn Clock>, rows: Vec<NodeRow>, now: Duration, dead_after: Duration) -> Self {
         let nodes = rows.into_iter().map(|row| (NodeId(row.node), Node::new(row, now, dead_after))).collect();
         let table = Table { nodes, next_order: 1, next_generation: 1, population: None };
@@ -190,7 +193,8 @@ impl Nodes {
         self.links.send_modify(|links| *links += 1);
     }
 
-    /// Records a frame from a daemon, and its free space if there is a heartbeat. False: a newer stream has taken over.
+    /// Records a frame from a daemon, and its free space if there is a heartbeat. False: a newer stream has
+    /// taken over.
     pub fn seen(&self, node: NodeId, generation: u64, heartbeat: Option<Heartbeat>) -> bool {
         let now = self.clock.boot();
         let mut table = self.table();
@@ -226,8 +230,8 @@ impl Nodes {
         }
     }
 
-    /// Records that a part of a stream's chunk report has been reconciled. `unknown`: its chunks that this cluster does not know.
-    /// `last`: the full report is complete.
+    /// Records that a part of a stream's chunk report has been reconciled. `unknown`: its chunks that this
+    /// cluster does not know. `last`: the full report is complete.
     pub fn reported(&self, node: NodeId, generation: u64, unknown: u64, last: bool) {
         if let Some(node) = self.table().nodes.get_mut(&node)
             && node.link.as_ref().is_some_and(|link| link.generation == generation)
@@ -252,8 +256,8 @@ impl Nodes {
         }
     }
 
-    /// Sends an order and waits for the result. Waits for a detached daemon to return, unless it is gone. If the stream breaks,
-    /// the order is sent again: all orders are idempotent.
+    /// Sends an order and waits for the result. Waits for a detached daemon to return, unless it is gone. If
+    /// the stream breaks, the order is sent again: all orders are idempotent.
     pub async fn order(
         &self,
         term: u64,
@@ -366,9 +370,9 @@ impl Nodes {
         table.nodes.values().filter_map(|node| node.candidate(now, least, &medians)).collect()
     }
 
-    /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen daemon counts too,
-    /// because it may return before the writer gives up. With a `quorum` above 1 it suffices that fewer daemons than that have
-    /// space.
+    /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen
+    /// daemon counts too, because it may return before the writer gives up. With a `quorum` above 1 it
+    /// suffices that fewer daemons than that have space.
     pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
         let now = self.clock.boot();
         let gone = Duration::from_millis(OPERATION_MS);
@@ -415,8 +419,9 @@ impl Nodes {
         chunk.nodes.iter().map(holder).collect()
     }
 
-    /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or delete. Otherwise all
-    /// decisions between two heartbeats would choose the same emptiest daemon and overfill it.
+    /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
+    /// delete. Otherwise all decisions between two heartbeats would choose the same emptiest daemon and
+    /// overfill it.
     pub fn expect(&self, node: NodeId, more: i64) {
         let mut table = self.table();
         if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
@@ -424,7 +429,8 @@ impl Nodes {
         }
     }
 
-    /// Rendezvous hashing: the daemons that serve a key, those that are up first. Other daemons' arrivals and failures rarely change them.
+    /// Rendezvous hashing: the daemons that serve a key, those that are up first. Other daemons' arrivals and
+    /// failures rarely change them.
     pub fn rendezvous(&self, key: u64, count: usize) -> Vec<NodeId> {
         let now = self.clock.boot();
         let mix = |value: u64| (value ^ (value >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -598,8 +604,8 @@ impl Node {
     }
 }
 
-/// A daemon's free space for a chunk that initially needs `least` bytes. A chunk lives in one directory, so the result is zero if
-/// no single directory has that much.
+/// A daemon's free space for a chunk that initially needs `least` bytes. A chunk lives in one directory, so
+/// the result is zero if no single directory has that much.
 fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
     let takes = |dir: &v1::DirState| !dir.failed && dir.free_bytes >= least.get();
     ByteLen(if beat.dirs.is_empty() || beat.dirs.iter().any(takes) { beat.free_bytes } else { 0 })

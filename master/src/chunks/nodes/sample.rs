@@ -1,4 +1,5 @@
-//! Candidate sampling: in a large cluster, placement chooses among a few random daemons, so its cost does not grow with the cluster.
+//! Candidate sampling: in a large cluster, placement chooses among a few random daemons, so its cost does not
+//! grow with the cluster.
 
 use super::{Nodes, Table, load};
 use crate::chunks::placement::{Candidate, Health};
@@ -45,7 +46,8 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Whether its healthy daemons with ample space spread `replicas` over as many hosts and racks as all daemons could.
+    /// Whether its healthy daemons with ample space spread `replicas` over as many hosts and racks as all
+    /// daemons could.
     pub fn suffices(&self, replicas: usize) -> bool {
         let good = self
             .candidates

@@ -1,5 +1,5 @@
-//! Re-encryption: a rewrite in which the data passes through the leader, because chunk daemons have no keys. It retires data keys and
-//! defragments encrypted files.
+//! Re-encryption: a rewrite in which the data passes through the leader, because chunk daemons have no keys.
+//! It retires data keys and defragments encrypted files.
 //!
 //! ```text
 //!   ReserveChunk ──▶ read, decrypt (reader.rs) ──▶ encrypt, append, seal, verify (writer.rs) ──▶ Relocate or Defragment
@@ -55,7 +55,8 @@ impl Contents {
     }
 }
 
-/// Builds a chunk with one envelope for each extent. Updates the target offsets, and drops the moves of extents that are gone.
+/// Builds a chunk with one envelope for each extent. Updates the target offsets, and drops the moves of
+/// extents that are gone.
 pub(super) async fn extents<'t>(
     manager: &'t ChunkManager,
     what: &Rewrite<'_>,
@@ -121,7 +122,8 @@ async fn copy(manager: &ChunkManager, made: &RewrittenChunk<'_>, contents: &Cont
     writer.finish().await
 }
 
-/// Authenticates the live data in one replica of an encrypted chunk, and records a fault. False: it has one, or could not be read.
+/// Authenticates the live data in one replica of an encrypted chunk, and records a fault. False: it has one,
+/// or could not be read.
 pub async fn is_authentic(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
     let Some(chunk) = replicas::read(manager, id).filter(|chunk| chunk.data_key != 0) else { return true };
     let kv = manager.kv();

@@ -1,4 +1,5 @@
-//! The leader's reads of file data: one request at a time, verified and decrypted, from any replica that has it.
+//! The leader's reads of file data: one request at a time, verified and decrypted, from any replica that has
+//! it.
 
 use super::{PROGRESS, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;
@@ -68,7 +69,8 @@ impl<'t> Reader<'t> {
     }
 
     async fn fetch(&mut self, node: NodeId, chunk: &ChunkState, range: Range<u64>) -> FsResult<Bytes> {
-        // A stream is put back only after its response, so that a late response is never taken for the next one.
+        // A stream is put back only after its response, so that a late response is never taken for the next
+        // one.
         let (requests, mut replies) = match self.streams.remove(&node) {
             Some(stream) => stream,
             None => {

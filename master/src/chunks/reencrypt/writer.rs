@@ -1,4 +1,5 @@
-//! The leader's writes of file data: encrypts envelopes into a reserved chunk, which it appends to like a client.
+//! The leader's writes of file data: encrypts envelopes into a reserved chunk, which it appends to like a
+//! client.
 
 use super::{PROGRESS, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;

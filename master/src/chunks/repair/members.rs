@@ -1,5 +1,6 @@
-//! Repair policy for the members of a stripe. A fragment is planned as a chunk with one replica, under two more rules: it keeps apart
-//! from the other fragments, and it is as urgent as a replicated chunk that tolerates as many further losses.
+//! Repair policy for the members of a stripe. A fragment is planned as a chunk with one replica, under two
+//! more rules: it keeps apart from the other fragments, and it is as urgent as a replicated chunk that
+//! tolerates as many further losses.
 
 use super::plan::Replicas;
 use crate::chunks::placement::{Candidate, Domain, Health, Holder, crowding};
@@ -107,7 +108,8 @@ mod tests {
     use dfs_proto::v1::{ChunkState, Form};
     use std::collections::BTreeMap;
 
-    /// Plans the first fragment of a 2+2 stripe. A daemon's tens are its host; from 90 on it is dead, and below 10 it is nearly full.
+    /// Plans the first fragment of a 2+2 stripe. A daemon's tens are its host; from 90 on it is dead, and
+    /// below 10 it is nearly full.
     fn plan(holders: [u64; 4], spare: &[u64]) -> (Option<Urgency>, Option<u64>) {
         let daemon = |node: &u64| Candidate {
             node: NodeId(*node),

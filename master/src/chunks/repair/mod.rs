@@ -1,5 +1,5 @@
-//! Repair and rebalancing: re-replicates chunks with missing or corrupt replicas, drops surplus replicas, and evens out the
-//! daemons.
+//! Repair and rebalancing: re-replicates chunks with missing or corrupt replicas, drops surplus replicas, and
+//! evens out the daemons.
 
 mod members;
 pub mod plan;

@@ -1,4 +1,5 @@
-//! Repair policy: the next step that brings a sealed chunk to exactly its replication factor, on the right daemons.
+//! Repair policy: the next step that brings a sealed chunk to exactly its replication factor, on the right
+//! daemons.
 //!
 //! ```text
 //!   too few good replicas ──▶ Copy to a daemon (in place of a corrupt one) ──▶ looked at again
@@ -7,9 +8,10 @@
 //!   enough, one on a much fuller daemon than another that has none ──▶ Copy to that, then Drop
 //! ```
 //!
-//! A replica is *good* if its daemon is neither dead nor draining and it is not known to be corrupt or missing. It is *solid* if
-//! its daemon is also up and has sent a chunk report since it attached. A drop relies only on solid replicas. A suspect daemon
-//! usually returns, so its replicas are not re-replicated, and no replica is dropped on their account.
+//! A replica is *good* if its daemon is neither dead nor draining and it is not known to be corrupt or
+//! missing. It is *solid* if its daemon is also up and has sent a chunk report since it attached. A drop
+//! relies only on solid replicas. A suspect daemon usually returns, so its replicas are not re-replicated,
+//! and no replica is dropped on their account.
 //!
 //! `run.rs` carries out the decisions.
 
@@ -19,11 +21,12 @@ use dfs_proto::v1::ChunkState;
 use dfs_proto::{ByteLen, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The difference in fill, in thousandths, above which replicas are rebalanced. A smaller one would move replicas back and forth
-/// as files come and go.
+/// The difference in fill, in thousandths, above which replicas are rebalanced. A smaller one would move
+/// replicas back and forth as files come and go.
 pub(super) const UNEVEN: u64 = 100;
 
-/// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or racks.
+/// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or
+/// racks.
 const NEARLY_FULL: u64 = 950;
 
 /// A known fault of a listed replica.
@@ -126,8 +129,8 @@ impl<'a> Replicas<'a> {
         self.holders.len() >= REPLICAS_MAX as usize
     }
 
-    /// Drops a replica that is not good, because the full list cannot hold both it and its replacement. A dead daemon's replica
-    /// goes first, and one that can serve as a source last.
+    /// Drops a replica that is not good, because the full list cannot hold both it and its replacement. A
+    /// dead daemon's replica goes first, and one that can serve as a source last.
     fn free_list_slot(&self) -> Step {
         let others = self.holders.iter().filter(|holder| !self.is_good(holder));
         let least = others.min_by_key(|holder| {
@@ -207,9 +210,9 @@ impl<'a> Replicas<'a> {
         }
     }
 
-    /// The target and priority of a rebalancing move; all replicas must be solid. If two replicas share a host or rack, the
-    /// target is the emptiest daemon of another one. Otherwise it is the emptiest daemon, provided that the replica to be dropped
-    /// afterwards is on a much fuller one.
+    /// The target and priority of a rebalancing move; all replicas must be solid. If two replicas share a
+    /// host or rack, the target is the emptiest daemon of another one. Otherwise it is the emptiest daemon,
+    /// provided that the replica to be dropped afterwards is on a much fuller one.
     #[must_use]
     pub fn rebalance_target(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
         if candidates.is_empty() || self.reliable().len() != self.holders.len() || self.is_full() {
@@ -252,7 +255,8 @@ impl<'a> Replicas<'a> {
         spreading.or_else(|| better.into_iter().find_map(moves))
     }
 
-    /// Whether a daemon has enough space and is on a host or in a rack without a replica, while some replicas share theirs.
+    /// Whether a daemon has enough space and is on a host or in a rack without a replica, while some replicas
+    /// share theirs.
     fn parts(&self, candidate: &Candidate, (hosts, racks): (usize, usize)) -> bool {
         let is_new = |same: fn(&Domain, &Domain) -> bool| {
             !self.holders.iter().any(|holder| same(&holder.domain, &candidate.domain))
@@ -307,7 +311,8 @@ impl<'a> Replicas<'a> {
         random: &mut dyn FnMut() -> u64,
     ) -> Result<NodeId, NoPlace> {
         let listed = |candidate: &&Candidate| self.holders.iter().any(|holder| holder.node == candidate.node);
-        // Placement only requires space for the first record. A daemon without more would be chosen again and again.
+        // Placement only requires space for the first record. A daemon without more would be chosen again and
+        // again.
         let takes = |candidate: &&Candidate| !listed(candidate) && self.fits(candidate);
         let others: Vec<Candidate> = candidates.iter().filter(takes).cloned().collect();
         let good = self.holders.iter().filter(|holder| self.is_good(holder));
@@ -324,8 +329,8 @@ fn spread<'h>(holders: impl Iterator<Item = &'h Holder> + Clone) -> (usize, usiz
     (hosts.len(), racks.len())
 }
 
-/// The replica that is needed least, when there are more than enough: one that is not good, else one that shares its host
-/// with another, else one of the same rack, else that of the fullest daemon.
+/// The replica that is needed least, when there are more than enough: one that is not good, else one that
+/// shares its host with another, else one of the same rack, else that of the fullest daemon.
 fn least_needed(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
     if holders.len() <= replicas.wanted {
         return None;
@@ -632,8 +637,8 @@ mod tests {
     }
 
     proptest! {
-        /// The steps terminate. None lowers the number of solid replicas below the replication factor or drops the last readable
-        /// one, and at the end no possible repair is left.
+        /// The steps terminate. None lowers the number of solid replicas below the replication factor or
+        /// drops the last readable one, and at the end no possible repair is left.
         #[test]
         fn steps_only_make_it_better_and_end(mut world in world()) {
             let reliable = |world: &World| {

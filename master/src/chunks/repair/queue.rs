@@ -1,7 +1,7 @@
 //! The repair queue: chunks by urgency, replicas known to be corrupt or missing, and the copies in flight.
 //!
-//! A job *claims* a sealed chunk before it changes the replica list or deletes a replica. So no daemon is ordered to delete a
-//! replica that another job has just added.
+//! A job *claims* a sealed chunk before it changes the replica list or deletes a replica. So no daemon is
+//! ordered to delete a replica that another job has just added.
 
 use super::plan::{ReplicaFault, Urgency};
 use dfs_proto::limits::COPIES_PER_NODE;
@@ -18,15 +18,16 @@ const WAITING_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 const TRIES: usize = 32;
 /// The backoff after a failed copy.
 const BACKOFF: Duration = Duration::from_secs(10);
-/// The delay before a daemon that failed to rebuild its replica is asked again: its disk may have space by then.
+/// The delay before a daemon that failed to rebuild its replica is asked again: its disk may have space by
+/// then.
 const REBUILD_RETRY: Duration = Duration::from_secs(60);
 /// The retry interval for a chunk that another job has claimed.
 const CLAIM_RETRY: Duration = Duration::from_millis(50);
 /// The window over which the copy rate is measured.
 const RATE_OVER: Duration = Duration::from_secs(10);
 
-/// The repair queue and the known replica faults, behind one leaf lock. A new leader rebuilds them from the daemons' reports and
-/// the chunk scanner.
+/// The repair queue and the known replica faults, behind one leaf lock. A new leader rebuilds them from the
+/// daemons' reports and the chunk scanner.
 #[derive(Default)]
 pub struct Repairs {
     inner: Mutex<RepairQueue>,
@@ -235,7 +236,8 @@ impl Repairs {
         inner.backoffs.remove(&chunk);
     }
 
-    /// Periodic cleanup: removes expired backoffs, and lets daemons retry the replicas that they failed to rebuild.
+    /// Periodic cleanup: removes expired backoffs, and lets daemons retry the replicas that they failed to
+    /// rebuild.
     pub fn expire_backoffs(&self, now: Duration) {
         let mut inner = self.inner();
         inner.backoffs.retain(|_, until| *until > now);
@@ -281,7 +283,8 @@ impl Repairs {
             }
             None => {
                 inner.failed += 1;
-                // If the daemon cannot rebuild the replica, try another one at once, before that mark expires.
+                // If the daemon cannot rebuild the replica, try another one at once, before that mark
+                // expires.
                 if !inner.rebuild_has_failed(chunk, node) {
                     inner.backoffs.insert(chunk, now + BACKOFF);
                 }

@@ -1,4 +1,5 @@
-//! The repair job: copies and drops replicas, the most urgent chunks first, with a bounded number of copies in flight.
+//! The repair job: copies and drops replicas, the most urgent chunks first, with a bounded number of copies
+//! in flight.
 
 use super::members::Subject;
 use super::plan::{Step, Urgency};
@@ -33,7 +34,8 @@ const ROUNDS: usize = 8;
 /// How often the job checks that a copying daemon is still alive.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The claim of a chunk, and for a fragment that of its stripe, so that two fragments never move to one daemon.
+/// The claim of a chunk, and for a fragment that of its stripe, so that two fragments never move to one
+/// daemon.
 type Claims<'a> = Vec<Claim<'a>>;
 
 /// The job that copies and drops replicas.
@@ -69,8 +71,8 @@ impl BackgroundJob for Repairer {
     }
 }
 
-/// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk scanner finds them
-/// again. Chunks whose possible targets are all busy stay.
+/// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk
+/// scanner finds them again. Chunks whose possible targets are all busy stay.
 fn next(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
     let repairs = &manager.repairs;
     for _ in 0..ROUNDS {
@@ -135,7 +137,8 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
                     || plan(manager, &chunk, &subject, &subject.candidates) == Step::Nothing
                 {
                     match subject.replicas().urgency() {
-                        // Back off: the chunk scanner would requeue it before anything changes, and there may be many such chunks.
+                        // Back off: the chunk scanner would requeue it before anything changes, and there may
+                        // be many such chunks.
                         Some(_) => repairs.back_off(id, manager.now()),
                         None => repairs.forget(id),
                     }
@@ -186,8 +189,8 @@ fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
 
 /// The applied state of a chunk, if it is sealed and has replicas that are needed.
 fn sealed(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
-    // Files may be about to move into a rewritten chunk; until then its replication factor is 1. Check this before reading the
-    // chunk: if the rewrite is over, the factor that is read is that of the files.
+    // Files may be about to move into a rewritten chunk; until then its replication factor is 1. Check this
+    // before reading the chunk: if the rewrite is over, the factor that is read is that of the files.
     let is_busy = manager.compactions.is_busy(id);
     let needed = |chunk: &ChunkState| {
         let awaits_files = chunk.live == 0 && is_busy;
@@ -228,8 +231,8 @@ async fn carry_out(
     Ok(())
 }
 
-/// Orders a daemon to copy a chunk, at most `limit` bytes a second (0: no limit). The wait ends after a time that depends on the
-/// length, or when the daemon is gone.
+/// Orders a daemon to copy a chunk, at most `limit` bytes a second (0: no limit). The wait ends after a time
+/// that depends on the length, or when the daemon is gone.
 pub async fn copy(
     manager: &ChunkManager,
     chunk: &ChunkState,
@@ -274,7 +277,8 @@ pub fn is_disk_fault(error: &OrderError) -> bool {
     matches!(error.code, ErrorCode::ErrorIo | ErrorCode::ErrorNoSpace)
 }
 
-/// The timeout for moving `bytes`, with a bandwidth of `limit` bytes a second (0: no limit) shared with other copies.
+/// The timeout for moving `bytes`, with a bandwidth of `limit` bytes a second (0: no limit) shared with other
+/// copies.
 pub fn transfer_timeout(bytes: u64, limit: u64) -> Duration {
     let slowest = match limit {
         0 => SLOWEST_COPY,
@@ -356,8 +360,8 @@ pub fn consider(manager: &ChunkManager, id: ChunkId) {
     }
 }
 
-/// The same for a sealed chunk that was just read. Also queues it if a replica should move to one of `targets`. Returns false,
-/// and queues nothing, if repair has no source for it.
+/// The same for a sealed chunk that was just read. Also queues it if a replica should move to one of
+/// `targets`. Returns false, and queues nothing, if repair has no source for it.
 pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, targets: &MoveTargets<'_>) -> bool {
     let member = Member::of(manager, chunk.clone());
     let candidates = targets.for_members(std::slice::from_ref(&member), takes_moves(manager));

@@ -1,4 +1,5 @@
-//! The rebalancing filter: rules out a move for most chunks in a time that does not depend on the number of daemons.
+//! The rebalancing filter: rules out a move for most chunks in a time that does not depend on the number of
+//! daemons.
 //!
 //! The planner compares a chunk with every daemon. Without the filter, a scan would cost chunks × daemons.
 
@@ -33,8 +34,8 @@ impl<'a> MoveTargets<'a> {
         Self { candidates, levels: [level(|domain| &domain.host), level(|domain| &domain.rack)] }
     }
 
-    /// The candidates for a chunk, or for all members of a stripe: none if the planner would move nothing. `by_fill`: moves that only
-    /// even out the daemons' fill are wanted too.
+    /// The candidates for a chunk, or for all members of a stripe: none if the planner would move nothing.
+    /// `by_fill`: moves that only even out the daemons' fill are wanted too.
     pub(super) fn for_members(&self, members: &[Member], by_fill: bool) -> &'a [Candidate] {
         let holders: Vec<&Holder> = members.iter().flat_map(|member| &member.holders).collect();
         let is_irregular = |holder: &Holder| {

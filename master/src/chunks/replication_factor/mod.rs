@@ -1,4 +1,5 @@
-//! Replication factor changes: propagates a file's new replication factor to its chunks. Repair then adds or drops the replicas.
+//! Replication factor changes: propagates a file's new replication factor to its chunks. Repair then adds or
+//! drops the replicas.
 
 pub mod plan;
 mod run;

@@ -6,9 +6,9 @@
 //!                     nothing to change ──▶ the file is done
 //! ```
 //!
-//! After a change to one of its chunks a file is checked again. It is done when a check finds nothing. Meanwhile no chunk is
-//! lowered below the factor of a file that uses it (see `state/ops/data/replication_factor.rs`), so what held at the file's first
-//! chunk still holds at its last.
+//! After a change to one of its chunks a file is checked again. It is done when a check finds nothing.
+//! Meanwhile no chunk is lowered below the factor of a file that uses it (see
+//! `state/ops/data/replication_factor.rs`), so what held at the file's first chunk still holds at its last.
 //!
 //! The planner reads in pages and uses bounded memory for files of any size. `run.rs` proposes the changes.
 
@@ -88,7 +88,8 @@ impl<'f> ReplicationPlanner<'f> {
         }
     }
 
-    /// Continues until there is work for the caller; None: every file was checked. The previous work must have been applied.
+    /// Continues until there is work for the caller; None: every file was checked. The previous work must
+    /// have been applied.
     ///
     /// # Errors
     /// The store's.
@@ -128,7 +129,8 @@ impl<'f> ReplicationPlanner<'f> {
         self.outcome
     }
 
-    /// Checks the chunks of a page of a file's slices. False: the caller has work to do first, and the planner resumes from here.
+    /// Checks the chunks of a page of a file's slices. False: the caller has work to do first, and the
+    /// planner resumes from here.
     async fn slices(
         &mut self,
         kv: &dyn Kv,
@@ -204,7 +206,8 @@ fn factor_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
     Ok(attr.zip(cluster).map(|(attr, cluster)| state::replication_factor_of(&cluster, &attr)))
 }
 
-/// Finds the highest replication factor among a chunk's users. The search stops once it reaches the chunk's current factor.
+/// Finds the highest replication factor among a chunk's users. The search stops once it reaches the chunk's
+/// current factor.
 struct Users<'k> {
     kv: &'k dyn Kv,
     enough: u32,
@@ -223,8 +226,8 @@ impl Users<'_> {
     }
 }
 
-/// The highest replication factor among the files that use a chunk. Reads the first users of extents before the further users: a
-/// further user cannot become a first user without changing [`ChunkState::joined`].
+/// The highest replication factor among the files that use a chunk. Reads the first users of extents before
+/// the further users: a further user cannot become a first user without changing [`ChunkState::joined`].
 async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
     let id = ChunkId(chunk.chunk);
     let mut from = ByteOffset(0);

@@ -1,4 +1,5 @@
-//! The replication change job: checks files with a pending replication change and proposes new factors for their chunks.
+//! The replication change job: checks files with a pending replication change and proposes new factors for
+//! their chunks.
 //!
 //! Pending changes are in the replicated state, so a new leader continues where the last one stopped.
 
@@ -27,8 +28,8 @@ impl BackgroundJob for ReplicationUpdater {
     async fn run(self) {
         let Self(manager) = self;
         let mut pause = TICK;
-        // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any new one. So once a
-        // new one has been applied, only this job lowers a chunk's factor.
+        // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any
+        // new one. So once a new one has been applied, only this job lowers a chunk's factor.
         let mut settled = false;
         loop {
             match pass(&manager, &mut settled).await {
@@ -103,7 +104,8 @@ async fn update_files(
     Ok(planner.end())
 }
 
-/// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are found again.
+/// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are
+/// found again.
 async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), JobError<FsError>> {
     let chunks: Vec<_> = wishes.iter().map(|wish| ChunkId(wish.chunk)).collect();
     propose(manager, system::Op::SetWishes(v1::SetWishes { wishes })).await?;

@@ -1,4 +1,5 @@
-//! Finds the chunks of dead daemons through the replica index. A scan of millions of chunks would reach the last one after minutes.
+//! Finds the chunks of dead daemons through the replica index. A scan of millions of chunks would reach the
+//! last one after minutes.
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;

@@ -65,8 +65,8 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
     }
 }
 
-/// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated while too few daemons
-/// were up or had space, and could have more replicas now.
+/// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated
+/// while too few daemons were up or had space, and could have more replicas now.
 pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate]) -> bool {
     let leaves = |holder: &Holder| holder.health == Health::Dead || holder.draining;
     let could = |candidate: &Candidate| {

@@ -1,4 +1,5 @@
-//! The scanner job: reads the chunk table page by page and feeds the seal, repair, compaction and conversion queues.
+//! The scanner job: reads the chunk table page by page and feeds the seal, repair, compaction and conversion
+//! queues.
 
 use super::dead_daemons::DeadDaemons;
 use super::plan::{ScanSummary, count, count_stripe, needs_another};
@@ -55,8 +56,8 @@ impl BackgroundJob for ChunkScanner {
                     }
                     let needed = replicas::is_needed(&manager, chunk);
                     count(&mut scan_summary, &manager.nodes, chunk, needed);
-                    // An earlier leader may have had a lower quorum. Later scans would also seal the chunks of files with a lower
-                    // quorum of their own.
+                    // An earlier leader may have had a lower quorum. Later scans would also seal the chunks
+                    // of files with a lower quorum of their own.
                     let outdated =
                         walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&manager, chunk);
                     let has_old_key = chunk.phase() == Phase::Open && chunk.data_key < current_key;
@@ -99,8 +100,8 @@ fn is_below_quorum(manager: &ChunkManager, chunk: &ChunkState) -> bool {
     chunk.nodes.len() < write_quorum::required(manager, 0, chunk.wanted_replicas)
 }
 
-/// Whether a chunk is open although it can take no more appends, or although it needs another replica: only sealed chunks are
-/// repaired. A parked fenced chunk waits for its daemons.
+/// Whether a chunk is open although it can take no more appends, or although it needs another replica: only
+/// sealed chunks are repaired. A parked fenced chunk waits for its daemons.
 fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
     chunk.phase() == Phase::Open
         && (chunk.committed >= chunk.capacity

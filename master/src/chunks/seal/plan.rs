@@ -8,30 +8,35 @@
 //!                                                                   else Sealed by Raft ──▶ cut orders ──▶ Done
 //! ```
 //!
-//! 1. Raft raises the epoch. Commits of the old epoch are refused from then on, so the committed length is final.
+//! 1. Raft raises the epoch. Commits of the old epoch are refused from then on, so the committed length is
+//!    final.
 //! 2. The daemons persist the new epoch, refuse appends below it, and report the length of their replicas.
-//! 3. Raft records the committed length as the chunk's length, and the daemons that hold at least that much as its replicas. If
-//!    none does, the chunk waits for a daemon to return: it is never shortened. A chunk that no file uses does not wait. It is
-//!    sealed as the state has it, and dropped like any other.
-//! 4. Only then do the daemons truncate the excess. A crash before that leaves a fenced chunk, which resumes at step 2.
+//! 3. Raft records the committed length as the chunk's length, and the daemons that hold at least that much
+//!    as its replicas. If none does, the chunk waits for a daemon to return: it is never shortened. A chunk
+//!    that no file uses does not wait. It is sealed as the state has it, and dropped like any other.
+//! 4. Only then do the daemons truncate the excess. A crash before that leaves a fenced chunk, which resumes
+//!    at step 2.
 //!
-//! A chunk with nothing committed or prepared goes from step 1 to step 3 without waiting for a daemon. Its replicas are still
-//! truncated.
+//! A chunk with nothing committed or prepared goes from step 1 to step 3 without waiting for a daemon. Its
+//! replicas are still truncated.
 //!
-//! Prepared commits may cover bytes beyond the committed length (`state/ops/data/prepared.rs`). A client that reported such bytes
-//! as durable had them on every replica, so every undamaged replica that responds has them. They are kept if most of the
-//! responding replicas have them: the others then cannot count, and other files need the replicas.
+//! Prepared commits may cover bytes beyond the committed length (`state/ops/data/prepared.rs`). A client that
+//! reported such bytes as durable had them on every replica, so every undamaged replica that responds has
+//! them. They are kept if most of the responding replicas have them: the others then cannot count, and other
+//! files need the replicas.
 //!
-//! If exactly half have them, the others are damaged or never received them. These are filled before anything is decided, because
-//! relying on the longer half alone would put committed data at risk. So a replica made by such a fill is sealed before Raft says
-//! so.
+//! If exactly half have them, the others are damaged or never received them. These are filled before anything
+//! is decided, because relying on the longer half alone would put committed data at risk. So a replica made
+//! by such a fill is sealed before Raft says so.
 //!
-//! If their disks lack the space, another daemon gets the whole chunk and replaces them. While no daemon has space, the chunk
-//! waits: synced data is not dropped for lack of space, and no replica is given up before its replacement exists.
+//! If their disks lack the space, another daemon gets the whole chunk and replaces them. While no daemon has
+//! space, the chunk waits: synced data is not dropped for lack of space, and no replica is given up before
+//! its replacement exists.
 //!
-//! Any other replica that is already sealed is newer than the state, which was restored from a backup. Sealed bytes never change,
-//! so the chunk takes that replica's length, which covers all that the backup knows. If no replica is sealed yet, the chunk takes
-//! the length of most replicas, because a newer backup may be restored later and refer to more of it.
+//! Any other replica that is already sealed is newer than the state, which was restored from a backup. Sealed
+//! bytes never change, so the chunk takes that replica's length, which covers all that the backup knows. If
+//! no replica is sealed yet, the chunk takes the length of most replicas, because a newer backup may be
+//! restored later and refer to more of it.
 //!
 //! `run.rs` carries out the actions.
 
@@ -43,7 +48,8 @@ use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ByteLen, Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most attempts to copy prepared bytes to replicas that lack them: a disk may be busy, or a daemon not yet back.
+/// The most attempts to copy prepared bytes to replicas that lack them: a disk may be busy, or a daemon not
+/// yet back.
 const FILLS: u32 = 4;
 
 /// An input of the seal protocol.
@@ -53,8 +59,8 @@ pub enum Event {
     Fenced(ChunkState, Vec<ByteLen>),
     /// A daemon refuses appends below the epoch from now on. Its replica has this length.
     Answered(NodeId, ByteLen),
-    /// A daemon has sealed its replica already, at this length: the cluster got further with the chunk than this state,
-    /// which was restored from a backup.
+    /// A daemon has sealed its replica already, at this length: the cluster got further with the chunk than
+    /// this state, which was restored from a backup.
     FoundSealed(NodeId, ByteLen),
     /// A daemon failed or is unreachable.
     Failed(NodeId),
@@ -62,8 +68,8 @@ pub enum Event {
     TimeUp,
     /// A fill succeeded, failed or was unnecessary. Carries the current values of what `Fenced` carried.
     Filled(ChunkState, Vec<ByteLen>),
-    /// The replicas that lack prepared bytes have no disk space for them. Either another daemon got the whole chunk and is a
-    /// stray in the next attempt, or no daemon has space yet.
+    /// The replicas that lack prepared bytes have no disk space for them. Either another daemon got the whole
+    /// chunk and is a stray in the next attempt, or no daemon has space yet.
     NoSpace,
     /// Raft recorded the length and the replicas.
     Sealed,
@@ -86,10 +92,11 @@ pub enum Action {
     Seal { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
     /// Order these daemons to truncate and close their replicas. The seal does not depend on the outcome.
     Cut { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
-    /// The chunk is empty: have these daemons truncate what they received, in the background. The chunk is dropped only after a
-    /// grace period, and a full cluster needs the space now.
+    /// The chunk is empty: have these daemons truncate what they received, in the background. The chunk is
+    /// dropped only after a grace period, and a full cluster needs the space now.
     Discard { nodes: Vec<NodeId> },
-    /// No replica is long enough, or there was no space to extend one: retry after a while, or when a daemon reports.
+    /// No replica is long enough, or there was no space to extend one: retry after a while, or when a daemon
+    /// reports.
     Park,
     /// Nothing is left to do.
     Done,
@@ -124,8 +131,9 @@ pub struct Sealing {
 }
 
 impl Sealing {
-    /// Starts from a chunk's applied state. `prepared`: the end offsets of its prepared commits. `strays`: unlisted daemons that
-    /// have a sealed replica, after a restore from an older backup or a fill on another daemon.
+    /// Starts from a chunk's applied state. `prepared`: the end offsets of its prepared commits. `strays`:
+    /// unlisted daemons that have a sealed replica, after a restore from an older backup or a fill on another
+    /// daemon.
     #[must_use]
     pub fn begin(chunk: ChunkState, prepared: Vec<ByteLen>, strays: Vec<NodeId>) -> (Self, Action) {
         let phase = chunk.phase();
@@ -147,7 +155,8 @@ impl Sealing {
         self.chunk.nodes.iter().copied().map(NodeId).filter(|node| !nodes.contains(node)).collect()
     }
 
-    /// Handles one event and returns the next action. Events that do not fit the step are late responses and are ignored.
+    /// Handles one event and returns the next action. Events that do not fit the step are late responses and
+    /// are ignored.
     pub fn on(&mut self, event: Event) -> Action {
         match (&mut self.step, event) {
             // After a fill all are asked again: any of them may have gone meanwhile.
@@ -194,7 +203,8 @@ impl Sealing {
         self.chunk.committed == 0
     }
 
-    /// Whether no file has or can get data in the chunk: it has no live bytes, takes no more commits, and has none prepared.
+    /// Whether no file has or can get data in the chunk: it has no live bytes, takes no more commits, and has
+    /// none prepared.
     fn is_unused(&self) -> bool {
         self.chunk.live == 0 && self.prepared.is_empty()
     }
@@ -202,7 +212,8 @@ impl Sealing {
     fn ask(&mut self) -> Action {
         let mut nodes: Vec<NodeId> = self.chunk.nodes.iter().copied().map(NodeId).collect();
         if self.is_new() && self.prepared.is_empty() {
-            // Every replica is long enough for an empty chunk. The raised epoch alone keeps later bytes invisible.
+            // Every replica is long enough for an empty chunk. The raised epoch alone keeps later bytes
+            // invisible.
             return self.seal(nodes, ByteLen(0));
         }
         let strays = self.strays.iter().filter(|stray| !self.chunk.nodes.contains(&stray.get()));
@@ -251,7 +262,8 @@ impl Sealing {
             return self.seal(long, length);
         }
         if self.is_unused() {
-            // Otherwise the chunk would stay for ever if its daemons never return, and they could not be removed.
+            // Otherwise the chunk would stay for ever if its daemons never return, and they could not be
+            // removed.
             let nodes = self.chunk.nodes.iter().copied().map(NodeId).collect();
             return self.seal(nodes, self.committed());
         }

@@ -1,4 +1,5 @@
-//! The seal driver: turns the actions of the seal protocol into commands and daemon orders, and feeds the results back.
+//! The seal driver: turns the actions of the seal protocol into commands and daemon orders, and feeds the
+//! results back.
 
 use super::plan::{Action, Event, Sealing};
 use crate::chunks::manager::ChunkManager;
@@ -51,8 +52,8 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 let fence = v1::FenceChunk { chunk: id.get() };
                 match manager.leader.master.system(system::Op::FenceChunk(fence)).await? {
                     Ok(system_answer::Body::Fenced(_)) => {
-                        // No commit can be prepared from here on. One that is confirmed meanwhile is committed by the time the
-                        // chunk is read.
+                        // No commit can be prepared from here on. One that is confirmed meanwhile is
+                        // committed by the time the chunk is read.
                         let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
                         let Some(chunk) = read(manager, id) else { return Ok(false) };
                         sealing.on(Event::Fenced(chunk, prepared))
@@ -111,7 +112,8 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 return Ok(false);
             }
             Action::Discard { nodes } => {
-                // Use the replica queue: these daemons were not contacted before, and a hung one would hold up other seals.
+                // Use the replica queue: these daemons were not contacted before, and a hung one would hold
+                // up other seals.
                 for node in nodes {
                     manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
                 }
@@ -155,7 +157,8 @@ async fn ask(
     epoch: Epoch,
     nodes: Vec<NodeId>,
 ) -> Action {
-    // Right after an election daemons are still reconnecting. Wait longer, so that their replicas are not given up.
+    // Right after an election daemons are still reconnecting. Wait longer, so that their replicas are not
+    // given up.
     let since_election = manager.now().saturating_sub(manager.leader.elected);
     let dead = Duration::from_millis(NODE_DEAD_MS);
     let arriving = if sealing.is_new() { dead } else { dead.saturating_sub(since_election) };
@@ -189,8 +192,9 @@ async fn ask(
     sealing.on(Event::TimeUp)
 }
 
-/// Fences an empty chunk on its daemons if its data key is outdated. The protocol needs no daemon for an empty chunk, but a client that
-/// has not noticed the key change must not store plaintext in it, even uncommitted.
+/// Fences an empty chunk on its daemons if its data key is outdated. The protocol needs no daemon for an
+/// empty chunk, but a client that has not noticed the key change must not store plaintext in it, even
+/// uncommitted.
 async fn fence_old_key(manager: &ChunkManager, id: ChunkId, epoch: Epoch, nodes: &[NodeId]) {
     if read(manager, id).is_none_or(|chunk| chunk.data_key >= manager.current_key()) {
         return;
@@ -220,8 +224,9 @@ async fn fence_one(
     }
 }
 
-/// Orders `nodes` to extend their replicas of a fenced chunk from `from`. The protocol queries them next, after a delay if the
-/// copies failed. False: their disks cannot take the bytes; another daemon then got a copy, if any has space.
+/// Orders `nodes` to extend their replicas of a fenced chunk from `from`. The protocol queries them next,
+/// after a delay if the copies failed. False: their disks cannot take the bytes; another daemon then got a
+/// copy, if any has space.
 async fn fill(
     manager: &ChunkManager,
     id: ChunkId,
@@ -270,8 +275,8 @@ async fn fill(
     true
 }
 
-/// Whether the copies failed only for lack of space. If a source failed too, the bytes may be corrupt there, and waiting would
-/// not help. A daemon that went away meanwhile says nothing about the bytes.
+/// Whether the copies failed only for lack of space. If a source failed too, the bytes may be corrupt there,
+/// and waiting would not help. A daemon that went away meanwhile says nothing about the bytes.
 fn only_lacks_space(failed: &[OrderError]) -> bool {
     let by_source =
         |error: &OrderError| matches!(error, OrderError::Refused(_)) && !repair::is_disk_fault(error);

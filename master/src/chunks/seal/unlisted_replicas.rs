@@ -1,11 +1,13 @@
-//! Stray replicas: sealed replicas on daemons that an unsealed chunk does not list. Sealing takes them into account.
+//! Stray replicas: sealed replicas on daemons that an unsealed chunk does not list. Sealing takes them into
+//! account.
 
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Unlisted daemons that have sealed replicas of chunks that are not sealed in this state. They arise after a restore from a
-/// backup that predates the seal, or when the listed daemons had no space. At most one entry for each such replica.
+/// Unlisted daemons that have sealed replicas of chunks that are not sealed in this state. They arise after a
+/// restore from a backup that predates the seal, or when the listed daemons had no space. At most one entry
+/// for each such replica.
 #[derive(Default)]
 pub struct StrayReplicas(Mutex<BTreeMap<ChunkId, BTreeSet<NodeId>>>);
 

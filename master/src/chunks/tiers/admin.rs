@@ -122,7 +122,8 @@ fn position(row: &TiersRow, name: &str, location: &BucketLocation) -> FsResult<O
     Err(FsError::new(ErrorCode::ErrorExists, refusal))
 }
 
-/// Tries every kind of request that a tier needs. `moves`: the endpoint is new, and must have the tier's objects.
+/// Tries every kind of request that a tier needs. `moves`: the endpoint is new, and must have the tier's
+/// objects.
 async fn trial(manager: &ChunkManager, bucket: &Bucket, moves: bool) -> FsResult<()> {
     if moves {
         bucket

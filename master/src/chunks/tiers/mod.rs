@@ -23,7 +23,8 @@ use std::time::Duration;
 
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after a failed conversion the bucket is listed. An upload that ends even later is left to the periodic listing.
+/// How long after a failed conversion the bucket is listed. An upload that ends even later is left to the
+/// periodic listing.
 const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 
 /// What the leader keeps in memory of one tier. Times are since boot.
@@ -37,7 +38,8 @@ pub struct TierState {
     pub list_at: Duration,
     pub wants_backup: bool,
     pub backed_up_at: Duration,
-    /// Whether this leader has begun a backup since the last upload or change of keys, and when it may begin an interim one.
+    /// Whether this leader has begun a backup since the last upload or change of keys, and when it may begin
+    /// an interim one.
     pub is_backed_up: bool,
     pub interim_at: Duration,
     /// The version of the row for which the backups in the bucket were last swept.
@@ -168,7 +170,8 @@ fn marker(manager: &ChunkManager) -> String {
     format!("{}/marker", manager.leader.history)
 }
 
-/// The job that checks whether each bucket can be read. It also gives the tiers of a restored cluster their new owners.
+/// The job that checks whether each bucket can be read. It also gives the tiers of a restored cluster their
+/// new owners.
 pub struct TierProbe(pub Arc<ChunkManager>);
 
 impl BackgroundJob for TierProbe {

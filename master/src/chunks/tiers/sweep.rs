@@ -20,8 +20,8 @@ async fn delete(bucket: &Bucket, names: &[String]) -> FsResult<()> {
     Ok(())
 }
 
-/// Deletes the objects of dropped chunks that no backup in a bucket needs, and then their rows. A removed tier has no `bucket`: its
-/// objects stay with its backups, and only the rows go.
+/// Deletes the objects of dropped chunks that no backup in a bucket needs, and then their rows. A removed
+/// tier has no `bucket`: its objects stay with its backups, and only the rows go.
 pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -> JobResult {
     let mut after = 0;
     loop {

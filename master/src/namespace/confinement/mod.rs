@@ -1,6 +1,8 @@
-//! Confinement: enforces a session's access rule on everything that its client sends (I13). The client is not trusted.
+//! Confinement: enforces a session's access rule on everything that its client sends (I13). The client is not
+//! trusted.
 //!
-//! Frames are checked as they arrive, and queries when they read the state. The state machine checks mutations again.
+//! Frames are checked as they arrive, and queries when they read the state. The state machine checks
+//! mutations again.
 
 mod rule;
 
@@ -117,7 +119,8 @@ impl Confinement<'_> {
             self.rule.translate(&mut returned.ino);
         }
         frame.locks.retain_mut(|file| self.check_usable(self.rule.translate(&mut file.ino)).is_ok());
-        // Other clients must not see attributes that the leader has not checked. It recalls the lease instead.
+        // Other clients must not see attributes that the leader has not checked. It recalls the lease
+        // instead.
         for callback in &mut frame.told {
             callback.attr = None;
         }
@@ -198,7 +201,8 @@ impl Confinement<'_> {
         Ok(())
     }
 
-    /// Missing inodes and search permissions are left to the state machine: mutations in flight may still change them.
+    /// Missing inodes and search permissions are left to the state machine: mutations in flight may still
+    /// change them.
     fn check_subtree(&self, op: &mutation::Op, resolved: Option<&v1::Behind>) -> FsResult<()> {
         if self.rule.root() == InodeNo::ROOT {
             return Ok(());

@@ -1,4 +1,5 @@
-//! A session's access rule: the credentials that its requests run with, and the directory that it sees as inode 1.
+//! A session's access rule: the credentials that its requests run with, and the directory that it sees as
+//! inode 1.
 
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Cred, IdentityRow, MasterFrame, Scope};
@@ -39,8 +40,8 @@ impl AccessRule {
         self.squashes_root || self.user().is_some()
     }
 
-    /// Whether every write clears set-id bits, whatever the client asks. It may then prepare no commit either, which could take
-    /// effect after another client has set those bits.
+    /// Whether every write clears set-id bits, whatever the client asks. It may then prepare no commit
+    /// either, which could take effect after another client has set those bits.
     pub fn distrusts_writes(&self) -> bool {
         self.restricts_reads && self.maps_users()
     }

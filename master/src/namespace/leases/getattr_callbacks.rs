@@ -1,4 +1,5 @@
-//! Getattr callbacks: the leader asks the holder of a write lease for an inode's attributes instead of recalling the lease.
+//! Getattr callbacks: the leader asks the holder of a write lease for an inode's attributes instead of
+//! recalling the lease.
 
 use dfs_proto::{SessionId, v1};
 use std::collections::BTreeMap;

@@ -15,13 +15,14 @@ use tokio::time::Instant;
 
 /// The delay before a refused hint command is retried: full disks stay full for a while.
 const HINT_RETRY: Duration = Duration::from_secs(1);
-/// The scan for unused hints: the leases per batch, the pause between batches, and the pause after a full scan.
+/// The scan for unused hints: the leases per batch, the pause between batches, and the pause after a full
+/// scan.
 const SCAN_LEASES: usize = 1024;
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The job that logs new lease hints in batches and removes unused ones. One command is in flight at a time, so a hint that is
-/// needed again during its removal is logged after the removal.
+/// The job that logs new lease hints in batches and removes unused ones. One command is in flight at a time,
+/// so a hint that is needed again during its removal is logged after the removal.
 pub struct HintWriter(pub Arc<Namespace>);
 
 impl BackgroundJob for HintWriter {

@@ -1,5 +1,5 @@
-//! Shared mode: directories that several sessions change in turn. Responses grant no lease on them, because the next
-//! change would have to recall it. A session that asks for a lease explicitly still gets one.
+//! Shared mode: directories that several sessions change in turn. Responses grant no lease on them, because
+//! the next change would have to recall it. A session that asks for a lease explicitly still gets one.
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::HashMap;

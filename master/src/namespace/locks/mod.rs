@@ -47,13 +47,15 @@ impl Locks {
         }
     }
 
-    /// Replaces a session's locks on one file with those that its client reports after managing them under delegation.
+    /// Replaces a session's locks on one file with those that its client reports after managing them under
+    /// delegation.
     pub fn assert_locks(&mut self, ino: InodeNo, session: SessionId, locks: &[Lock]) {
         let granted = self.table.assert_file(ino, session, locks);
         self.wake(granted);
     }
 
-    /// Takes a lock or starts to wait for it. `Err` carries the waiter and the channel for the wait's outcome.
+    /// Takes a lock or starts to wait for it. `Err` carries the waiter and the channel for the wait's
+    /// outcome.
     pub fn lock(
         &mut self,
         ino: InodeNo,
@@ -73,8 +75,9 @@ impl Locks {
         Err((id, end))
     }
 
-    /// Takes the waiters off a file whose locks all belong to `holder`, so that these can be delegated for one time slice. A waiter
-    /// yields to each session only once, so it cannot starve. False: nothing has changed.
+    /// Takes the waiters off a file whose locks all belong to `holder`, so that these can be delegated for
+    /// one time slice. A waiter yields to each session only once, so it cannot starve. False: nothing has
+    /// changed.
     pub fn requeue_waiters(&mut self, ino: InodeNo, holder: SessionId) -> bool {
         let waiters = self.table.waiting_only_for(ino, holder);
         let yields = |id| {
@@ -137,7 +140,8 @@ impl Locks {
 
     fn end_wait(&mut self, id: WaiterId, verdict: Verdict) {
         if let Some(wait) = self.waiting.remove(&id) {
-            // If the stream broke meanwhile, the session holds the lock until its client reattaches and reclaims its locks.
+            // If the stream broke meanwhile, the session holds the lock until its client reattaches and
+            // reclaims its locks.
             let _gone = wait.verdict.send(verdict);
         }
     }

@@ -75,8 +75,8 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
             return done(failed(ErrorCode::ErrorInterrupted));
         };
         let verdict = match outcome {
-            // No frame of this client is read before this response is on its way. So `alone` applies to the lease that the client
-            // holds when the response arrives, if it holds any.
+            // No frame of this client is read before this response is on its way. So `alone` applies to the
+            // lease that the client holds when the response arrives, if it holds any.
             Ok(Outcome::Held) => {
                 if !alone {
                     link.namespace.contest(ino, &wanted).await?;
@@ -109,7 +109,8 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
     }
 }
 
-/// Runs `act` once the leader knows all of a file's locks: a client with delegated locks must report them first.
+/// Runs `act` once the leader knows all of a file's locks: a client with delegated locks must report them
+/// first.
 async fn with_all_locks<T>(
     link: &SessionLink,
     ino: InodeNo,

@@ -1,8 +1,8 @@
 //! The lock table: byte-range locks of fcntl(2) and flock(2), across clients.
 //!
-//! The client defines the *owners* within its session: a process for fcntl, an open file description for flock (which locks the
-//! whole file). As in POSIX, an owner's new lock replaces its own locks where they overlap, splitting and merging them. Locks of
-//! different owners conflict unless both are read locks.
+//! The client defines the *owners* within its session: a process for fcntl, an open file description for
+//! flock (which locks the whole file). As in POSIX, an owner's new lock replaces its own locks where they
+//! overlap, splitting and merging them. Locks of different owners conflict unless both are read locks.
 //!
 //! ```text
 //!             no conflict                    conflict gone, in order of arrival
@@ -12,8 +12,8 @@
 //!     └ conflict, wait ──▶ waiting ─── cancel, session end ──▶ gone
 //! ```
 //!
-//! When a lock is released or shrinks, the inode's waiters are tried in order of arrival. A waiter that still conflicts does not
-//! block a later one that does not (as in Linux, `posix_lock_inode`).
+//! When a lock is released or shrinks, the inode's waiters are tried in order of arrival. A waiter that still
+//! conflicts does not block a later one that does not (as in Linux, `posix_lock_inode`).
 
 use dfs_proto::limits::BUFFERED_WRITES_OWNER;
 use dfs_proto::{InodeNo, SessionId};
@@ -164,8 +164,9 @@ impl LockTable {
         (Outcome::Waiting(id), Vec::new())
     }
 
-    /// Replaces all locks of a session with those that its client reclaims, and ends its waits (the client asks again). The
-    /// client is trusted: it knows of every lock that a leader granted it, or will request it again.
+    /// Replaces all locks of a session with those that its client reclaims, and ends its waits (the client
+    /// asks again). The client is trusted: it knows of every lock that a leader granted it, or will request
+    /// it again.
     pub fn assert_session(&mut self, session: SessionId, locks: &[(InodeNo, Lock)]) -> Vec<WaiterId> {
         let before = self.places_of(session);
         for ino in &before {
@@ -400,7 +401,8 @@ impl LockTable {
         granted
     }
 
-    /// Whether waiting for `lock` closes a cycle: does anyone it waits for wait, through others, for its owner?
+    /// Whether waiting for `lock` closes a cycle: does anyone it waits for wait, through others, for its
+    /// owner?
     fn would_deadlock(&self, ino: InodeNo, lock: &Lock) -> bool {
         let mut seen = BTreeSet::new();
         let mut todo = self.holders(ino, lock);

@@ -1,4 +1,5 @@
-//! Admission of a synchronous mutation with respect to write barriers: it raises one, needs a pass, or neither.
+//! Admission of a synchronous mutation with respect to write barriers: it raises one, needs a pass, or
+//! neither.
 
 use crate::leader::{NotLeading, store_failed};
 use crate::namespace::link::SessionLink;
@@ -54,7 +55,8 @@ pub async fn admit(
     }))
 }
 
-/// Applies a mutation without storing the result, so that only a caller with the permission can make writers wait.
+/// Applies a mutation without storing the result, so that only a caller with the permission can make writers
+/// wait.
 fn dry_run(link: &SessionLink, op: &Op, cred: &Cred) -> FsResult<()> {
     let master = &link.namespace.leader.master;
     let command = v1::Command {

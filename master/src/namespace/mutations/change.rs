@@ -1,4 +1,5 @@
-//! An in-flight mutation: takes its name locks, claims its inodes, is proposed, and releases both once it is applied.
+//! An in-flight mutation: takes its name locks, claims its inodes, is proposed, and releases both once it is
+//! applied.
 
 use super::admission::Admission;
 use super::name_locks::Turn;
@@ -46,8 +47,8 @@ pub enum Names {
 }
 
 impl Change {
-    /// Begins an asynchronous metadata operation. With write leases on all the inodes that it touches, it need not wait. None:
-    /// the session has lost one of them, and the caller must use [`Change::begin`].
+    /// Begins an asynchronous metadata operation. With write leases on all the inodes that it touches, it
+    /// need not wait. None: the session has lost one of them, and the caller must use [`Change::begin`].
     pub fn begin_under_leases(
         link: &Arc<SessionLink>,
         op: &mutation::Op,
@@ -79,8 +80,8 @@ impl Change {
         })
     }
 
-    /// Waits until no other session caches or buffers what the change touches. Bounded: a session that does not return its leases
-    /// expires.
+    /// Waits until no other session caches or buffers what the change touches. Bounded: a session that does
+    /// not return its leases expires.
     pub async fn begin(
         link: &Arc<SessionLink>,
         op: &mutation::Op,
@@ -127,8 +128,8 @@ impl Change {
             let hidden = |parent: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **parent);
             let hidden: Vec<InodeNo> = change.parents.iter().filter(hidden).copied().collect();
             let touched = match behind {
-                // The operations that bind these names may not be applied yet. If a name then has another inode, the change is
-                // refused.
+                // The operations that bind these names may not be applied yet. If a name then has another
+                // inode, the change is refused.
                 Some(behind) => Ok(op.describe().changed_inodes(behind)),
                 None => state::touched(&*link.namespace.kv(), op),
             };
@@ -169,8 +170,8 @@ impl Change {
         Ok(())
     }
 
-    /// Proposes the change. If the caller stops waiting, the change goes on and releases what it holds once it is applied. `turn`
-    /// is dropped as soon as later changes can only be applied after this one.
+    /// Proposes the change. If the caller stops waiting, the change goes on and releases what it holds once
+    /// it is applied. `turn` is dropped as soon as later changes can only be applied after this one.
     pub async fn propose<T: Send + 'static>(
         self,
         command: Box<Command>,
@@ -184,8 +185,8 @@ impl Change {
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
     }
 
-    /// Ends an applied change. Returns the clock since which no other session has changed its inodes, and the inodes on which the
-    /// response grants leases.
+    /// Ends an applied change. Returns the clock since which no other session has changed its inodes, and the
+    /// inodes on which the response grants leases.
     pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
         let near_quota =
             self.parents.iter().chain(&self.resized).any(|ino| quotas::is_near(&self.link.namespace, *ino));

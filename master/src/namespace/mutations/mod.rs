@@ -1,5 +1,5 @@
-//! Mutations: the request path of a change. It checks the request, recalls conflicting leases, proposes the command, and grants
-//! leases with the response.
+//! Mutations: the request path of a change. It checks the request, recalls conflicting leases, proposes the
+//! command, and grants leases with the response.
 
 mod admission;
 pub(crate) mod change;
@@ -298,8 +298,9 @@ async fn ended(link: &SessionLink, earlier: &[v1::EarlierSession]) {
     }
 }
 
-/// Grants the lease on an inode that the session is about to create under a reserved number. The log keeps a bucket's hint while
-/// reserved numbers are left in it. So this waits while hints of the session are being removed: no number may be used up then.
+/// Grants the lease on an inode that the session is about to create under a reserved number. The log keeps a
+/// bucket's hint while reserved numbers are left in it. So this waits while hints of the session are being
+/// removed: no number may be used up then.
 async fn grant_for_create(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
     loop {
         let mut forgotten = {
@@ -367,7 +368,8 @@ fn settle(link: &SessionLink, answer: &Answer, creating: Option<Creating>, linki
 struct Creating {
     link: Arc<SessionLink>,
     ticket: Option<Ticket>,
-    /// The new inode, if its number is known. Its open is then counted from the start, for the client's subsequent requests.
+    /// The new inode, if its number is known. Its open is then counted from the start, for the client's
+    /// subsequent requests.
     opened: Option<InodeNo>,
     uid: u32,
 }
@@ -389,8 +391,8 @@ impl Creating {
         Self { link: Arc::clone(link), ticket: Some(ticket), opened, uid }
     }
 
-    /// `created`: the inode is new, so its creator gets full access. A client that found an existing one must still request
-    /// access.
+    /// `created`: the inode is new, so its creator gets full access. A client that found an existing one must
+    /// still request access.
     fn end(mut self, attr: &v1::Attr, created: bool) {
         let Some(ticket) = self.ticket.take() else { return };
         let session = self.link.session;

@@ -1,11 +1,12 @@
-//! Name locks: serialise the mutations of a directory entry. A name keeps its inode from a mutation's lookup until it is applied,
-//! so the mutation recalls the leases of the right inode.
+//! Name locks: serialise the mutations of a directory entry. A name keeps its inode from a mutation's lookup
+//! until it is applied, so the mutation recalls the leases of the right inode.
 //!
-//! A mutation takes all its names at once, and each name is granted in order of arrival. No mutation waits for a later one, so
-//! they cannot deadlock.
+//! A mutation takes all its names at once, and each name is granted in order of arrival. No mutation waits
+//! for a later one, so they cannot deadlock.
 //!
-//! Asynchronous metadata operations name their inodes themselves and are applied in order. Those of one session therefore share a
-//! turn: after a lost session there may be thousands, each depending on the one before.
+//! Asynchronous metadata operations name their inodes themselves and are applied in order. Those of one
+//! session therefore share a turn: after a lost session there may be thousands, each depending on the one
+//! before.
 
 use bytes::Bytes;
 use dfs_proto::{InodeNo, SessionId};
@@ -44,7 +45,8 @@ struct Taken {
 }
 
 impl NameLockTable {
-    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. True: it holds all of them already.
+    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. True: it holds
+    /// all of them already.
     pub fn take(&mut self, mut names: Vec<Name>, async_session: Option<SessionId>) -> (Turn, bool) {
         let turn = Turn(self.next);
         self.next += 1;

@@ -13,7 +13,8 @@ pub struct NameQueue {
 }
 
 impl NameQueue {
-    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. None: it holds them already.
+    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. None: it holds
+    /// them already.
     pub fn take_names(
         &mut self,
         names: Vec<Name>,

@@ -1,18 +1,18 @@
-//! Incremental truncate and hole punching. One command that removes a million slices would outlast the client's timeout and block
-//! all other commands, so the leader splits it into steps.
+//! Incremental truncate and hole punching. One command that removes a million slices would outlast the
+//! client's timeout and block all other commands, so the leader splits it into steps.
 //!
 //! ```text
 //!   truncate   |--- stays ---|--- 3 ---|--- 2 ---|--- 1 ---|
 //!   punch      |--- stays ---|--- 3 ---|--- 2 ---|--- 1 ---|--- stays ---|
 //! ```
 //!
-//! The last slices go first. A reader, or the next leader, then sees a file that is merely longer than it will be. Also, each
-//! step searches backwards for a slice that reaches into its range, and would have to skip all deleted rows if earlier steps had
-//! removed them.
+//! The last slices go first. A reader, or the next leader, then sees a file that is merely longer than it
+//! will be. Also, each step searches backwards for a slice that reaches into its range, and would have to
+//! skip all deleted rows if earlier steps had removed them.
 //!
-//! All steps carry the mutation's sequence number, so none is applied once the mutation is answered, on whichever stream it was
-//! repeated. Permissions are checked with the first step. A client sees a refusal after a partial change only if it had to resend
-//! the mutation.
+//! All steps carry the mutation's sequence number, so none is applied once the mutation is answered, on
+//! whichever stream it was repeated. Permissions are checked with the first step. A client sees a refusal
+//! after a partial change only if it had to resend the mutation.
 
 use super::change::Change;
 use crate::leader::{NotLeading, store_failed};

@@ -23,7 +23,8 @@ const STRAYS_SCAN: Duration = Duration::from_secs(10);
 const STALL: Duration = Duration::from_secs(2);
 /// What a session gets on top of its time to live: clients give up before the master does.
 pub const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
-/// Sessions closed concurrently: a network failure may end thousands at once, and other sessions wait for what each of them held.
+/// Sessions closed concurrently: a network failure may end thousands at once, and other sessions wait for
+/// what each of them held.
 const CLOSED_AT_ONCE: usize = 64;
 
 /// The job that closes silent sessions and deals with recalls that make no progress.
@@ -119,8 +120,9 @@ async fn close_silent(namespace: Arc<Namespace>, before: Duration) -> Result<(),
     Ok(())
 }
 
-/// Starts tracking sessions that are in the state but not in the tables, so that they expire. Their clients disconnected before
-/// the open was applied. Otherwise each would live until the next election, and then block requests that wait for its reclaim.
+/// Starts tracking sessions that are in the state but not in the tables, so that they expire. Their clients
+/// disconnected before the open was applied. Otherwise each would live until the next election, and then
+/// block requests that wait for its reclaim.
 fn watch_strays(namespace: &Namespace, now: Duration) {
     let kv = namespace.kv();
     let rows = match state::sessions(&*kv) {

@@ -23,8 +23,8 @@ pub(crate) struct Session {
     /// It is being closed, and can no longer be attached.
     pub closing: bool,
     pub attached: bool,
-    /// It did not return a lease in time, or was evicted. The leader ignores it, and expires it once its client can no longer
-    /// assume that it holds a lease.
+    /// It did not return a lease in time, or was evicted. The leader ignores it, and expires it once its
+    /// client can no longer assume that it holds a lease.
     pub fenced: bool,
     /// It will not become dormant.
     pub evicted: bool,

@@ -1,11 +1,13 @@
 //! The write-ahead log on disk, built on the `raft-log` library.
 //!
-//! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and fsyncs the directory
-//! when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds three things:
+//! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and
+//! fsyncs the directory when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds three
+//! things:
 //!
 //! * a checksum on each payload's length (`storage/log_record.rs`);
 //! * detection of torn writes before the log is opened (`torn_tail.rs`);
-//! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another process fills the disk.
+//! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another
+//!   process fills the disk.
 
 use super::torn_tail::cut_torn_tail;
 use crate::raft::startup::REMEDY;
@@ -112,8 +114,8 @@ impl Open {
         };
         let upto = self.end + bytes - begin;
         if upto >= FILE_BYTES as u64 {
-            // These bytes start a new file, which briefly has no preallocated blocks. If space is low, release the ballast for
-            // it.
+            // These bytes start a new file, which briefly has no preallocated blocks. If space is low,
+            // release the ballast for it.
             self.disk_reserve.look();
         }
         let held = self.disk_reserve.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
@@ -143,16 +145,17 @@ impl DiskLog {
         fs::create_dir_all(dir)?;
         fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
         let files = log_files(dir)?;
-        // A killed process may have left unsynced bytes in the page cache. They count from now on, so sync them. After a failed
-        // sync the kernel marks pages clean but may still serve them. Evict them, so that reads return what is on the disk.
+        // A killed process may have left unsynced bytes in the page cache. They count from now on, so sync
+        // them. After a failed sync the kernel marks pages clean but may still serve them. Evict them, so
+        // that reads return what is on the disk.
         for path in &files {
             let file = fs::File::open(path)?;
             file.sync_data()?;
             drop_from_page_cache(&file);
         }
         fs::File::open(dir)?.sync_all()?;
-        // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So the last write went
-        // to the last file that is not empty.
+        // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So
+        // the last write went to the last file that is not empty.
         for path in files.iter().rev() {
             if fs::metadata(path)?.len() > 0 {
                 cut_torn_tail(path)?;
@@ -241,7 +244,8 @@ impl DiskLog {
         self.with_open(|open| {
             open.write(bytes, done, |log| {
                 let mut end = log.append(entries)?;
-                // After the entries: if it came first, a power loss could tear it and leave complete entries after the damage.
+                // After the entries: if it came first, a power loss could tear it and leave complete entries
+                // after the damage.
                 if let Some(committed) = committed {
                     let state = log.log_state();
                     if state.committed() < Some(&committed) && Some(&committed) <= state.last() {
@@ -424,7 +428,8 @@ mod tests {
             fs::write(&file, &bytes).unwrap();
             let error = match open(dir.path()) {
                 Err(error) => error.to_string(),
-                // A flip in the last record's type may yield a record that extends beyond the end of the file.
+                // A flip in the last record's type may yield a record that extends beyond the end of the
+                // file.
                 Ok(log) => {
                     assert!(indices(&log).len() >= 5, "byte {at}: {:?}", indices(&log));
                     log.close();

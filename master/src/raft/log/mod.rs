@@ -132,9 +132,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
     }
 
-    // Saved for `replay`, which applies the entries up to it before openraft starts, so openraft need not read it. A restarted
-    // master learns of the few later commits from the leader, or as the leader by committing its first entry. It serves no
-    // requests until then.
+    // Saved for `replay`, which applies the entries up to it before openraft starts, so openraft need not
+    // read it. A restarted master learns of the few later commits from the leader, or as the leader by
+    // committing its first entry. It serves no requests until then.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         if let Some(committed) = committed {
             match self {

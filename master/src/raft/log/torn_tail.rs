@@ -1,6 +1,8 @@
-//! Torn write detection: truncates a last record that a power loss left incomplete, and refuses any other damage.
+//! Torn write detection: truncates a last record that a power loss left incomplete, and refuses any other
+//! damage.
 //!
-//! A record is torn if one of its 512-byte sectors was never written, and so reads as zeroes, and no complete record follows.
+//! A record is torn if one of its 512-byte sectors was never written, and so reads as zeroes, and no complete
+//! record follows.
 
 use super::disk::LogTypes;
 use crate::raft::startup::REMEDY;
@@ -17,8 +19,8 @@ pub(super) const SECTOR: usize = 512;
 /// All fields that determine a record's length lie within this many bytes of its start.
 const LENGTHS_WITHIN: usize = 256;
 
-/// Truncates a torn last record of the last log file. Leaves the cases that raft-log repairs itself: a record cut off by the end
-/// of the file, and zeroes up to the end.
+/// Truncates a torn last record of the last log file. Leaves the cases that raft-log repairs itself: a record
+/// cut off by the end of the file, and zeroes up to the end.
 pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let mut at = 0;
@@ -64,8 +66,8 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Whether the tail is a complete record except for one flipped bit in the fields that determine its length. Such a record may
-/// look cut off by the end of the file, like an unfinished write.
+/// Whether the tail is a complete record except for one flipped bit in the fields that determine its length.
+/// Such a record may look cut off by the end of the file, like an unfinished write.
 fn is_one_bit_from_whole(tail: &[u8]) -> bool {
     let mut bytes = tail.to_vec();
     // Type, log id, payload header; small records have nothing else.

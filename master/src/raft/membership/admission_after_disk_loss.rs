@@ -1,19 +1,23 @@
-//! Admission: a master that may have forgotten its votes and entries counts in no quorum until the others confirm its leader.
+//! Admission: a master that may have forgotten its votes and entries counts in no quorum until the others
+//! confirm its leader.
 //!
-//! Before it lost its disk, the master may have voted for a newer leader than the one that reaches it now. It is admitted when
+//! Before it lost its disk, the master may have voted for a newer leader than the one that reaches it now. It
+//! is admitted when
 //!
-//! 1. in each configuration of its log's newest membership, the voters that did *not* confirm the leader, itself included, are no
-//!    majority. A voter confirms if it is not joining and has no higher vote. Every quorum of the past then contains a voter that
-//!    confirmed: 1 of 2, 2 of 3, 2 of 4, 3 of 5 voters;
-//! 2. it has the leader's whole log as of a moment after its own start. That includes every entry that it once acknowledged and
-//!    that can still be committed, and it makes the membership of (1) the current one.
+//! 1. in each configuration of its log's newest membership, the voters that did *not* confirm the leader,
+//!    itself included, are no majority. A voter confirms if it is not joining and has no higher vote. Every
+//!    quorum of the past then contains a voter that confirmed: 1 of 2, 2 of 3, 2 of 4, 3 of 5 voters;
+//! 2. it has the leader's whole log as of a moment after its own start. That includes every entry that it
+//!    once acknowledged and that can still be committed, and it makes the membership of (1) the current one.
 //!
-//! Both are checked only after an election's time has passed since the start, when no candidate counts a forgotten vote any more.
+//! Both are checked only after an election's time has passed since the start, when no candidate counts a
+//! forgotten vote any more.
 //!
-//! Until then it stores what the leader sends, because only the log names the other masters. It acknowledges what cannot advance
-//! the commit index: checkpoints, committed entries and entries of earlier leaders. With (1) alone it acknowledges the other
-//! entries too, without which a group of two would commit nothing. It refuses empty appends, which may be read barriers.
-//! `docs/adr/0003-admission-after-disk-loss.md` has the argument.
+//! Until then it stores what the leader sends, because only the log names the other masters. It acknowledges
+//! what cannot advance the commit index: checkpoints, committed entries and entries of earlier leaders. With
+//! (1) alone it acknowledges the other entries too, without which a group of two would commit nothing. It
+//! refuses empty appends, which may be read barriers. `docs/adr/0003-admission-after-disk-loss.md` has the
+//! argument.
 
 use crate::raft::replica::ReplicaState;
 use crate::raft::transport::log_position::{self, Report};

@@ -27,8 +27,8 @@ pub async fn end_joining(shared: &Arc<ReplicaState>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Forms a cluster if none exists. A single master does so at once. Of several, the one with the lowest id does, once all others
-/// have reported that they are uninitialised too.
+/// Forms a cluster if none exists. A single master does so at once. Of several, the one with the lowest id
+/// does, once all others have reported that they are uninitialised too.
 pub(crate) async fn form_cluster(
     raft: Raft,
     network: Network,

@@ -1,7 +1,9 @@
-//! Leadership transfer: a leader that stops or is removed hands over, so the group need not wait for an election timeout.
+//! Leadership transfer: a leader that stops or is removed hands over, so the group need not wait for an
+//! election timeout.
 //!
-//! openraft 0.9 has no call for this. A follower that simply stood for election would be refused, because followers stay loyal to
-//! their last leader for at least one election timeout. So the leader ends that loyalty first.
+//! openraft 0.9 has no call for this. A follower that simply stood for election would be refused, because
+//! followers stay loyal to their last leader for at least one election timeout. So the leader ends that
+//! loyalty first.
 //!
 //! ```text
 //! leader A, term T                        follower B                     other followers
@@ -13,8 +15,9 @@
 //!   TakeOver ────────────────────────────► wants to lead, in term T+1 ─► vote as in any election
 //! ```
 //!
-//! A follower that expects B has voted in term T+1, and checks B's log again when B asks for the vote. The usual election rules
-//! decide the majority and who is eligible. If B dies meanwhile, an election follows after the usual timeout.
+//! A follower that expects B has voted in term T+1, and checks B's log again when B asks for the vote. The
+//! usual election rules decide the majority and who is eligible. If B dies meanwhile, an election follows
+//! after the usual timeout.
 
 use crate::raft::codec::{Body, ExpectRow, TakeOverRow};
 use crate::raft::node::Node;
@@ -43,8 +46,8 @@ const NOTE_TIME: Duration = Duration::from_millis(500);
 pub async fn expect(raft: &Raft, vote: Vote) -> Result<(), Fatal<u64>> {
     // The vote is only requested, not won, so this makes no master the leader.
     let vote = Vote { committed: false, ..vote };
-    // Only a checkpoint's vote is recorded even while there is a leader. An empty checkpoint is older than the local state, so
-    // openraft does not install it.
+    // Only a checkpoint's vote is recorded even while there is a leader. An empty checkpoint is older than
+    // the local state, so openraft does not install it.
     let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
     raft.install_full_snapshot(vote, nothing).await.map(drop)
 }
@@ -79,12 +82,13 @@ impl Drop for Stay<'_> {
 }
 
 impl Node {
-    /// Transfers leadership to the follower with the longest log, and returns the new leader's address once it leads. Returns
-    /// `None` if this master is not the leader, or is the only voter. This master continues as a follower; with `for_good` it
-    /// never stands for election again.
+    /// Transfers leadership to the follower with the longest log, and returns the new leader's address once
+    /// it leads. Returns `None` if this master is not the leader, or is the only voter. This master continues
+    /// as a follower; with `for_good` it never stands for election again.
     ///
     /// # Errors
-    /// One line that says why it still leads, or that the lead was given up and the next leader is not known yet.
+    /// One line that says why it still leads, or that the lead was given up and the next leader is not known
+    /// yet.
     pub async fn hand_over(&self, for_good: bool) -> Result<Option<String>, String> {
         let deadline = Instant::now() + Duration::from_millis(limits::HAND_OVER_MS);
         let guard = timeout_at(deadline, self.changing.lock()).await;
@@ -104,8 +108,8 @@ impl Node {
         timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| "Raft has stopped")?;
         self.lead.leave();
         let mut stay = Stay(self, true);
-        // Earlier proposals are replicated first; their callers retry and get the outcome from the next leader. An entry appended
-        // after this check would be missing on the successor and cost it votes.
+        // Earlier proposals are replicated first; their callers retry and get the outcome from the next
+        // leader. An entry appended after this check would be missing on the successor and cost it votes.
         let mut last = None;
         loop {
             let all = metrics.wait_for(|now| {

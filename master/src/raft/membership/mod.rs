@@ -1,4 +1,5 @@
-//! Group membership: bootstrap, reconfiguration, leadership transfer, and the readmission of a master that has lost data.
+//! Group membership: bootstrap, reconfiguration, leadership transfer, and the readmission of a master that
+//! has lost data.
 
 pub(crate) mod admission_after_disk_loss;
 pub(crate) mod bootstrap;

@@ -5,8 +5,8 @@
 //!              the current leader promotes it                       a leader transfers leadership before it is removed
 //! ```
 //!
-//! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step is idempotent, so
-//! this leader or the next may repeat it.
+//! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step
+//! is idempotent, so this leader or the next may repeat it.
 
 use crate::raft::codec::ProbedRow;
 use crate::raft::node::Node;
@@ -120,8 +120,8 @@ impl Group {
         }
     }
 
-    /// The step that removes a master. `alive` are the masters that respond, and `current` those of them that have nearly caught
-    /// up: a lagging master cannot replace the removed one. `None`: it is not a member.
+    /// The step that removes a master. `alive` are the masters that respond, and `current` those of them that
+    /// have nearly caught up: a lagging master cannot replace the removed one. `None`: it is not a member.
     fn remove(
         &self,
         id: u64,
@@ -176,14 +176,15 @@ impl Node {
         group.voters().iter().filter_map(|id| group.nodes.get(id).cloned()).collect()
     }
 
-    /// Asks a master for its status and for its configured address of master `about`. `id` 0 accepts any master at the address.
+    /// Asks a master for its status and for its configured address of master `about`. `id` 0 accepts any
+    /// master at the address.
     pub(crate) async fn probe(&self, id: u64, address: &str, about: u64) -> io::Result<ProbedRow> {
         let bound = Duration::from_millis(limits::MASTER_PROBE_MS);
         network::probe(&self.network.peer_at(id, address), about, bound).await
     }
 
-    /// Refuses a master for which another master has a different address configured. Two masters could otherwise act under one
-    /// id, each reached by a part of the group.
+    /// Refuses a master for which another master has a different address configured. Two masters could
+    /// otherwise act under one id, each reached by a part of the group.
     async fn check_settings(&self, id: u64, address: &str) -> Result<(), String> {
         let differs =
             |of: u64, at: &str| format!("the settings of master {of} say that master {id} is at {at}");
@@ -212,7 +213,8 @@ impl Node {
         Err(ChangeError::Elsewhere("this master does not lead".to_owned()))
     }
 
-    /// Adds the master at `address` as a learner, which is promoted when it has caught up. Returns its id and whether it votes.
+    /// Adds the master at `address` as a learner, which is promoted when it has caught up. Returns its id and
+    /// whether it votes.
     ///
     /// # Errors
     /// When it does not answer or cannot be taken in, or this master does not lead.
@@ -233,8 +235,8 @@ impl Node {
     /// Removes a master from the group. False: it was not a member.
     ///
     /// # Errors
-    /// When the others would be without a majority; when this master does not lead, or no more: it hands over before it
-    /// is removed.
+    /// When the others would be without a majority; when this master does not lead, or no more: it hands over
+    /// before it is removed.
     pub async fn remove_master(&self, id: u64) -> Result<bool, ChangeError> {
         let guard = self.changing.lock().await;
         self.leading()?;
@@ -245,7 +247,8 @@ impl Node {
             let (alive, current) = self.alive(&group).await;
             match group.remove(id, &alive, &current) {
                 Ok(step) => break step,
-                // A master has just started, or this leader was just elected. The followers' progress will be known shortly.
+                // A master has just started, or this leader was just elected. The followers' progress will be
+                // known shortly.
                 Err(_) if alive != current && Instant::now() < until => sleep(PROGRESS_WAIT / 50).await,
                 Err(reason) => return Err(ChangeError::Refused(reason)),
             }
@@ -301,7 +304,8 @@ impl Node {
         }
     }
 
-    /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free space itself.
+    /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free
+    /// space itself.
     pub async fn manage_disk_space(self: &Arc<Self>) {
         let group = self.group();
         let short = self.shared.disk_reserve.level() != SpaceLevel::Plenty;
@@ -317,7 +321,8 @@ impl Node {
         }
     }
 
-    /// Transfers leadership in a separate task, because the caller is a leader job and is cancelled during the transfer.
+    /// Transfers leadership in a separate task, because the caller is a leader job and is cancelled during
+    /// the transfer.
     fn transfer_to_master_with_space(self: &Arc<Self>) {
         if self.yielding_leadership.swap(true, Ordering::AcqRel) {
             return;

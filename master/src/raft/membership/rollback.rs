@@ -1,16 +1,19 @@
-//! Rollback detection: finds out from the other masters that this one was started on an older copy of its data directory.
+//! Rollback detection: finds out from the other masters that this one was started on an older copy of its
+//! data directory.
 //!
-//! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way (`admission_after_disk_loss.rs`).
-//! The evidence is one of:
+//! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way
+//! (`admission_after_disk_loss.rs`). The evidence is one of:
 //!
-//! * another master's high-water mark of this one (`voter/high_water_marks.rs`) is beyond what the directory held at the start;
+//! * another master's high-water mark of this one (`voter/high_water_marks.rs`) is beyond what the directory
+//!   held at the start;
 //! * another master has a vote or an entry of this one as a leader that the directory lacks;
-//! * a leader's heartbeat follows an entry that the log lacks. A heartbeat names only what the follower has acknowledged.
+//! * a leader's heartbeat follows an entry that the log lacks. A heartbeat names only what the follower has
+//!   acknowledged.
 //!
-//! At its start a master queries all others, and takes part when they have answered or [`FIRST_ROUND`] has passed. It sends no
-//! append or vote request to a master before that one has answered: a former leader would resume its term, and give new entries
-//! the ids of those it has forgotten. A rollback that only stopped masters know of may stay undetected: this master can overwrite
-//! the evidence before one of them starts.
+//! At its start a master queries all others, and takes part when they have answered or [`FIRST_ROUND`] has
+//! passed. It sends no append or vote request to a master before that one has answered: a former leader would
+//! resume its term, and give new entries the ids of those it has forgotten. A rollback that only stopped
+//! masters know of may stay undetected: this master can overwrite the evidence before one of them starts.
 
 use super::leadership_transfer;
 use crate::raft::replica::ReplicaState;
@@ -32,8 +35,8 @@ use tokio::time::sleep;
 
 /// How long a starting master waits for masters that neither answer nor refuse the connection.
 const FIRST_ROUND: Duration = Duration::from_millis(500);
-/// How much longer it starts no election if a leader may be there. A distant leader needs some round trips to connect, and an
-/// election would unseat it.
+/// How much longer it starts no election if a leader may be there. A distant leader needs some round trips to
+/// connect, and an election would unseat it.
 const LEADER_CONNECTS: Duration = Duration::from_millis(1500);
 const ASK_TIME: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
@@ -46,8 +49,8 @@ fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
     Some(format!("it had acknowledged entry {}", lost.index))
 }
 
-/// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that vote.
-/// Entries of the term that it led before its start count too, although it may have stepped down since.
+/// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that
+/// vote. Entries of the term that it led before its start count too, although it may have stepped down since.
 fn led_further(id: u64, start: &Position, own: &Position, other: &Position) -> Option<String> {
     let ours = own.vote.leader_id();
     let theirs = other.vote.leader_id();
@@ -84,7 +87,8 @@ pub async fn compare(
 /// Makes master `id`, this one, a joining master.
 ///
 /// # Errors
-/// When that cannot be recorded durably, or Raft has stopped. The master is joining until it stops in any case.
+/// When that cannot be recorded durably, or Raft has stopped. The master is joining until it stops in any
+/// case.
 pub async fn detected(
     raft: &Raft,
     shared: &Arc<ReplicaState>,
@@ -101,7 +105,8 @@ pub async fn detected(
         "the data directory is older than what this master has acknowledged (an old copy, or a disk that lost synced writes): the master counts in no quorum until it has caught up with the others"
     );
     shared.elections.bar(Bar::Joining);
-    // In a task, because the request that brought the evidence may be cancelled, and no master is compared twice.
+    // In a task, because the request that brought the evidence may be cancelled, and no master is compared
+    // twice.
     tokio::spawn(record(raft.clone(), Arc::clone(shared), id)).await.map_err(io::Error::other)?
 }
 
@@ -156,8 +161,9 @@ impl Detector {
         futures::future::join(allow_elections, self.ask_until_answered()).await;
     }
 
-    /// A former leader resumes its term only if every voter has checked its directory: a silent one may have entries that this master
-    /// has forgotten, and new entries must not get their ids. Of two voters, `RollbackCheck::may_send` waits for the other anyway.
+    /// A former leader resumes its term only if every voter has checked its directory: a silent one may have
+    /// entries that this master has forgotten, and new entries must not get their ids. Of two voters,
+    /// `RollbackCheck::may_send` waits for the other anyway.
     async fn end_unchecked_term(&self) {
         let Ok((own, members)) = log_position::own(&self.raft).await else { return };
         let others: Vec<u64> = members.voter_ids().filter(|id| *id != self.id).collect();

@@ -1,8 +1,9 @@
 //! Follower backpressure: bounds the memory of entries that are committed but not applied.
 //!
-//! openraft reads committed entries from the log and keeps any number of them until the state store takes them. While too many
-//! wait, a follower accepts only the heartbeat of an append. The leader resends the entries and proceeds with the other
-//! followers. Uncommitted entries are only in the log. They do not count, since committing them may require further entries.
+//! openraft reads committed entries from the log and keeps any number of them until the state store takes
+//! them. While too many wait, a follower accepts only the heartbeat of an append. The leader resends the
+//! entries and proceeds with the other followers. Uncommitted entries are only in the log. They do not count,
+//! since committing them may require further entries.
 
 use crate::raft::replica::ReplicaState;
 use crate::raft::types::{Entry, Payload};

@@ -78,8 +78,8 @@ async fn serve(
     while let Some(Ok(message)) = messages.next().await {
         let reply = match auth.open(message).inspect_err(note_refusal) {
             Ok(envelope) => {
-                // While the disk hangs, the leader gets no response and keeps opening new streams. Raft queues appends without a
-                // limit, so all of them would stay in memory.
+                // While the disk hangs, the leader gets no response and keeps opening new streams. Raft
+                // queues appends without a limit, so all of them would stay in memory.
                 let _turn = if matches!(envelope.body, Some(Body::Append(_))) {
                     tokio::select! {
                         biased;
@@ -147,9 +147,9 @@ impl v1::raft_server::Raft for RaftService {
     }
 }
 
-/// Installs a checkpoint, even if the caller stops waiting, and bars elections meanwhile. openraft handles no message during the
-/// install, so this master would miss the heartbeats and start one election after another. The last of those terms would unseat a
-/// healthy leader.
+/// Installs a checkpoint, even if the caller stops waiting, and bars elections meanwhile. openraft handles no
+/// message during the install, so this master would miss the heartbeats and start one election after another.
+/// The last of those terms would unseat a healthy leader.
 fn install(
     raft: &Raft,
     elections: &Arc<Elections>,
@@ -182,8 +182,8 @@ async fn next_part(parts: &mut Streaming<v1::SnapshotPart>) -> Result<v1::Snapsh
 }
 
 impl RaftService {
-    /// Writes the parts to a local checkpoint file. The file is durable before Raft learns of it, because Raft purges the log up
-    /// to it at once and a restart after a crash must find it.
+    /// Writes the parts to a local checkpoint file. The file is durable before Raft learns of it, because
+    /// Raft purges the log up to it at once and a restart after a crash must find it.
     async fn receive(
         &self,
         call: u64,
@@ -213,7 +213,8 @@ impl RaftService {
                 .map_err(refuse)?;
             part = next_part(&mut parts).await?;
         }
-        // The master builds the new state store before it deletes the old one. A store takes about three times the size of its checkpoint.
+        // The master builds the new state store before it deletes the old one. A store takes about three
+        // times the size of its checkpoint.
         if !self.shared.disk_reserve.has(4 * at) {
             return Err(short());
         }

@@ -1,5 +1,5 @@
-//! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact ones. It never opens
-//! data that differs from what was written.
+//! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact
+//! ones. It never opens data that differs from what was written.
 
 use super::{CACHE, init, key, leads, register, single_master};
 use crate::raft::log::disk::DiskLog;

@@ -143,11 +143,13 @@ async fn a_leader_hands_over_sooner_than_it_would_be_missed() {
         eprintln!("round {round}: {leader} handed over to {next} within {took:?}");
         quickest = quickest.min(took);
     }
-    // Here a leader's death means at least 600 ms without a leader. A busy machine may delay some transfers, but not all.
+    // Here a leader's death means at least 600 ms without a leader. A busy machine may delay some transfers,
+    // but not all.
     assert!(quickest < std::time::Duration::from_millis(600), "{quickest:?}");
     cluster.agree(&(1..count).collect::<Vec<_>>()).await;
 
-    // With one of three masters down, the remaining follower takes over. With no follower left, the leader stays.
+    // With one of three masters down, the remaining follower takes over. With no follower left, the leader
+    // stays.
     let leader = cluster.leader().await;
     let dead = (1..=3).find(|id| *id != leader).unwrap();
     cluster.down(dead).await;

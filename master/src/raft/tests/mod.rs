@@ -1,4 +1,5 @@
-//! Tests of whole Raft nodes: openraft's storage suite, restarts on damaged storage, and three masters over loopback.
+//! Tests of whole Raft nodes: openraft's storage suite, restarts on damaged storage, and three masters over
+//! loopback.
 
 mod bit_flips;
 mod membership;
@@ -64,8 +65,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     }
 }
 
-/// All of openraft's suite except two tests, which append an entry twice and leave a gap. The disk log refuses both, and Raft
-/// does neither.
+/// All of openraft's suite except two tests, which append an entry twice and leave a gap. The disk log
+/// refuses both, and Raft does neither.
 #[test]
 fn openrafts_suite_passes_on_disk() {
     type Disk = Suite<TypeConfig, LogStore, StateMachine, Builder, ()>;
@@ -267,7 +268,8 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
     let state = registered(&*node.kv());
     node.shutdown().await;
 
-    // The state store is gone and the newest checkpoint is damaged: the older one and the log still hold everything.
+    // The state store is gone and the newest checkpoint is damaged: the older one and the log still hold
+    // everything.
     remove_state(home.path());
     let newest = snapshots.list().unwrap()[0].0.snapshot_id.clone();
     let file = home.path().join("snapshots").join(format!("{newest}.snapshot"));

@@ -1,8 +1,9 @@
-//! Peer authentication: every Raft message carries a MAC under the cluster key, which shows that a master of this cluster sent
-//! it.
+//! Peer authentication: every Raft message carries a MAC under the cluster key, which shows that a master of
+//! this cluster sent it.
 //!
-//! The version of a message is the feature level that its sender knows to be committed. A master that is too old for that level refuses
-//! the message, and its own messages are refused, so it neither votes nor acknowledges entries.
+//! The version of a message is the feature level that its sender knows to be committed. A master that is too
+//! old for that level refuses the message, and its own messages are refused, so it neither votes nor
+//! acknowledges entries.
 
 use crate::raft::codec::{Body, Envelope};
 use crate::storage::files::invalid;
@@ -21,8 +22,9 @@ use tonic::Status;
 const MESSAGE: &str = "raft message";
 const PART: &str = "raft snapshot part";
 
-/// The sender's range of feature levels. It follows the [`Envelope`] in the same bytes, so the MAC covers it and a master that
-/// supports level 1 only skips it as unknown fields. Such a master sends none, which reads as 1 to 1.
+/// The sender's range of feature levels. It follows the [`Envelope`] in the same bytes, so the MAC covers it
+/// and a master that supports level 1 only skips it as unknown fields. Such a master sends none, which reads
+/// as 1 to 1.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Levels {
     #[prost(uint32, tag = "100")]
@@ -42,12 +44,14 @@ pub struct Auth {
     pub addresses: Arc<BTreeMap<u64, String>>,
 }
 
-/// Identifies the history of this master's Raft group: the original one, or that of a restore or a recovery. Messages from
-/// another history must be refused, because their votes and entries would mix two different logs.
+/// Identifies the history of this master's Raft group: the original one, or that of a restore or a recovery.
+/// Messages from another history must be refused, because their votes and entries would mix two different
+/// logs.
 #[derive(Default)]
 pub struct Group {
     number: AtomicU64,
-    /// Set while the master has no history and may adopt that of the group that adds it: the directory that records the choice.
+    /// Set while the master has no history and may adopt that of the group that adds it: the directory that
+    /// records the choice.
     empty: Mutex<Option<PathBuf>>,
     level: Arc<KnownLevel>,
 }
@@ -173,7 +177,8 @@ impl Auth {
         Ok(())
     }
 
-    /// A part of a checkpoint's bytes; `head` is the sealed first message in the first part, empty in the others.
+    /// A part of a checkpoint's bytes; `head` is the sealed first message in the first part, empty in the
+    /// others.
     pub fn seal_part(
         &self,
         call: u64,

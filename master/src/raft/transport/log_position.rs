@@ -1,8 +1,8 @@
 //! The log position query: asks another master for its vote and the end of its log, without changing either.
 //!
-//! The query is a vote request that every release answers and none acts on: the lowest vote, from a candidate with the longest log.
-//! Raft rejects it and reports its own vote and last log id. A master of the first release that is joining refuses it instead;
-//! later releases answer and set `joining`.
+//! The query is a vote request that every release answers and none acts on: the lowest vote, from a candidate
+//! with the longest log. Raft rejects it and reports its own vote and last log id. A master of the first
+//! release that is joining refuses it instead; later releases answer and set `joining`.
 
 use super::network::Peer;
 use crate::raft::codec::{self, Body, VoteRequestRow, VotedRow};
@@ -40,7 +40,8 @@ pub fn is_query(row: &VoteRequestRow) -> bool {
     *row == query()
 }
 
-/// This master's position and the newest membership in its log. The membership is read later, but under the same vote.
+/// This master's position and the newest membership in its log. The membership is read later, but under the
+/// same vote.
 ///
 /// # Errors
 /// When Raft has stopped.

@@ -211,7 +211,8 @@ impl Peer {
         &self.network.shared.marks
     }
 
-    /// Refuses to act as a leader or a candidate while this master's data directory may have been rolled back (`membership/rollback.rs`).
+    /// Refuses to act as a leader or a candidate while this master's data directory may have been rolled back
+    /// (`membership/rollback.rs`).
     ///
     /// # Errors
     /// When it is.
@@ -319,8 +320,8 @@ impl Peer {
     }
 }
 
-/// Waits for the follower's response to a checkpoint. The transfer may last as long as it makes progress: `feed` has its own
-/// timeouts, and the install timeout starts when `feed` ends.
+/// Waits for the follower's response to a checkpoint. The transfer may last as long as it makes progress:
+/// `feed` has its own timeouts, and the install timeout starts when `feed` ends.
 async fn transfer<T>(
     feed: impl Future<Output = io::Result<()>>,
     answer: impl Future<Output = T>,
@@ -427,7 +428,8 @@ async fn serve_stream(
                 (last_contact, in_transit) = (Instant::now(), Duration::ZERO);
             }
             if waiting.len() >= CALLS_MAX {
-                // Read barriers go on at the speed of the nearest majority. They must not end the stream to a distant follower.
+                // Read barriers go on at the speed of the nearest majority. They must not end the stream to a
+                // distant follower.
                 waiting.retain(|_, reply| !reply.is_closed());
             }
             if waiting.len() >= CALLS_MAX {
@@ -476,7 +478,8 @@ fn rpc_error(error: &io::Error) -> RpcError {
     if error.kind() == io::ErrorKind::TimedOut {
         RPCError::Network(NetworkError::new(error))
     } else {
-        // openraft waits for the backoff below before it tries again; after any other error it would do so at once.
+        // openraft waits for the backoff below before it tries again; after any other error it would do so at
+        // once.
         RPCError::Unreachable(Unreachable::new(error))
     }
 }
@@ -511,7 +514,8 @@ impl RaftNetwork<TypeConfig> for Client {
         self.peer.check_may_send().map_err(|error| rpc_error(&error))?;
         let bound = option.hard_ttl().saturating_sub(network.age_of_candidacy(request.vote));
         match self.peer.call(Body::Vote(row), bound).await {
-            // Also if this process was paused. Admission relies on it: the voter may have lost its disk since.
+            // Also if this process was paused. Admission relies on it: the voter may have lost its disk
+            // since.
             Ok(_) if network.age_of_candidacy(request.vote) > option.hard_ttl() => {
                 Err(rpc_error(&io::Error::new(io::ErrorKind::TimedOut, "the vote came too late")))
             }

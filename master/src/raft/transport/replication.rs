@@ -1,11 +1,12 @@
 //! Log replication to one follower, over a link of any bandwidth and latency.
 //!
-//! openraft gives an append one heartbeat interval, then drops it and asks again. Here the append stays in flight, and the repeated
-//! request waits for the same answer. Meanwhile the follower gets heartbeats, so that it starts no election. Large appends travel on a
-//! connection of their own, so that heartbeats, votes and read barriers do not queue behind them.
+//! openraft gives an append one heartbeat interval, then drops it and asks again. Here the append stays in
+//! flight, and the repeated request waits for the same answer. Meanwhile the follower gets heartbeats, so
+//! that it starts no election. Large appends travel on a connection of their own, so that heartbeats, votes
+//! and read barriers do not queue behind them.
 //!
-//! openraft makes a new client for every read barrier and keeps one for each follower's replication. So a read barrier never gets the
-//! answer to an earlier request.
+//! openraft makes a new client for every read barrier and keeps one for each follower's replication. So a
+//! read barrier never gets the answer to an earlier request.
 
 use super::log_position;
 use super::network::{ConnectionKind, Peer, SILENCE, is_refusal, transfer_time};
@@ -40,7 +41,8 @@ enum Outcome {
 struct InFlight {
     vote: Vote,
     previous: Option<LogId>,
-    /// The outcome, and whether the follower lacked the append's last entry. The mutex only makes the type `Sync`.
+    /// The outcome, and whether the follower lacked the append's last entry. The mutex only makes the type
+    /// `Sync`.
     answer: Mutex<BoxFuture<'static, io::Result<(Outcome, bool)>>>,
 }
 
@@ -53,7 +55,8 @@ pub struct Replication {
     heartbeats: JoinSet<()>,
     /// The client has made a request before, so it is no read barrier.
     used: bool,
-    /// The follower's last entry, once the search for it is over: the follower lacks the entries that come next.
+    /// The follower's last entry, once the search for it is over: the follower lacks the entries that come
+    /// next.
     end: Option<LogId>,
     /// The last entry that the follower stored, and when it acknowledged that.
     stored: Option<(Vote, Option<LogId>, Instant)>,
@@ -70,7 +73,8 @@ impl Replication {
         let last = last_of(&row);
         let is_replication = std::mem::replace(&mut self.used, true);
         let has_entries = !row.entries.is_empty();
-        // openraft announces each commit in a message of its own. The next append or heartbeat carries the commit index as well.
+        // openraft announces each commit in a message of its own. The next append or heartbeat carries the
+        // commit index as well.
         let is_recent = |(leader, stored, at): (Vote, _, Instant)| {
             (leader, stored) == (vote, previous) && at.elapsed() < peer.heartbeat() / 10
         };
@@ -91,7 +95,8 @@ impl Replication {
         if let Some(other) = slot.as_mut().filter(|sent| sent.vote == vote && !same(sent))
             && !row.entries.is_empty()
         {
-            // After a time-out openraft may resume its search elsewhere. The bytes in flight arrive anyway, and may overlap these.
+            // After a time-out openraft may resume its search elsewhere. The bytes in flight arrive anyway,
+            // and may overlap these.
             send_heartbeat(&mut self.heartbeats, peer, vote);
             drop(other.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await);
             self.end = None;
@@ -110,7 +115,8 @@ impl Replication {
         let answer = sent.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await;
         *slot = None;
         let (outcome, lacked) = match answer {
-            // A joining follower cannot answer "conflict" to an empty append: a read barrier would count that.
+            // A joining follower cannot answer "conflict" to an empty append: a read barrier would count
+            // that.
             Err(error) if is_replication && previous.is_some() && error.to_string() == LOG_MISSING => {
                 (Outcome::Conflict, false)
             }
@@ -124,7 +130,8 @@ impl Replication {
                 }
                 if matched >= last { Response::Success } else { Response::PartialSuccess(matched) }
             }
-            // The follower lost its log after it had reported its end. openraft cannot take this answer to the first entries.
+            // The follower lost its log after it had reported its end. openraft cannot take this answer to
+            // the first entries.
             Outcome::Conflict if previous.is_none() => {
                 return Err(io::Error::other("the follower's log has become shorter"));
             }
@@ -147,7 +154,8 @@ pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
     }
 }
 
-/// The follower's vote if it is above the leader's: it would reject a checkpoint, but only after the whole transfer.
+/// The follower's vote if it is above the leader's: it would reject a checkpoint, but only after the whole
+/// transfer.
 pub async fn higher_vote(peer: &Peer, leader: Vote) -> Option<Vote> {
     let report = log_position::ask(peer, SILENCE).await.ok()?;
     Some(report.position.vote).filter(|vote| *vote > leader)
@@ -162,8 +170,9 @@ fn bytes_of(row: &AppendRow) -> usize {
     row.entries.iter().map(|entry| entry.data.len()).sum()
 }
 
-/// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of these batches are rejected or
-/// already there, so before a large one the follower is asked where its log ends.
+/// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of
+/// these batches are rejected or already there, so before a large one the follower is asked where its log
+/// ends.
 async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Outcome, bool)> {
     if at_end || bytes_of(&row) <= BULK_BYTES {
         return Ok((send(&peer, row).await?, false));

@@ -14,14 +14,16 @@ pub enum Bar {
     Transferring = 4,
     /// Its disk is full.
     DiskFull = 8,
-    /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (`membership/rollback.rs`).
+    /// It has just started: it asks the others whether its directory is an older copy, or waits for their
+    /// leader (`membership/rollback.rs`).
     Starting = 16,
 }
 
 #[derive(Default)]
 struct Down {
     bars: u8,
-    /// How many checkpoints are being installed. There may be two, if a leader that timed out, or its successor, sends another.
+    /// How many checkpoints are being installed. There may be two, if a leader that timed out, or its
+    /// successor, sends another.
     installing: u32,
 }
 
@@ -76,8 +78,8 @@ impl Elections {
         self.down().is_empty()
     }
 
-    /// Whether this master may accept a leadership transfer. The pause after a checkpoint does not count: it only waits for the
-    /// leader's next message.
+    /// Whether this master may accept a leadership transfer. The pause after a checkpoint does not count: it
+    /// only waits for the leader's next message.
     pub fn may_take_over(&self) -> bool {
         self.down().bars == 0
     }

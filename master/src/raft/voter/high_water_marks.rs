@@ -1,8 +1,8 @@
 //! High-water marks: what each other master has acknowledged to this one, or committed as its leader.
 //! `membership/rollback.rs` compares a master's log with them.
 //!
-//! A mark is a lower bound that stays true for as long as the other master keeps its data directory. So the file `PEERS` may be
-//! old, missing or damaged: that only hides a rollback.
+//! A mark is a lower bound that stays true for as long as the other master keeps its data directory. So the
+//! file `PEERS` may be old, missing or damaged: that only hides a rollback.
 
 use crate::raft::RaftConfig;
 use crate::raft::codec::{MarkRow, MarksRow};

@@ -1,8 +1,10 @@
-//! The joining state: a master with an empty disk, or an older copy of its directory, is in it until it has caught up.
+//! The joining state: a master with an empty disk, or an older copy of its directory, is in it until it has
+//! caught up.
 //!
-//! It may have voted in this term, and it may have acknowledged entries that it no longer has. So it is *joining*, recorded durably
-//! before its directory is used. A joining master neither votes nor leads. Its acknowledgements count once it is admitted
-//! (`membership/admission_after_disk_loss.rs`). It is a member when it has also applied a commit that the leader made in its own term.
+//! It may have voted in this term, and it may have acknowledged entries that it no longer has. So it is
+//! *joining*, recorded durably before its directory is used. A joining master neither votes nor leads. Its
+//! acknowledgements count once it is admitted (`membership/admission_after_disk_loss.rs`). It is a member
+//! when it has also applied a commit that the leader made in its own term.
 //!
 //! ```text
 //! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
@@ -10,10 +12,11 @@
 //!                      └──(all masters are empty: this one forms the cluster)────────────────────────────────────^
 //! ```
 //!
-//! While a cluster is formed, all masters but its founder are joining. Only the founder can be a candidate whose log has nothing but
-//! the cluster's first entry, and nothing is committed at that time. So such a candidate gets the vote of a joining master, and that
-//! master has nothing to have forgotten: it is admitted, also after a restart. Rollback detection covers it like a member,
-//! since its directory may be a copy from that time.
+//! While a cluster is formed, all masters but its founder are joining. Only the founder can be a candidate
+//! whose log has nothing but the cluster's first entry, and nothing is committed at that time. So such a
+//! candidate gets the vote of a joining master, and that master has nothing to have forgotten: it is
+//! admitted, also after a restart. Rollback detection covers it like a member, since its directory may be a
+//! copy from that time.
 
 use crate::storage::files::sync_dir;
 use crate::storage::join_marker::{FILE, FOUNDING, write_note};
@@ -133,7 +136,8 @@ impl Joining {
         Ok(())
     }
 
-    /// Withdraws this master's admission at once; [`Self::save`] makes that durable. False: it was not admitted.
+    /// Withdraws this master's admission at once; [`Self::save`] makes that durable. False: it was not
+    /// admitted.
     pub fn begin_again(&self) -> bool {
         if self.is_admitted() {
             *self.goal.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -167,7 +171,8 @@ impl Joining {
         !self.active() || last.is_none_or(|last| last.index == 0)
     }
 
-    /// Takes the leader's commit index into account, and returns whether this master has caught up with `applied`.
+    /// Takes the leader's commit index into account, and returns whether this master has caught up with
+    /// `applied`.
     pub fn caught_up(&self, leader: &Vote, commit: Option<&LogId>, applied: Option<&LogId>) -> bool {
         let mut goal = self.goal.lock().unwrap_or_else(PoisonError::into_inner);
         if goal.is_none() {

@@ -1,5 +1,5 @@
-//! The progress of rollback detection: which masters have been compared with this one since its start. `membership/rollback.rs`
-//! runs the protocol.
+//! The progress of rollback detection: which masters have been compared with this one since its start.
+//! `membership/rollback.rs` runs the protocol.
 
 use crate::raft::types::Position;
 use dfs_env::defect::{self, Defect};
@@ -29,7 +29,8 @@ impl RollbackCheck {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the position of an admitted master's directory. Before Raft starts. False: there is nothing to detect.
+    /// Records the position of an admitted master's directory. Before Raft starts. False: there is nothing to
+    /// detect.
     pub fn arm(&self, start: Position) -> bool {
         let armed = start != Position::default() && !defect::has(Defect::RollbackUnnoticed);
         if armed {

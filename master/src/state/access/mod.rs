@@ -1,4 +1,5 @@
-//! Access control in the state machine: the rows of identities, the parent index, and the check of a session's scope (I13).
+//! Access control in the state machine: the rows of identities, the parent index, and the check of a
+//! session's scope (I13).
 
 pub(super) mod parent_index;
 pub mod scope;

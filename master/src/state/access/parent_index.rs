@@ -3,7 +3,8 @@
 //! A cluster gets it at level 4, or with its first confined identity. From the first `IndexParents` on, every
 //! change of an entry maintains it, and each such command adds a page of the older entries.
 //!
-//! An orphan has no entry, and its directory may be gone too. Its one row lists the directories that were above its last name.
+//! An orphan has no entry, and its directory may be gone too. Its one row lists the directories that were
+//! above its last name.
 
 use crate::state::context::ApplyContext;
 use crate::state::keys::{self, tag};

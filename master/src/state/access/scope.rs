@@ -98,8 +98,8 @@ impl Walk<'_> {
         Ok(false)
     }
 
-    /// Whether an orphan's last name was in the scope. The mode of a removed directory is unknown, so among users, only the
-    /// orphan's owner passes one.
+    /// Whether an orphan's last name was in the scope. The mode of a removed directory is unknown, so among
+    /// users, only the orphan's owner passes one.
     fn contained(&self, orphan: &Inode) -> io::Result<bool> {
         let passes_all = self.scope.user.as_ref().is_none_or(|user| permissions::owns(user, &orphan.attr));
         for dir in parent_index::last_ancestors(self.tx, orphan.ino())? {
@@ -114,10 +114,11 @@ impl Walk<'_> {
     }
 }
 
-/// Refuses a mutation that addresses an inode outside the scope. Only the state machine can decide that, because earlier commands
-/// that create the inode may still be in flight when the leader proposes this one.
+/// Refuses a mutation that addresses an inode outside the scope. Only the state machine can decide that,
+/// because earlier commands that create the inode may still be in flight when the leader proposes this one.
 pub(in crate::state) fn check(tx: &Tx<'_>, scope: &Scope, op: &mutation::Op) -> OpResult<()> {
-    // An open file stays usable wherever it moves, and the leader has checked the open. It has also filtered the access times.
+    // An open file stays usable wherever it moves, and the leader has checked the open. It has also filtered
+    // the access times.
     if op.describe().needs_open_for_write.is_some() || matches!(op, mutation::Op::Touch(_)) {
         return Ok(());
     }

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
-/// Whether a view is in a scope: the live inode that it belongs to is, and the scope's user can get from there to the view.
+/// Whether a view is in a scope: the live inode that it belongs to is, and the scope's user can get from
+/// there to the view.
 pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
     let origin = views::origin(tx, ino)?;
     let user = scope.user.as_ref();

@@ -1,4 +1,5 @@
-//! The audit record of a mutation. All masters must compute the same bytes, so any change here needs a new feature level.
+//! The audit record of a mutation. All masters must compute the same bytes, so any change here needs a new
+//! feature level.
 
 use super::paths::Paths;
 use crate::state::context::ApplyContext;

@@ -41,7 +41,8 @@ impl Paths<'_, '_> {
         Ok(ino == InodeNo::ROOT || self.directories.get(self.tx, ino)?.parent != 0)
     }
 
-    /// From one to `limit` entries of an inode. An orphan is in the nearest directory that is left of its last path.
+    /// From one to `limit` entries of an inode. An orphan is in the nearest directory that is left of its
+    /// last path.
     fn entries(&mut self, ino: InodeNo, limit: usize) -> io::Result<Vec<(InodeNo, Vec<u8>)>> {
         let ino = self.origin(ino)?;
         if ino == InodeNo::ROOT {
@@ -93,8 +94,8 @@ impl Paths<'_, '_> {
         if self.is_directory(ino)? { Ok(ino) } else { Ok(self.entries(ino, 1)?[0].0) }
     }
 
-    /// The path for the record of an open. None: it needs no record. The original of a file in a snapshot may have moved, so those
-    /// always need one.
+    /// The path for the record of an open. None: it needs no record. The original of a file in a snapshot may
+    /// have moved, so those always need one.
     pub fn of_audited(&mut self, ino: InodeNo) -> io::Result<Option<Bytes>> {
         let entries = self.entries(ino, NAMES_MAX)?;
         for (dir, name) in &entries {

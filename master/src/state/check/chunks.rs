@@ -1,5 +1,5 @@
-//! Data invariants: slices lie in extents, extents lie in committed bytes of chunks, references match both ways, and live bytes
-//! add up.
+//! Data invariants: slices lie in extents, extents lie in committed bytes of chunks, references match both
+//! ways, and live bytes add up.
 
 use super::repairable_faults::Subject;
 use super::{Found, Violations, replica_row, unsealed_row};
@@ -81,7 +81,8 @@ fn check_prepared(found: &Found, violations: &mut Violations) {
     }
 }
 
-/// Checks that no chunk's replication factor is below that of a file that uses it, unless the file has a pending change.
+/// Checks that no chunk's replication factor is below that of a file that uses it, unless the file has a
+/// pending change.
 pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
     for ino in &found.pending_changes {
         let file = found.inodes.get(ino).is_some_and(Inode::is_file);

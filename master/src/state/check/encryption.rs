@@ -1,5 +1,5 @@
-//! Encryption invariants: every data key in use is in the keyring, and exactly the slices of encrypted chunks lie in envelopes.
-//! No other row can replace a lost key or envelope, so these faults have no repair.
+//! Encryption invariants: every data key in use is in the keyring, and exactly the slices of encrypted chunks
+//! lie in envelopes. No other row can replace a lost key or envelope, so these faults have no repair.
 
 use super::repairable_faults::Subject;
 use super::{Found, Violations};

@@ -1,4 +1,5 @@
-//! Invariants of forms: chunks, their fragments and the index of objects refer to each other. These faults have no repair.
+//! Invariants of forms: chunks, their fragments and the index of objects refer to each other. These faults
+//! have no repair.
 
 use super::repairable_faults::Subject;
 use super::{Found, Violations};

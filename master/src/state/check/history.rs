@@ -1,4 +1,5 @@
-//! Checks snapshots, versions and the trash: their indexes and counters, and that history rows and held slices match (I14).
+//! Checks snapshots, versions and the trash: their indexes and counters, and that history rows and held
+//! slices match (I14).
 
 use super::{Found, Subject, Violations};
 use crate::state::history::keys::{history_by_id, listed, snapshot, snapshot_root, split_history};

@@ -1,5 +1,5 @@
-//! The invariant checker: reads the whole state and verifies I10, and that every row has the rows it depends on. It is the state
-//! machine's part of `dfs fsck`, and the oracle of its tests.
+//! The invariant checker: reads the whole state and verifies I10, and that every row has the rows it depends
+//! on. It is the state machine's part of `dfs fsck`, and the oracle of its tests.
 
 mod chunks;
 mod encryption;

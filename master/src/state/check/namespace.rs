@@ -1,5 +1,5 @@
-//! Namespace invariants: link counts match the directory entries, every directory is reachable from the root, and attributes add
-//! up.
+//! Namespace invariants: link counts match the directory entries, every directory is reachable from the root,
+//! and attributes add up.
 
 use super::repairable_faults::Subject;
 use super::{Found, Violations, orphan_row};
@@ -29,7 +29,8 @@ impl Counts {
         self.entries.get(&ino).copied().unwrap_or(0)
     }
 
-    /// An inode's correct link count. For a directory, that counts its name, its "." and the ".." of each subdirectory.
+    /// An inode's correct link count. For a directory, that counts its name, its "." and the ".." of each
+    /// subdirectory.
     pub fn nlink(&self, ino: u64, is_dir: bool) -> u64 {
         let names = self.names(ino);
         match (is_dir, names > 0 || ino == InodeNo::ROOT.get()) {

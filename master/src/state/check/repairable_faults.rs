@@ -9,8 +9,9 @@ use dfs_proto::v1::fault::What;
 use dfs_proto::v1::{self, Fault, Kind};
 use std::collections::BTreeSet;
 
-/// The subject of a violation. Variants are in repair order: numbers before repairs that allocate one, slices before the extents
-/// that they use, both before the chunks that count them, and names before the inodes that count them.
+/// The subject of a violation. Variants are in repair order: numbers before repairs that allocate one, slices
+/// before the extents that they use, both before the chunks that count them, and names before the inodes that
+/// count them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Numbers,

@@ -1,4 +1,5 @@
-//! Checks that the usage counters equal a walk of the tree (I15), and that the directory rows agree with the entries.
+//! Checks that the usage counters equal a walk of the tree (I15), and that the directory rows agree with the
+//! entries.
 
 use super::{Found, Subject, Violations};
 use crate::state::keys::{self, tag};

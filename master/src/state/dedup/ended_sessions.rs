@@ -1,8 +1,9 @@
-//! Deduplication across sessions: the outcome of a mutation whose session ended before the client had the response.
+//! Deduplication across sessions: the outcome of a mutation whose session ended before the client had the
+//! response.
 //!
-//! The results of a session that ends without a goodbye are kept. No command of an ended session is applied, so these results are
-//! final: a sequence with a result was applied, and one without never will be, and may be retried in the client's next session.
-//! The end and the retry are both commands, so the log orders them.
+//! The results of a session that ends without a goodbye are kept. No command of an ended session is applied,
+//! so these results are final: a sequence with a result was applied, and one without never will be, and may
+//! be retried in the client's next session. The end and the retry are both commands, so the log orders them.
 //!
 //! Results are kept for ENDED_SESSION_KEPT_S, and for the last ENDED_SESSIONS_MAX sessions.
 
@@ -84,7 +85,8 @@ fn seconds(time: Timestamp) -> u64 {
     u64::try_from(time.seconds).unwrap_or(0)
 }
 
-/// Drops expired sessions and the oldest ones above the limit, a few at a time: each may have thousands of results.
+/// Drops expired sessions and the oldest ones above the limit, a few at a time: each may have thousands of
+/// results.
 fn forget_oldest(state: &mut ApplyContext<'_>) -> io::Result<()> {
     let oldest =
         seconds(Timestamp { seconds: state.now.seconds.saturating_sub(ENDED_SESSION_KEPT_S), nanos: 0 });

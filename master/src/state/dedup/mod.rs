@@ -1,13 +1,14 @@
-//! Request deduplication: makes every mutation idempotent under retries (I6). Results are recorded by OpId = (session, sequence).
+//! Request deduplication: makes every mutation idempotent under retries (I6). Results are recorded by OpId =
+//! (session, sequence).
 //!
 //! ```text
 //!   sequence  ──────────────|────────────────────────────▶
 //!              forgotten    ^ floor    answers kept, with holes
 //! ```
 //!
-//! The floor is the client's lowest unanswered sequence, and at most DEDUP_WINDOW behind the newest. No result is kept below it,
-//! so a command below it is refused. A mutation that an earlier session of the client applied gets its original result
-//! (`ended_sessions.rs`).
+//! The floor is the client's lowest unanswered sequence, and at most DEDUP_WINDOW behind the newest. No
+//! result is kept below it, so a command below it is refused. A mutation that an earlier session of the
+//! client applied gets its original result (`ended_sessions.rs`).
 
 pub(crate) mod ended_sessions;
 

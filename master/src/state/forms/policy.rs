@@ -108,7 +108,8 @@ impl Policies {
     }
 }
 
-/// Shared data keeps replicas if one file asks for them, else the code with the most parity. It is in a tier if one asks for that.
+/// Shared data keeps replicas if one file asks for them, else the code with the most parity. It is in a tier
+/// if one asks for that.
 fn for_both(one: Form, other: Form) -> Form {
     let local = std::cmp::max_by_key(one, other, |form| {
         (form.has_replicas(), form.parity, std::cmp::Reverse(form.data))

@@ -49,7 +49,8 @@ pub fn is_held(tiers: &TiersRow, chunk: u64, objects: &ObjectRow) -> bool {
     })
 }
 
-/// Whether objects with this number are left from an abandoned upload. That is final, so even a former leader may act on it.
+/// Whether objects with this number are left from an abandoned upload. That is final, so even a former leader
+/// may act on it.
 pub fn is_abandoned(kv: &dyn Kv, tier: u32, chunk: ChunkId) -> io::Result<bool> {
     at_one_moment(kv, |kv| {
         Ok(read(kv)?.get(tier).is_some()

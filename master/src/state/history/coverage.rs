@@ -1,11 +1,11 @@
 //! Coverage: which snapshots contain an inode, across renames and hard links.
 //!
-//! The parent index has history too, so each link of an inode existed for known ranges of ids. A snapshot contains the inode if a
-//! chain of links that all existed at its id leads to its root. A link belongs to its directory, so the links into a snapshot's tree
-//! are exact, and no chain from outside can enter it.
+//! The parent index has history too, so each link of an inode existed for known ranges of ids. A snapshot
+//! contains the inode if a chain of links that all existed at its id leads to its root. A link belongs to its
+//! directory, so the links into a snapshot's tree are exact, and no chain from outside can enter it.
 //!
-//! The result never changes for an existing snapshot. The inode's row therefore caches it for one *epoch*, which lasts until the next
-//! snapshot of a directory.
+//! The result never changes for an existing snapshot. The inode's row therefore caches it for one *epoch*,
+//! which lasts until the next snapshot of a directory.
 
 use super::as_of::NOW;
 use super::keys::{history_in, snapshot, snapshot_root, split_history};
@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
-/// The most links that one search reads. Beyond them, every snapshot counts as containing the inode, which only keeps too much.
+/// The most links that one search reads. Beyond them, every snapshot counts as containing the inode, which
+/// only keeps too much.
 const LINKS_MAX: usize = 4096;
 
 pub const fn epoch(tree: &TreeState) -> u64 {
@@ -62,7 +63,8 @@ pub fn newest(tx: &Tx<'_>, ino: InodeNo, ids: Range<u64>) -> io::Result<Option<u
     Ok(best)
 }
 
-/// The directories in which an inode has had names, each with the ids that see the name. Incomplete if the budget runs out.
+/// The directories in which an inode has had names, each with the ids that see the name. Incomplete if the
+/// budget runs out.
 fn links(tx: &Tx<'_>, ino: InodeNo, budget: &mut usize) -> io::Result<Vec<(InodeNo, Range<u64>)>> {
     let range = keys::parents_after(ino, NO_PARENT);
     let mut states = tx.collect(&history_in(&range.0, &range.1), *budget, |key, value| {

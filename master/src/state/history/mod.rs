@@ -1,8 +1,9 @@
 //! History: how snapshots, versions and the trash are read (I14). `ops/` writes them, and
 //! `docs/design/history.md` has the design.
 //!
-//! Snapshots are copy-on-write at the level of rows. Their ids rise with time. The first change of a row after a snapshot copies it
-//! to the history table, under the id of the newest snapshot that contains the row's inode.
+//! Snapshots are copy-on-write at the level of rows. Their ids rise with time. The first change of a row
+//! after a snapshot copies it to the history table, under the id of the newest snapshot that contains the
+//! row's inode.
 //!
 //! ```text
 //!   snapshots        1     2         3        4
@@ -10,7 +11,8 @@
 //!   stored as       history (row, 2)   (row, 3)    live
 //! ```
 //!
-//! A snapshot reads the first history row at or above its id, and otherwise the live row. A version is a snapshot of one file.
+//! A snapshot reads the first history row at or above its id, and otherwise the live row. A version is a
+//! snapshot of one file.
 
 pub(super) mod as_of;
 pub(super) mod coverage;

@@ -1,5 +1,5 @@
-//! Views: presents snapshots, versions, trashed inodes and `.snapshots` directories as ordinary rows under their own inode numbers
-//! ([`InodeClass`]), so that queries and clients treat them like any other inode.
+//! Views: presents snapshots, versions, trashed inodes and `.snapshots` directories as ordinary rows under
+//! their own inode numbers ([`InodeClass`]), so that queries and clients treat them like any other inode.
 
 use super::as_of::{AsOf, NOW};
 use super::keys::snapshot;
@@ -82,7 +82,8 @@ pub(in crate::state) fn origin(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Option<(
     }
 }
 
-/// A read-only store: the rows of a transaction, and those of all views. A range of a view must stay within one inode.
+/// A read-only store: the rows of a transaction, and those of all views. A range of a view must stay within
+/// one inode.
 pub(in crate::state) struct Views<'t>(pub &'t Tx<'t>);
 
 /// Where one table of one view is stored.

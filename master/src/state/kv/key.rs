@@ -1,4 +1,5 @@
-//! Keys of the in-memory maps. They sort as their bytes do, but compare a word at a time, without a call or a pointer to follow.
+//! Keys of the in-memory maps. They sort as their bytes do, but compare a word at a time, without a call or a
+//! pointer to follow.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -9,7 +10,8 @@ const INLINE: usize = 39;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// The first bytes, padded with zeroes, and then their number. The number orders keys that differ only in trailing zeroes.
+    /// The first bytes, padded with zeroes, and then their number. The number orders keys that differ only in
+    /// trailing zeroes.
     head: [u8; INLINE + 1],
     /// All bytes of a longer key.
     #[expect(clippy::box_collection, reason = "a thin pointer keeps the nodes of a map small")]

@@ -1,4 +1,5 @@
-//! The key-value interface under the state machine: a narrow trait, an in-memory implementation, and a transaction over either.
+//! The key-value interface under the state machine: a narrow trait, an in-memory implementation, and a
+//! transaction over either.
 
 mod key;
 
@@ -39,7 +40,8 @@ pub trait Kv: Send + Sync {
     /// When the store cannot be read.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()>;
 
-    /// The greatest key in `[from, to)` that is not to be skipped, with its value. `skip` must not call the store.
+    /// The greatest key in `[from, to)` that is not to be skipped, with its value. `skip` must not call the
+    /// store.
     ///
     /// # Errors
     /// When the store cannot be read.
@@ -65,8 +67,8 @@ pub trait Kv: Send + Sync {
     /// When the store cannot be written.
     fn flush(&self) -> io::Result<()>;
 
-    /// Calls `look` once with a consistent view of the store; nothing is applied until it returns. `look` must not call this
-    /// store directly. See [`at_one_moment`].
+    /// Calls `look` once with a consistent view of the store; nothing is applied until it returns. `look`
+    /// must not call this store directly. See [`at_one_moment`].
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv));
 }
 

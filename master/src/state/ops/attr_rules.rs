@@ -1,4 +1,5 @@
-//! Attribute rules that setattr and commit share: who may change mode, owner and times, and which privileges a write clears.
+//! Attribute rules that setattr and commit share: who may change mode, owner and times, and which privileges
+//! a write clears.
 
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::kv::Tx;
@@ -70,7 +71,8 @@ pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAtt
     }
 }
 
-/// Clears setuid, setgid and capabilities on a write or chown. See the kernel's `setattr_should_drop_suidgid()`.
+/// Clears setuid, setgid and capabilities on a write or chown. See the kernel's
+/// `setattr_should_drop_suidgid()`.
 pub fn drop_privileges(s: &mut ApplyContext<'_>, writer: &Cred, inode: &mut Inode) -> OpResult<()> {
     drop_capability(s, inode)?;
     inode.attr.mode = writer.mode_without_privileges(&inode.attr);
@@ -97,7 +99,8 @@ fn drop_capability(s: &mut ApplyContext<'_>, inode: &mut Inode) -> OpResult<()> 
 fn times_set(op: &v1::SetAttr) -> bool {
     let atime = op.atime.is_some() && !op.atime_now;
     let mtime = op.mtime.is_some() && !op.mtime_now;
-    // utimensat(2): if one time is omitted, "now" counts as an explicit time. A truncate sets only mtime to "now".
+    // utimensat(2): if one time is omitted, "now" counts as an explicit time. A truncate sets only mtime to
+    // "now".
     let one_now = op.atime_now != op.mtime_now && op.size.is_none();
     atime || mtime || one_now
 }

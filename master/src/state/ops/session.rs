@@ -1,4 +1,5 @@
-//! Session commands: open and close, lease hints and reserved inode numbers; and the command that initialises the cluster.
+//! Session commands: open and close, lease hints and reserved inode numbers; and the command that initialises
+//! the cluster.
 
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::dedup::ended_sessions;
@@ -88,8 +89,8 @@ pub fn open(s: &mut ApplyContext<'_>, op: &v1::OpenSession) -> Body {
     Body::Session(session.get())
 }
 
-/// Ends a session. Its stored results are dropped after a goodbye, and kept for a while if the session was lost. Returns its
-/// chunks, which must be fenced and sealed. A repeat returns those that are still unsealed.
+/// Ends a session. Its stored results are dropped after a goodbye, and kept for a while if the session was
+/// lost. Returns its chunks, which must be fenced and sealed. A repeat returns those that are still unsealed.
 pub fn close(s: &mut ApplyContext<'_>, op: &v1::CloseSession) -> OpResult<Body> {
     let session = SessionId(op.target);
     if let Some(row) = s.tx.find_session(session)?.filter(|_| op.keep_answers) {
@@ -111,7 +112,8 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
     for note in &op.notes {
         let session = SessionId(note.session);
         let Some(row) = s.tx.find_session(session)? else { continue };
-        // Hints for reserved numbers stay: the session holds leases on inodes that it creates before the leader sees them.
+        // Hints for reserved numbers stay: the session holds leases on inodes that it creates before the
+        // leader sees them.
         let reserved = buckets_of(&row.inos);
         // Remove first: a bucket in both lists is needed again.
         for (kind, buckets) in
@@ -143,7 +145,8 @@ pub fn buckets_of(ranges: &[InoRange]) -> HintBuckets {
     buckets
 }
 
-/// Reserves inode numbers for files that a session creates under write leases, and records lease hints for them.
+/// Reserves inode numbers for files that a session creates under write leases, and records lease hints for
+/// them.
 pub fn reserve_inos(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,

@@ -1,4 +1,5 @@
-//! Tree operations: dispatches the commands of level 4, and makes every other command maintain history and usage.
+//! Tree operations: dispatches the commands of level 4, and makes every other command maintain history and
+//! usage.
 
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::history;
@@ -42,10 +43,11 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
     Ok(TreeReport::default())
 }
 
-/// Runs a command's operation, and derives history rows and usage from the rows that it changes. `cluster`: the row before it.
+/// Runs a command's operation, and derives history rows and usage from the rows that it changes. `cluster`:
+/// the row before it.
 ///
-/// If a snapshot needs one of these rows, the operation is rolled back and runs again once the row is preserved. An extent thus never
-/// loses its last user in between.
+/// If a snapshot needs one of these rows, the operation is rolled back and runs again once the row is
+/// preserved. An extent thus never loses its last user in between.
 pub fn run_tracked<T>(
     s: &mut ApplyContext<'_>,
     cluster: &v1::ClusterRow,

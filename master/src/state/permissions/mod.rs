@@ -1,6 +1,6 @@
-//! Permission checks: mode bits, ACLs, the sticky bit, and the immutable and append-only flags, in the order of Linux
-//! (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability. Other callers have those in their
-//! credentials, over the inodes that their user namespace maps.
+//! Permission checks: mode bits, ACLs, the sticky bit, and the immutable and append-only flags, in the order
+//! of Linux (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability. Other callers
+//! have those in their credentials, over the inodes that their user namespace maps.
 
 pub(crate) mod acl;
 
@@ -70,9 +70,9 @@ pub fn require(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> OpResult<(
     if permits(tx, cred, inode, mask)? { Ok(()) } else { Err(ErrorCode::ErrorAccess.into()) }
 }
 
-/// As [`require`], but the owner may read and write regardless of the mode, which the owner could change anyway. The kernel's NFS
-/// server reopens a file for a writer that has made it read-only and keeps writing. The client's kernel checks the permissions of
-/// programs.
+/// As [`require`], but the owner may read and write regardless of the mode, which the owner could change
+/// anyway. The kernel's NFS server reopens a file for a writer that has made it read-only and keeps writing.
+/// The client's kernel checks the permissions of programs.
 pub fn require_or_own(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> OpResult<()> {
     match require(tx, cred, inode, mask) {
         Err(OpError::Refused(error))

@@ -40,8 +40,8 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     Ok(Some(format!("the slice at {at} of inode {ino} is a user of its extent in chunk {}", row.chunk)))
 }
 
-/// Extends a slice's extent to cover the slice, if that fits between the neighbouring extents and within the committed length.
-/// Returns whether the extent changed; None if it does not fit.
+/// Extends a slice's extent to cover the slice, if that fits between the neighbouring extents and within the
+/// committed length. Returns whether the extent changed; None if it does not fit.
 fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
     let id = ChunkId(row.chunk);
     let at = ByteOffset(row.extent);
@@ -77,7 +77,8 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
     Ok(Some(true))
 }
 
-/// Recounts an extent's users. Deletes an extent without users, if the check also saw no slice that refers to it.
+/// Recounts an extent's users. Deletes an extent without users, if the check also saw no slice that refers to
+/// it.
 pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
     let id = ChunkId(op.chunk);
     let at = ByteOffset(op.at);

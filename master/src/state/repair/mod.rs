@@ -1,9 +1,10 @@
-//! Metadata repair, the state machine's part of `dfs fsck --repair`: corrects the faults that a check found, one at a time.
+//! Metadata repair, the state machine's part of `dfs fsck --repair`: corrects the faults that a check found,
+//! one at a time.
 //!
-//! Derived rows are recomputed, dangling rows are removed, and an inode that lost its name gets one in `/lost+found`. No slice,
-//! inode or chunk is removed, so no data is. Each fault is verified again against its own rows. Where those cannot tell (a link
-//! count follows only from all directories together), the check supplies the value, and it applies only if the inode has not
-//! changed since.
+//! Derived rows are recomputed, dangling rows are removed, and an inode that lost its name gets one in
+//! `/lost+found`. No slice, inode or chunk is removed, so no data is. Each fault is verified again against
+//! its own rows. Where those cannot tell (a link count follows only from all directories together), the check
+//! supplies the value, and it applies only if the inode has not changed since.
 
 mod data;
 mod namespace;
@@ -200,7 +201,8 @@ fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
     Some(format!("the cluster counts {files} files, {chunks} chunks and {live_bytes} live bytes"))
 }
 
-/// Numbers that were assigned and freed look like unassigned ones, so this skips far past the highest number in use.
+/// Numbers that were assigned and freed look like unassigned ones, so this skips far past the highest number
+/// in use.
 fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     let now = u64::try_from(s.now.seconds).unwrap_or(0);
     let greatest = |table| -> io::Result<u64> {
@@ -228,7 +230,8 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     }))
 }
 
-/// Records a pending replication change for a file whose factor exceeds that of one of its chunks. The leader completes it.
+/// Records a pending replication change for a file whose factor exceeds that of one of its chunks. The leader
+/// completes it.
 fn schedule_replication_change(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
     let Some(inode) = s.tx.find_inode(ino)?.filter(Inode::is_file) else { return Ok(None) };
     if replication_factor::is_noted(s, ino)? || !replication_factor::lacks(s, &inode)? {

@@ -19,7 +19,8 @@ use std::io;
 /// The directory under the root in which inodes that lost their names are linked, as in fsck of ext4.
 pub const LOST_AND_FOUND: &[u8] = b"lost+found";
 
-/// Removes an entry whose inode is missing or whose parent is not a directory. Otherwise corrects its hash and kind.
+/// Removes an entry whose inode is missing or whose parent is not a directory. Otherwise corrects its hash
+/// and kind.
 pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let parent = InodeNo(op.parent);
     let key = keys::dentry(parent, op.hash, &op.name);

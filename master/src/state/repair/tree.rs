@@ -38,7 +38,8 @@ pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             format!("snapshot {id} is indexed again")
         }
         (tag::HISTORY_BY_ID, Some(id)) => {
-            // An index row without its history row stays: it is the only evidence that the snapshot is damaged.
+            // An index row without its history row stays: it is the only evidence that the snapshot is
+            // damaged.
             if s.tx.get(key)?.is_some()
                 || s.tx.get(&history(keys::tail(key, 1).unwrap_or_default(), id))?.is_none()
             {

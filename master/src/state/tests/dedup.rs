@@ -1,4 +1,5 @@
-//! Tests of I6 and I7: a retried mutation is applied once and gets the same result; one below the floor is refused.
+//! Tests of I6 and I7: a retried mutation is applied once and gets the same result; one below the floor is
+//! refused.
 
 use super::*;
 use dfs_proto::limits::DEDUP_WINDOW;

@@ -1,4 +1,5 @@
-//! Permission tests: modes, groups, sticky and setgid directories, ACLs, xattr namespaces, chown, chmod and times.
+//! Permission tests: modes, groups, sticky and setgid directories, ACLs, xattr namespaces, chown, chmod and
+//! times.
 
 use super::*;
 use Kind::{Dir, Fifo, File, Symlink};

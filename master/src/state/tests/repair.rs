@@ -144,7 +144,8 @@ impl World {
         panic!("still not repaired: {:?}", self.findings());
     }
 
-    /// Asserts that the check finds the damage, and that repair reports one line for each fault and leaves none.
+    /// Asserts that the check finds the damage, and that repair reports one line for each fault and leaves
+    /// none.
     fn heals(&self, found: &str, mended: &[&str]) {
         let problems = self.findings().problems;
         assert!(problems.iter().any(|problem| problem.contains(found)), "{found:?} is not in {problems:#?}");
@@ -543,7 +544,8 @@ fn inflict(w: &World, damage: &Damage) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// Any corruption of redundant data is repaired to a consistent state, without removing file data or inodes.
+    /// Any corruption of redundant data is repaired to a consistent state, without removing file data or
+    /// inodes.
     #[test]
     fn damage_of_all_kinds_at_once_is_repaired(damages in prop::collection::vec(damage(), 1..12)) {
         let s = sample();

@@ -1,4 +1,5 @@
-//! Tests that chunks follow the replication factors of their files, case by case and in races with the planner.
+//! Tests that chunks follow the replication factors of their files, case by case and in races with the
+//! planner.
 
 use super::*;
 use crate::chunks::replication_factor::plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
@@ -162,7 +163,8 @@ fn a_file_with_a_higher_factor_raises_the_chunks_that_it_begins_to_use() {
     assert_eq!(w.wanted(chunk), 4);
     w.write(more, 50, chunk, (200, 10));
     w.check();
-    // The file with the highest factor is removed. The surplus is found when a remaining file's factor is next set.
+    // The file with the highest factor is removed. The surplus is found when a remaining file's factor is
+    // next set.
     w.unlink(&root(), ROOT, "more", false).unwrap();
     w.reap_all();
     w.seal(chunk);
@@ -355,7 +357,8 @@ fn corrupt_replication_factors_are_found_and_repaired() {
     assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 3));
 }
 
-/// A store that changes while the leader reads it: each queued command is applied after a given number of reads.
+/// A store that changes while the leader reads it: each queued command is applied after a given number of
+/// reads.
 struct Racing {
     kv: Arc<MemKv>,
     /// Each command, with the number of reads that precede it.
@@ -456,8 +459,9 @@ fn race() -> impl Strategy<Value = Race> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Any set, copy, cut or compaction may run between two reads of the leader. After every command, no chunk's factor is below
-    /// that of a file without a pending change. Once no change is pending, each chunk's factor is the highest among its files.
+    /// Any set, copy, cut or compaction may run between two reads of the leader. After every command, no
+    /// chunk's factor is below that of a file without a pending change. Once no change is pending, each
+    /// chunk's factor is the highest among its files.
     #[test]
     fn the_planner_may_race_with_any_mutation(
         before in prop::collection::vec(race(), 0..12),

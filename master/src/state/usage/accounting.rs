@@ -1,7 +1,8 @@
-//! Accounting: derives the changes of the usage counters from the inode rows and links that a command has changed, and enforces quotas.
+//! Accounting: derives the changes of the usage counters from the inode rows and links that a command has
+//! changed, and enforces quotas.
 //!
-//! A *link* is a row of the parent index. An existing cluster is counted link by link in key order while it runs. Until that ends,
-//! the counters are exact for the forest that the counted links form.
+//! A *link* is a row of the parent index. An existing cluster is counted link by link in key order while it
+//! runs. Until that ends, the counters are exact for the forest that the counted links form.
 
 use super::Totals;
 use crate::state::access::parent_index::{self, NO_PARENT};
@@ -138,7 +139,8 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
             inodes.insert(ino, (old, new));
             continue;
         }
-        // A link changes without its inode only when fsck repairs the index. The counters never followed that fault.
+        // A link changes without its inode only when fsck repairs the index. The counters never followed that
+        // fault.
         let Some(&(old, new)) = inodes.get(&ino) else { continue };
         let delta =
             if before.is_some() { -deltas.weight(s, ino, old)? } else { deltas.weight(s, ino, new)? };

@@ -1,7 +1,7 @@
 //! Recursive usage counters and directory quotas (I15). `docs/design/quotas.md` has the design.
 //!
-//! Each directory has a row with its parent, its policies and the totals of all names below it. The command that changes a total
-//! changes those of all ancestors too.
+//! Each directory has a row with its parent, its policies and the totals of all names below it. The command
+//! that changes a total changes those of all ancestors too.
 
 pub(super) mod accounting;
 pub(super) mod policy;
@@ -148,7 +148,8 @@ fn nearest_directories(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Vec<InodeNo>> {
     tx.collect(&keys::parents_after(ino, NO_PARENT), usize::MAX, |key, _| number(key, 1).map(InodeNo))
 }
 
-/// A write-back cache of directory rows. It has no rollback, so a command changes it only once it can no longer be refused.
+/// A write-back cache of directory rows. It has no rollback, so a command changes it only once it can no
+/// longer be refused.
 #[derive(Default)]
 pub struct Directories {
     rows: BTreeMap<InodeNo, DirectoryRow>,

@@ -1,4 +1,5 @@
-//! Directory policies: the commands that set a quota, a trash retention, a snapshot schedule or the auditing of opens.
+//! Directory policies: the commands that set a quota, a trash retention, a snapshot schedule or the auditing
+//! of opens.
 
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::permissions;
@@ -41,7 +42,8 @@ pub fn reindex(s: &mut ApplyContext<'_>, dir: InodeNo) -> OpResult<()> {
     Ok(())
 }
 
-/// Whether the caller is root, or the owner of the cluster's root directory, who runs a cluster without being root.
+/// Whether the caller is root, or the owner of the cluster's root directory, who runs a cluster without being
+/// root.
 fn is_operator(s: &ApplyContext<'_>, by: &Caller<'_>) -> OpResult<bool> {
     Ok(by.cred.is_root() || by.cred.uid == s.tx.inode(InodeNo::ROOT)?.attr.uid)
 }

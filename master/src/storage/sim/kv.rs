@@ -1,5 +1,5 @@
-//! The simulated state store. It tracks flushed and applied rows separately, and takes a digest of the whole state after every
-//! entry, so that replicas can be compared at each index (I7).
+//! The simulated state store. It tracks flushed and applied rows separately, and takes a digest of the whole
+//! state after every entry, so that replicas can be compared at each index (I7).
 
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, MemKv, WriteSet, keys, write_set};

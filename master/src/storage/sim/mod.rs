@@ -1,7 +1,7 @@
 //! Simulated storage: an in-memory disk that outlives a master, on which the simulator restarts it.
 //!
-//! It keeps exactly what a disk would keep. A log entry is durable once its sync has completed, and is lost if the master dies
-//! before.
+//! It keeps exactly what a disk would keep. A log entry is durable once its sync has completed, and is lost
+//! if the master dies before.
 
 mod kv;
 
@@ -17,7 +17,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The storage of one simulated master. Keep it outside of the master, and start the master on it again after a crash.
+/// The storage of one simulated master. Keep it outside of the master, and start the master on it again after
+/// a crash.
 #[derive(Default)]
 pub struct SimStorage {
     pub(crate) kv: SimKv,
@@ -68,8 +69,8 @@ impl SimStorage {
         *self.sync.lock().unwrap_or_else(PoisonError::into_inner) = sync;
     }
 
-    /// Simulates a machine crash. The log loses a random part of its unsynced entries. The state store loses nothing, its
-    /// unflushed rows, or everything. `draw` returns random numbers.
+    /// Simulates a machine crash. The log loses a random part of its unsynced entries. The state store loses
+    /// nothing, its unflushed rows, or everything. `draw` returns random numbers.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -88,8 +89,8 @@ impl SimStorage {
         Ok(Crashed { entries_lost: unsynced - kept, state_lost: left != Left::All })
     }
 
-    /// Makes this storage a copy of `other`, without the state store, which the next start builds again. A copy of empty storage
-    /// is a new disk.
+    /// Makes this storage a copy of `other`, without the state store, which the next start builds again. A
+    /// copy of empty storage is a new disk.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -119,8 +120,8 @@ impl SimStorage {
             && self.joining.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Flips a bit in the newest checkpoint and empties the state store, so that the next start must do without both. False:
-    /// there is no spare checkpoint.
+    /// Flips a bit in the newest checkpoint and empties the state store, so that the next start must do
+    /// without both. False: there is no spare checkpoint.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -147,14 +148,16 @@ impl SimStorage {
         Ok(row.map(|row| AppliedRow::read(&row)).transpose()?.and_then(|row| row.last()).map(|id| id.index))
     }
 
-    /// Whether the state can be rebuilt without the newest checkpoint. It cannot if a leader has just sent that one: the log then
-    /// begins after it, and the state store is its only other copy until the next checkpoint.
+    /// Whether the state can be rebuilt without the newest checkpoint. It cannot if a leader has just sent
+    /// that one: the log then begins after it, and the state store is its only other copy until the next
+    /// checkpoint.
     #[must_use]
     pub fn has_spare_snapshot(&self) -> bool {
         let kept = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
         let older = kept.get(1).map(|(row, _)| row.last().map(|id| id.index));
         let purged = self.log().purged.as_ref().map(|id| id.2);
-        // With this defect the log always begins after the newest checkpoint, which the simulator must detect.
+        // With this defect the log always begins after the newest checkpoint, which the simulator must
+        // detect.
         older.is_some_and(|last| last >= purged || defect::has(Defect::PurgedEarly))
     }
 

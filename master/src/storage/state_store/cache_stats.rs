@@ -1,13 +1,14 @@
 //! The hit rate of the metadata cache.
 //!
-//! sled does not report it. But the kernel counts each thread's read calls, and a cache hit makes none. So one lookup in
-//! [`EVERY`] is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
+//! sled does not report it. But the kernel counts each thread's read calls, and a cache hit makes none. So
+//! one lookup in [`EVERY`] is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
 
 use std::fs::File;
 use std::io::Read;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One lookup in this many is sampled. It is a prime, so that sampling covers every phase of a periodic access pattern.
+/// One lookup in this many is sampled. It is a prime, so that sampling covers every phase of a periodic
+/// access pattern.
 const EVERY: u64 = 251;
 
 /// The sampled state store lookups since the master started.

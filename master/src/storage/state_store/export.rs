@@ -1,11 +1,13 @@
-//! State export: a consistent copy-on-write view of the state, read in pieces while entries continue to be applied.
+//! State export: a consistent copy-on-write view of the state, read in pieces while entries continue to be
+//! applied.
 //!
-//! An export walks the keys in order; its cursor is the first unread key. Before a batch changes a key at or above the cursor,
-//! the export saves the key's pre-image, and later reads that instead of the store. Only the first change of a key needs this.
+//! An export walks the keys in order; its cursor is the first unread key. Before a batch changes a key at or
+//! above the cursor, the export saves the key's pre-image, and later reads that instead of the store. Only
+//! the first change of a key needs this.
 //!
-//! An absent key has no pre-image. The range from it to the next row is recorded as a gap. Anything that the store later has in a
-//! gap is new: it is not looked up on a write, and the export skips it. New inodes, and the names in new directories, are
-//! consecutive, so millions of them need only a few gaps.
+//! An absent key has no pre-image. The range from it to the next row is recorded as a gap. Anything that the
+//! store later has in a gap is new: it is not looked up on a write, and the export skips it. New inodes, and
+//! the names in new directories, are consecutive, so millions of them need only a few gaps.
 
 use crate::state::{Kv, WriteSet, keys};
 use std::collections::BTreeMap;
@@ -36,8 +38,8 @@ struct Export {
     kept: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The total size of the keys and values in `kept`.
     kept_bytes: usize,
-    /// Ranges that had no rows when the export began, except those in `kept`. Maps each start to its exclusive end. They do not
-    /// overlap, and none begins below the cursor.
+    /// Ranges that had no rows when the export began, except those in `kept`. Maps each start to its
+    /// exclusive end. They do not overlap, and none begins below the cursor.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The state has changed since [`Exports::should_pause`] was last asked.
     changed: bool,
@@ -110,7 +112,8 @@ impl Exports {
         export.read(kv, max_bytes).inspect_err(|_| drop(active.remove(&number)))
     }
 
-    /// Whether the export should pause: the state has changed since the last call, and the export retains little memory.
+    /// Whether the export should pause: the state has changed since the last call, and the export retains
+    /// little memory.
     pub fn should_pause(&self, number: u64) -> bool {
         let mut active = self.active();
         let Some(export) = active.get_mut(&number) else { return false };

@@ -1,8 +1,9 @@
 //! The memtable: buffers applied rows in memory and writes them to sled, many entries at a time.
 //!
-//! For each batch sled seals a buffer, writes it and waits twice for its own threads, which costs more than all other work for an
-//! entry. Buffering is as safe as sled itself. The log holds every entry, and the applied index is in the same batch as the rows.
-//! A kill leaves sled at an earlier entry, from which the log is replayed.
+//! For each batch sled seals a buffer, writes it and waits twice for its own threads, which costs more than
+//! all other work for an entry. Buffering is as safe as sled itself. The log holds every entry, and the
+//! applied index is in the same batch as the rows. A kill leaves sled at an earlier entry, from which the log
+//! is replayed.
 
 use super::cache_stats::CacheHits;
 use super::sled_kv::SledKv;
@@ -15,21 +16,24 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The size in bytes that triggers a flush while the disk has space. The larger it is, the more rows are replaced or removed
-/// before sled sees them: stored responses, which are kept until the client has them, and other short-lived rows.
+/// The size in bytes that triggers a flush while the disk has space. The larger it is, the more rows are
+/// replaced or removed before sled sees them: stored responses, which are kept until the client has them, and
+/// other short-lived rows.
 const FULL_BYTES: u64 = 12 << 20;
 
 /// The same when the disk is full.
 const LEAST_BYTES: u64 = 64 << 10;
 
-/// How many bytes the tables may hold while the disk has no space for them. The more they hold, the more space a flush needs.
+/// How many bytes the tables may hold while the disk has no space for them. The more they hold, the more
+/// space a flush needs.
 const HELD_BYTES: u64 = 8 << 20;
 
-/// The flush threshold is at most the disk's spare bytes divided by this. A batch may reach 1.5 times the threshold, and each
-/// byte takes up to ten on disk, in the redo journal and in sled.
+/// The flush threshold is at most the disk's spare bytes divided by this. A batch may reach 1.5 times the
+/// threshold, and each byte takes up to ten on disk, in the redo journal and in sled.
 const OF_SPARE: u64 = 16;
 
-/// The longest time that a row stays only in memory while the disk has space. It bounds the replay after a kill.
+/// The longest time that a row stays only in memory while the disk has space. It bounds the replay after a
+/// kill.
 const LONGEST: Duration = Duration::from_secs(5);
 
 /// Between two parts of a batch the writer pauses for as long as the last one took, but no longer than this.
@@ -63,9 +67,10 @@ struct MemtableCore {
     stop: AtomicBool,
 }
 
-/// The backpressure limit: how many bytes may be applied after a flush began before the caller must wait. `full` is the flush
-/// threshold. The limit is a twelfth of it during sled's first part, plus three bytes for every four that sled has taken. The
-/// rest is for writes between two flushes, so that no caller waits longer than one part takes.
+/// The backpressure limit: how many bytes may be applied after a flush began before the caller must wait.
+/// `full` is the flush threshold. The limit is a twelfth of it during sled's first part, plus three bytes for
+/// every four that sled has taken. The rest is for writes between two flushes, so that no caller waits longer
+/// than one part takes.
 fn backpressure_limit(full: u64, flush_progress: Option<u64>) -> u64 {
     let most = full / 2 * 3;
     flush_progress.map_or(most, |taken| most.min(full / 12 + taken / 4 * 3))
@@ -228,7 +233,8 @@ impl Drop for Memtable {
 impl MemtableCore {
     fn write_until_stopped(&self) {
         while !self.stop.load(Ordering::Acquire) {
-            // Retry sooner while rows wait for free space, because mutations are refused until they are flushed.
+            // Retry sooner while rows wait for free space, because mutations are refused until they are
+            // flushed.
             thread::park_timeout(if self.disk_reserve.is_store_waiting() { POLL_INTERVAL } else { LONGEST });
             if let Err(error) = self.flush_if_space() {
                 tracing::error!(%error, "cannot write the state store");
@@ -277,7 +283,8 @@ impl MemtableCore {
     /// Flushes the rows applied before the call to the store.
     ///
     /// # Errors
-    /// `StorageFull` when there is no space: nothing has changed then, and it may be tried again. After any other one nothing more is taken.
+    /// `StorageFull` when there is no space: nothing has changed then, and it may be tried again. After any
+    /// other one nothing more is taken.
     fn write_out(&self) -> io::Result<()> {
         let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
@@ -299,8 +306,9 @@ impl MemtableCore {
         self.store.apply_in_parts(&flushing, &mut |taken| {
             let flush_progress = Some(bytes * taken as u64 / rows);
             self.publish_progress(flush_progress);
-            // sled may have released the preallocated blocks, because it truncates unused space at the end of its file. (`close`
-            // sets `stop` before it waits for this batch, and only then waits for the store.)
+            // sled may have released the preallocated blocks, because it truncates unused space at the end of
+            // its file. (`close` sets `stop` before it waits for this batch, and only then waits for the
+            // store.)
             while taken < flushing.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
                 thread::sleep(POLL_INTERVAL);
             }
@@ -352,8 +360,9 @@ impl MemtableCore {
     }
 }
 
-/// A consistent view while the tables are locked: rows that are being flushed are equal in the tables and in the store.
-/// (Installing a checkpoint replaces all rows without waiting, but this master is not the leader then and serves no reads.)
+/// A consistent view while the tables are locked: rows that are being flushed are equal in the tables and in
+/// the store. (Installing a checkpoint replaces all rows without waiting, but this master is not the leader
+/// then and serves no reads.)
 struct Frozen<'a> {
     inner: &'a MemtableCore,
     tables: &'a Tables,
@@ -442,7 +451,8 @@ impl Kv for Memtable {
         let waited = self.inner.disk_reserve.is_store_waiting();
         let hurries = match self.inner.hold() {
             Ok(()) => bytes >= self.inner.full(),
-            // Mutations are refused until the writer has flushed this, so it must not sleep for its full interval.
+            // Mutations are refused until the writer has flushed this, so it must not sleep for its full
+            // interval.
             Err(_) => !waited,
         };
         if hurries {
@@ -587,7 +597,8 @@ mod tests {
         assert!(is_full(&kv.flush().unwrap_err()));
         write(3, 1);
         assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
-        // Free space exceeds the reserve but is too little for the rows: mutations stay refused until they are flushed.
+        // Free space exceeds the reserve but is too little for the rows: mutations stay refused until they
+        // are flushed.
         free.store(6 << 20, Ordering::Relaxed);
         assert_eq!(kv.inner.disk_reserve.look(), SpaceLevel::Short);
         free.store(1 << 40, Ordering::Relaxed);

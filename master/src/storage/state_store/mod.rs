@@ -1,4 +1,5 @@
-//! The state store: the key-value store that holds the applied state. On disk it is a memtable in front of sled.
+//! The state store: the key-value store that holds the applied state. On disk it is a memtable in front of
+//! sled.
 
 pub(crate) mod cache_stats;
 pub(crate) mod export;
@@ -64,7 +65,8 @@ impl StateStore {
     /// Replaces the state with a checkpoint's. None: the empty state from before the first entry.
     ///
     /// # Errors
-    /// When the snapshot is damaged or the store cannot be written; a restart then finds the old state, or none.
+    /// When the snapshot is damaged or the store cannot be written; a restart then finds the old state, or
+    /// none.
     pub fn replace(&self, snapshot: Option<&CheckpointData>) -> io::Result<()> {
         let mut rows: Box<dyn Iterator<Item = io::Result<_>>> = match snapshot {
             None => Box::new(std::iter::empty()),

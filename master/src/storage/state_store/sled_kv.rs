@@ -1,9 +1,9 @@
 //! The sled backend: an on-disk copy of the state that can always be rebuilt from a checkpoint and the log.
 //!
-//! sled's flush is not an fdatasync, so nothing relies on it across a power loss. A store is trusted only if the machine has not
-//! rebooted since it was opened, or if it was closed cleanly (flushed, then every file fsynced). The file `STATE` records this,
-//! and which directory `state-N` is current. After a kill sled has each batch completely or not at all. The last batches may be
-//! missing; the log has them.
+//! sled's flush is not an fdatasync, so nothing relies on it across a power loss. A store is trusted only if
+//! the machine has not rebooted since it was opened, or if it was closed cleanly (flushed, then every file
+//! fsynced). The file `STATE` records this, and which directory `state-N` is current. After a kill sled has
+//! each batch completely or not at all. The last batches may be missing; the log has them.
 
 use super::cache_stats::{CacheHits, Watch};
 use super::redo_journal;
@@ -21,17 +21,17 @@ use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The longest batch that sled applies atomically, which blocks readers for about 5 µs a row. A longer one goes through the redo
-/// journal, in parts of this size.
+/// The longest batch that sled applies atomically, which blocks readers for about 5 µs a row. A longer one
+/// goes through the redo journal, in parts of this size.
 const PART_ROWS: usize = 500;
-/// How much sled's file grows for each byte of a row, and for each row besides. After some changes sled rewrites a whole page,
-/// including its unchanged rows.
+/// How much sled's file grows for each byte of a row, and for each row besides. After some changes sled
+/// rewrites a whole page, including its unchanged rows.
 const OF_A_BYTE: u64 = 3;
 const OF_A_ROW: u64 = 384;
 /// What sled writes besides on its own: the buffer that it is filling.
 const OWN_BYTES: u64 = 512 << 10;
-/// sled releases its files on its own threads, shortly after the last handle is dropped. The timeout for that, and the polling
-/// interval.
+/// sled releases its files on its own threads, shortly after the last handle is dropped. The timeout for
+/// that, and the polling interval.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -57,12 +57,14 @@ struct Opened {
     generation: u64,
 }
 
-/// An upper bound for the keys of each table, by the table's first byte. Lookups beyond it skip sled. Most misses lie there: the
-/// stored response of a new request, attributes of a recently created inode, any key of an empty table.
+/// An upper bound for the keys of each table, by the table's first byte. Lookups beyond it skip sled. Most
+/// misses lie there: the stored response of a new request, attributes of a recently created inode, any key of
+/// an empty table.
 struct Ends(RwLock<BTreeMap<u8, Vec<u8>>>);
 
 impl Ends {
-    /// Raises the bounds for rows that are about to be written, so that lookups find them. Returns the rows that sled needs.
+    /// Raises the bounds for rows that are about to be written, so that lookups find them. Returns the rows
+    /// that sled needs.
     fn admit<'r>(&self, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> Vec<(&'r Key, &'r Write)> {
         let mut ends = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let mut needed = Vec::new();
@@ -135,7 +137,8 @@ fn is_locked(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// Catches panics: sled asserts on its files' contents, and a damaged file must cause a rebuild, not end the process.
+/// Catches panics: sled asserts on its files' contents, and a damaged file must cause a rebuild, not end the
+/// process.
 fn guarded<T>(act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::InvalidData, "state store: its files are damaged"))
@@ -147,8 +150,8 @@ fn closed() -> io::Error {
 }
 
 impl SledKv {
-    /// Opens the store. The inner result is `Err(reason)` if the store is missing or untrusted. It is then empty and must be
-    /// filled with [`SledKv::replace`].
+    /// Opens the store. The inner result is `Err(reason)` if the store is missing or untrusted. It is then
+    /// empty and must be filled with [`SledKv::replace`].
     ///
     /// # Errors
     /// When the directory cannot be worked with at all.
@@ -192,7 +195,8 @@ impl SledKv {
             }
         };
         store.remove_all_but(opened.generation)?;
-        // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty store trusted.
+        // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty
+        // store trusted.
         store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
         *store.opened.write().unwrap_or_else(PoisonError::into_inner) = Some(opened);
         Ok((store, usable))
@@ -347,8 +351,8 @@ impl SledKv {
             opened.db.flush().map_err(sled_error)?;
             if let Err(error) = redo_journal::put(&dir, writes) {
                 tracing::debug!(%error, "cannot write the redo journal; applying the batch in one step");
-                // Usually the disk is full by now, and in the flush sled may have truncated its file and released the blocks
-                // preallocated for the batch. The callback reserves space again.
+                // Usually the disk is full by now, and in the flush sled may have truncated its file and
+                // released the blocks preallocated for the batch. The callback reserves space again.
                 taken(0);
                 return take(opened, writes);
             }
@@ -362,7 +366,8 @@ impl SledKv {
     /// Flushes, fsyncs and closes the store, so that even a power loss leaves it usable.
     ///
     /// # Errors
-    /// When that fails; the store is closed all the same, and built again at the next start if the machine restarts.
+    /// When that fails; the store is closed all the same, and built again at the next start if the machine
+    /// restarts.
     pub fn close(&self) -> io::Result<()> {
         let Some(opened) = self.opened.write().unwrap_or_else(PoisonError::into_inner).take() else {
             return Ok(());
@@ -403,10 +408,12 @@ fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)
     opened.db.apply_batch(batch).map_err(sled_error)
 }
 
-/// Writes the rows of the redo journal, and reports the count after each part. Once it returns, all rows survive a kill.
+/// Writes the rows of the redo journal, and reports the count after each part. Once it returns, all rows
+/// survive a kill.
 ///
-/// The rows go in one by one, in key order: a split then writes each filled page in one piece. A `sled::Batch` is applied in hash
-/// order, which leaves each page as scattered fragments that a cache miss reads separately.
+/// The rows go in one by one, in key order: a split then writes each filled page in one piece. A
+/// `sled::Batch` is applied in hash order, which leaves each page as scattered fragments that a cache miss
+/// reads separately.
 fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
     let mut rows = writes.iter();
     let mut count = 0;

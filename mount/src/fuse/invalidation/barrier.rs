@@ -1,9 +1,9 @@
 //! The barrier: keeps path resolution out of a directory until its stale names are invalidated.
 //!
-//! The kernel checks the search permission before it uses a cached name, and requests the directory's attributes for
-//! that if it has none (`fuse_permission` in fs/fuse/dir.c). Attributes can be invalidated without a lock. So the
-//! barrier invalidates them, lets no reply make them cacheable, and delays each GETATTR until the stale names have
-//! been invalidated or found unchanged.
+//! The kernel checks the search permission before it uses a cached name, and requests the directory's
+//! attributes for that if it has none (`fuse_permission` in fs/fuse/dir.c). Attributes can be invalidated
+//! without a lock. So the barrier invalidates them, lets no reply make them cacheable, and delays each
+//! GETATTR until the stale names have been invalidated or found unchanged.
 
 use super::names::SHORT_TTL;
 use super::syscall::may_hold_lock;
@@ -24,10 +24,11 @@ const PAUSE: Duration = Duration::from_millis(5);
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 impl MountState {
-    /// Makes the kernel request a directory's attributes before it resolves another name in it. The caller holds
-    /// the barrier lock.
+    /// Makes the kernel request a directory's attributes before it resolves another name in it. The caller
+    /// holds the barrier lock.
     pub(super) fn raise_barrier(&self, dir: InodeNo) {
-        // An invalidation also discards the replies in flight, and their threads would check the previous mode.
+        // An invalidation also discards the replies in flight, and their threads would check the previous
+        // mode.
         if self.inodes.set_has_attr(dir, false) {
             self.invalidate_attr(dir);
         }
@@ -54,8 +55,8 @@ impl MountState {
         self.inodes.names.has_stale(dir)
     }
 
-    /// Waits until the caller can use none of the directory's names that are stale now and have changed. The names'
-    /// time-outs bound the wait.
+    /// Waits until the caller can use none of the directory's names that are stale now and have changed. The
+    /// names' time-outs bound the wait.
     pub async fn pass_barrier(&self, dir: InodeNo, caller: Caller) {
         let names = &self.inodes.names;
         let Some((mut awaited, task)) = names.stale_in(dir) else { return };
@@ -76,7 +77,8 @@ impl MountState {
                 awaited.retain(|_| unchanged.next() != Some(true));
                 continue;
             }
-            // The kernel also checks permissions while it holds the lock. If no request holds it, this caller may.
+            // The kernel also checks permissions while it holds the lock. If no request holds it, this caller
+            // may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
                 let wait_max = match may_hold_lock(caller.thread) {
                     Some(true) => return,
@@ -97,8 +99,8 @@ impl MountState {
         }
     }
 
-    /// Whether a stale name still refers to its inode. The owner must be the same too: the kernel decides by the owner
-    /// from the last lookup who may change the inode.
+    /// Whether a stale name still refers to its inode. The owner must be the same too: the kernel decides by
+    /// the owner from the last lookup who may change the inode.
     async fn is_unchanged(&self, dir: InodeNo, stale: &StaleName, caller: Caller) -> bool {
         if stale.is_changed {
             return false;

@@ -1,13 +1,14 @@
-//! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs before a lease
-//! is returned.
+//! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs
+//! before a lease is returned.
 //!
-//! * Names: those of the inode itself are invalidated ([`names`]). The names in a directory belong to their own inodes.
-//! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know the inode
-//!   yet; the notification is repeated until the kernel knows or has forgotten it.
-//! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached. Both may be
-//!   waiting for the client that is waiting for this lease. Such pages, which no program can read before the reply, are
-//!   skipped. A write invalidates its page after its reply. A skipped read restarts under a new lease, so it returns no
-//!   stale data.
+//! * Names: those of the inode itself are invalidated ([`names`]). The names in a directory belong to their
+//!   own inodes.
+//! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know
+//!   the inode yet; the notification is repeated until the kernel knows or has forgotten it.
+//! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached.
+//!   Both may be waiting for the client that is waiting for this lease. Such pages, which no program can read
+//!   before the reply, are skipped. A write invalidates its page after its reply. A skipped read restarts
+//!   under a new lease, so it returns no stale data.
 
 mod barrier;
 mod names;
@@ -97,19 +98,19 @@ impl MountState {
 
     /// [`MountState::invalidate_attr`] of a file that may have lost set-user-id or set-group-id.
     pub(super) fn invalidate_privileges(&self, ino: InodeNo) {
-        // The next exec requests the mode. That reply must not be discarded because the file gets another link
-        // meanwhile.
+        // The next exec requests the mode. That reply must not be discarded because the file gets another
+        // link meanwhile.
         self.inodes.rights_changed(ino);
         self.invalidate_attr(ino);
     }
 
-    /// A thread has changed these inodes, and the kernel will invalidate their attributes on the reply. But it would
-    /// still cache an older reply that another thread stores afterwards. After this call it discards replies to all
-    /// earlier requests.
+    /// A thread has changed these inodes, and the kernel will invalidate their attributes on the reply. But
+    /// it would still cache an older reply that another thread stores afterwards. After this call it discards
+    /// replies to all earlier requests.
     pub fn changed_by(&self, thread: u32, inos: impl IntoIterator<Item = InodeNo>) {
         let has_pages = |ino| self.inodes.known(ino).is_some_and(|known| known.has_pages);
-        // A program that reads to the end of the file may be requesting the size now, and uses what the kernel has
-        // stored.
+        // A program that reads to the end of the file may be requesting the size now, and uses what the
+        // kernel has stored.
         let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
         for ino in inos {
             if self.inodes.changed(ino, thread) && !is_open(ino) {
@@ -161,19 +162,21 @@ impl MountState {
                     () = &mut begun => begun.set(self.requests.next_begin()),
                 }
                 if self.requests.leave_out(ino).as_ref() != Ok(&left_out) {
-                    // A request that began since may hold it up. The thread ends with that, and has done no harm.
+                    // A request that began since may hold it up. The thread ends with that, and has done no
+                    // harm.
                     break;
                 }
             }
         }
     }
 
-    /// Before a write is answered whose pages in the kernel may hold what was there before it: else programs would read that for as long as
-    /// the lease lasts. `id`: of the write, which is known to wait.
+    /// Before a write is answered whose pages in the kernel may hold what was there before it: else programs
+    /// would read that for as long as the lease lasts. `id`: of the write, which is known to wait.
     pub(super) async fn show_written(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) {
         let Ok(node) = self.inodes.node(ino) else { return };
         let last = range.end.saturating_sub(1) / page_size();
-        // If the page is locked for this write, no program has read it. If it is locked for a read, that read restarts.
+        // If the page is locked for this write, no program has read it. If it is locked for a read, that read
+        // restarts.
         let holds = !self.drop_unless_held(node, last * page_size()).await;
         self.requests.tried(ino, id, holds);
         if range.start / page_size() < last {
@@ -182,8 +185,9 @@ impl MountState {
         }
     }
 
-    /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it did. Only
-    /// trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request ends.
+    /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it
+    /// did. Only trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request
+    /// ends.
     async fn drop_unless_held(self: &Arc<Self>, node: fuser::INodeNo, offset: u64) -> bool {
         let fs = Arc::clone(self);
         let thread = Arc::new(AtomicU32::new(0));

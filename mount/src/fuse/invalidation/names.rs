@@ -1,11 +1,12 @@
-//! Name invalidation: decides how long the kernel may cache a name, and invalidates the names of a recalled inode.
+//! Name invalidation: decides how long the kernel may cache a name, and invalidates the names of a recalled
+//! inode.
 //!
-//! The notification takes the directory's lock. The kernel may hold that lock for a request that waits, through the
-//! master, for this very recall. So a task sends the notification, and the recall does not wait for it:
-//! [the barrier](super::barrier) keeps programs from the stale names meanwhile.
+//! The notification takes the directory's lock. The kernel may hold that lock for a request that waits,
+//! through the master, for this very recall. So a task sends the notification, and the recall does not wait
+//! for it: [the barrier](super::barrier) keeps programs from the stale names meanwhile.
 //!
-//! With `FUSE_EXPIRE_ONLY` the kernel only repeats the lookup. Without it, the notification also detaches whatever is
-//! mounted on the name, so it is sent only for a name that the barrier has found changed.
+//! With `FUSE_EXPIRE_ONLY` the kernel only repeats the lookup. Without it, the notification also detaches
+//! whatever is mounted on the name, so it is sent only for a name that the barrier has found changed.
 //!
 //! Absent names are never cached: Linux 6.19 ignores the notification for them.
 
@@ -75,7 +76,8 @@ impl MountState {
         let ino = InodeNo(attr.ino);
         let names = &self.inodes.names;
         let can_expire = self.can_expire();
-        // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy directory.
+        // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy
+        // directory.
         let users = [ino, dir];
         if names.is_contended(if attr.kind() == Kind::Dir && can_expire { &users[..1] } else { &users }) {
             return Duration::ZERO;
@@ -117,7 +119,8 @@ impl MountState {
         self.make_stale(|names| names.recall(ino))
     }
 
-    /// Raises the barriers and starts the tasks for the names that `change` makes stale. Returns their directories.
+    /// Raises the barriers and starts the tasks for the names that `change` makes stale. Returns their
+    /// directories.
     fn make_stale(self: &Arc<Self>, change: impl FnOnce(&NameTable) -> Vec<Recalled>) -> Vec<InodeNo> {
         let _barrier = self.lock_barrier();
         let begin = |Recalled { dir, new_task }| {
@@ -134,8 +137,9 @@ impl MountState {
         self.barrier.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a change that removes or replaces these names, calls `record` if it succeeds, and replies. The names become
-    /// stale if the change may take effect without the kernel's knowledge: it is slow, fails or is interrupted.
+    /// Runs a change that removes or replaces these names, calls `record` if it succeeds, and replies. The
+    /// names become stale if the change may take effect without the kernel's knowledge: it is slow, fails or
+    /// is interrupted.
     pub async fn replace_names(
         self: &Arc<Self>,
         names: &[(InodeNo, &[u8])],
@@ -194,8 +198,8 @@ impl MountState {
                 return;
             };
             stale.retain(|stale| stale.is_changed || self.can_expire());
-            // A thread that waits for the lock cannot be killed, and delays the exit of dfs-mount. So the task
-            // first waits for the requests that may hold the lock now, but not for later ones.
+            // A thread that waits for the lock cannot be killed, and delays the exit of dfs-mount. So the
+            // task first waits for the requests that may hold the lock now, but not for later ones.
             let is_locked = !stale.is_empty()
                 && names
                     .requests_in(dir)
@@ -250,7 +254,8 @@ impl MountState {
 
 /// Returns whether the kernel had the name.
 fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], expire_only: bool) -> bool {
-    // Linux 6.19 finds the entry before it takes the lock, and so misses one that a rename has put there meanwhile.
+    // Linux 6.19 finds the entry before it takes the lock, and so misses one that a rename has put there
+    // meanwhile.
     for _ in 0..2 {
         match kernel.invalidate_name(dir, name, expire_only) {
             Ok(NotifyOutcome::Done) => return true,
@@ -261,8 +266,8 @@ fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], ex
     false
 }
 
-/// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its reply after
-/// the notification would renew the time-out (`fuse_dentry_revalidate` in fs/fuse/dir.c).
+/// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its
+/// reply after the notification would renew the time-out (`fuse_dentry_revalidate` in fs/fuse/dir.c).
 async fn stored(delivery: &Delivery) {
     let began = Instant::now();
     let mut ran_before = None;

@@ -1,7 +1,8 @@
 //! Shared mode: permission checks in a directory on which the master grants no lease.
 //!
-//! The kernel requests such a directory's attributes several times for each call. If the call changes names, they only
-//! decide a permission check that the master repeats. Recent attributes that allow the change then save the round trips.
+//! The kernel requests such a directory's attributes several times for each call. If the call changes names,
+//! they only decide a permission check that the master repeats. Recent attributes that allow the change then
+//! save the round trips.
 
 use super::syscall::Syscall;
 use crate::fuse::caller::Caller;
@@ -29,8 +30,8 @@ impl SharedDirs {
 }
 
 impl MountState {
-    /// Call before a directory's attributes are requested from the master. A quicker reply with the recent ones would
-    /// make the kernel discard that reply.
+    /// Call before a directory's attributes are requested from the master. A quicker reply with the recent
+    /// ones would make the kernel discard that reply.
     pub fn forget_shared(&self, dir: InodeNo) {
         self.shared_dirs.lock().remove(&dir);
     }
@@ -48,7 +49,8 @@ impl MountState {
         dirs.insert(ino, (*attr, Instant::now()));
     }
 
-    /// Recent attributes of a shared directory, if they suffice for the caller's system call. They must not be cached.
+    /// Recent attributes of a shared directory, if they suffice for the caller's system call. They must not
+    /// be cached.
     pub fn shared_attr(&self, dir: InodeNo, caller: Caller) -> Option<Attr> {
         let (attr, _) = *self.shared_dirs.lock().get(&dir).filter(|(_, at)| at.elapsed() < RECENT)?;
         // Under a lease, or through a name in the kernel's cache, a lookup would not reach the master.
@@ -58,14 +60,16 @@ impl MountState {
         }
         let suffices = match Syscall::of_sender(caller.thread)? {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
-            // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on it.
+            // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on
+            // it.
             Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred(self)),
             Syscall::Opens | Syscall::Other | Syscall::Unknown => false,
         };
         suffices.then_some(attr)
     }
 
-    /// The same for a directory that a cached name refers to. In a sticky parent, its current owner would matter.
+    /// The same for a directory that a cached name refers to. In a sticky parent, its current owner would
+    /// matter.
     pub fn shared_entry(&self, parent: InodeNo, name: &[u8], caller: Caller) -> Option<Attr> {
         let known = self.client.known_name(parent, name).filter(|attr| attr.kind() == Kind::Dir)?;
         self.client.cached_attr(parent).filter(|(parent, _)| parent.mode & libc::S_ISVTX == 0)?;

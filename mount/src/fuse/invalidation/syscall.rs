@@ -1,5 +1,5 @@
-//! System call classification: why a thread requests a directory's attributes. FUSE sends the same GETATTR for `stat`
-//! and for a permission check.
+//! System call classification: why a thread requests a directory's attributes. FUSE sends the same GETATTR
+//! for `stat` and for a permission check.
 
 use crate::procfs;
 use libc::c_long;

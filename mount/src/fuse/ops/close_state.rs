@@ -7,10 +7,10 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::LockOwner;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A write-back error that any close of the inode has returned. A child that closes an inherited descriptor ignores the
-/// result, and so does dup2(2), while the writer still has the file open. So the next close and the next fsync through
-/// an open file report the error again. Later closes do not: programs that a shell runs in sequence share its output
-/// file, and most of them fail if closing it fails.
+/// A write-back error that any close of the inode has returned. A child that closes an inherited descriptor
+/// ignores the result, and so does dup2(2), while the writer still has the file open. So the next close and
+/// the next fsync through an open file report the error again. Later closes do not: programs that a shell
+/// runs in sequence share its output file, and most of them fail if closing it fails.
 #[derive(Default)]
 pub struct CloseError(Mutex<DeferredError>, FailureCursor);
 
@@ -86,9 +86,9 @@ impl CloseError {
     }
 }
 
-/// The lock owners that have requested locks through an open file. A process's locks end with any close by that
-/// process, which names the owner. Locks of the open file itself (flock, F_OFD_SETLK) end with its last close, where
-/// the kernel names the owner only for flock.
+/// The lock owners that have requested locks through an open file. A process's locks end with any close by
+/// that process, which names the owner. Locks of the open file itself (flock, F_OFD_SETLK) end with its last
+/// close, where the kernel names the owner only for flock.
 #[derive(Default)]
 pub struct LockOwners(Mutex<Vec<u64>>);
 

@@ -1,8 +1,8 @@
 //! Direct I/O write errors: keeps the kernel from truncating data that other clients have written.
 //!
 //! When a direct write beyond the kernel's cached size fails, the kernel truncates the file to that size
-//! (`fuse_direct_IO` in fs/fuse/file.c). Another client may have extended the file, and the request looks like
-//! ftruncate(2).
+//! (`fuse_direct_IO` in fs/fuse/file.c). Another client may have extended the file, and the request looks
+//! like ftruncate(2).
 //!
 //! ```text
 //!   O_DIRECT   direct write ──► it fails: the error is kept, 0 bytes were written
@@ -12,14 +12,14 @@
 //!              a size, after aio and io_uring ──► EINTR; nothing is cut
 //! ```
 //!
-//! Files opened for append (FOPEN_DIRECT_IO) get no second write: the program would see a write of 0 bytes. For them,
-//! the next size change may be the program's own truncation to undo a partial write. `/proc` shows whether the thread
-//! is in ftruncate(2). If that is unknown, or the request comes from io_uring, the reply is EINTR: a program can retry,
-//! and the kernel ignores the error. The kernel holds the inode lock from the write to the request that follows it, so
-//! no other write of a program comes between them.
+//! Files opened for append (FOPEN_DIRECT_IO) get no second write: the program would see a write of 0 bytes.
+//! For them, the next size change may be the program's own truncation to undo a partial write. `/proc` shows
+//! whether the thread is in ftruncate(2). If that is unknown, or the request comes from io_uring, the reply
+//! is EINTR: a program can retry, and the kernel ignores the error. The kernel holds the inode lock from the
+//! write to the request that follows it, so no other write of a program comes between them.
 //!
-//! A write from a bad address fails before it reaches dfs-mount. Its truncation is recognized by the system call that
-//! the thread is in.
+//! A write from a bad address fails before it reaches dfs-mount. Its truncation is recognized by the system
+//! call that the thread is in.
 
 use super::files::{File, WriteTo};
 use super::locks::in_call;
@@ -67,8 +67,8 @@ impl FailedDirectWrite {
         self.replace(None).filter(|(from, _)| *from == offset).map(|(_, errno)| errno)
     }
 
-    /// Call before a truncation. Returns whether the kernel may have issued it: an append begins at the kernel's cached
-    /// size.
+    /// Call before a truncation. Returns whether the kernel may have issued it: an append begins at the
+    /// kernel's cached size.
     fn may_be_kernels(&self, size: u64) -> bool {
         self.replace(None).is_some_and(|(from, _)| size >= from)
     }
@@ -130,7 +130,8 @@ impl ErrorReply for WriteReply {
 }
 
 impl MountState {
-    /// The reply to a truncation through a handle, if the kernel may have issued it. None: the program issued it.
+    /// The reply to a truncation through a handle, if the kernel may have issued it. None: the program issued
+    /// it.
     pub async fn spare(&self, caller: Caller, file: &File, size: u64) -> FsResult<Option<Attr>> {
         // Its last write may never have come here.
         if caller.is_killed() {

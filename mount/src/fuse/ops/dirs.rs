@@ -1,11 +1,12 @@
 //! Directory reads (READDIR and READDIRPLUS): a directory handle fetches pages of entries on demand.
 //!
-//! An entry's cookie is the same for every reader and is stable while other entries come and go. A position is
-//! therefore the cookie of the last entry read: `.` has 1, `..` has 2, and the master's cookies are higher.
+//! An entry's cookie is the same for every reader and is stable while other entries come and go. A position
+//! is therefore the cookie of the last entry read: `.` has 1, `..` has 2, and the master's cookies are
+//! higher.
 //!
-//! After opening a directory, the kernel requests attributes with the first entries even if it has them cached, and
-//! drops its cached ACLs for those that it receives. If it already has most of them, the first reply holds only `.` and
-//! `..`. The kernel then continues without requesting attributes.
+//! After opening a directory, the kernel requests attributes with the first entries even if it has them
+//! cached, and drops its cached ACLs for those that it receives. If it already has most of them, the first
+//! reply holds only `.` and `..`. The kernel then continues without requesting attributes.
 
 use super::close_state::CloseError;
 use crate::fuse::convert::{file_attr, file_type};
@@ -60,8 +61,9 @@ struct Page {
     plus: bool,
     /// As of what the entries are.
     edition: Option<Edition>,
-    /// The kernel asks for attributes beyond the beginning: it does when names have been looked up since the last piece, as
-    /// `ls -l` does after every few hundred entries. What it does not ask for in between is looked up next.
+    /// The kernel asks for attributes beyond the beginning: it does when names have been looked up since the
+    /// last piece, as `ls -l` does after every few hundred entries. What it does not ask for in between is
+    /// looked up next.
     looks: bool,
 }
 
@@ -210,7 +212,8 @@ impl MountState {
         }
     }
 
-    /// Entries came without a lease, so that no recall will drop them: they are dropped as soon as they have been taken in.
+    /// Entries came without a lease, so that no recall will drop them: they are dropped as soon as they have
+    /// been taken in.
     fn drop_soon(self: &Arc<Self>, dir: InodeNo) {
         let (fs, Ok(node)) = (Arc::clone(self), self.inodes.node(dir)) else { return };
         self.runtime.spawn(async move {
@@ -268,8 +271,8 @@ impl MountState {
         Ok(())
     }
 
-    /// Fetches the attributes missing from the next entries, as when the reader may list the directory but not search
-    /// it. The kernel requires attributes with each entry, and enforces access itself.
+    /// Fetches the attributes missing from the next entries, as when the reader may list the directory but
+    /// not search it. The kernel requires attributes with each entry, and enforces access itself.
     async fn complete(&self, page: &mut Page) -> FsResult<()> {
         let next = page.next;
         if page.entries.iter().skip(next).take(REPLY_MAX).all(|entry| entry.attr.is_some()) {
@@ -352,7 +355,8 @@ impl MountState {
         }
         for entry in entries {
             let ino = InodeNo(entry.ino);
-            // Count the lookup before computing the cache lifetime, and before the kernel can forget the inode.
+            // Count the lookup before computing the cache lifetime, and before the kernel can forget the
+            // inode.
             if L::PLUS {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
             }
@@ -393,8 +397,8 @@ impl MountState {
         Ok(ListedEntry { node, cookie: entry.cookie, name, kind: file_type(entry.kind)?, attr })
     }
 
-    /// The attributes for an entry, and the cache lifetimes of its name and attributes, which equal the client's. An
-    /// entry that the client no longer caches is listed, and looked up again on use.
+    /// The attributes for an entry, and the cache lifetimes of its name and attributes, which equal the
+    /// client's. An entry that the client no longer caches is listed, and looked up again on use.
     fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> Option<(Attr, Duration)> {
         let thread = delivery.thread();
         match self.client.cached_lookup(dir.ino, &entry.name) {

@@ -1,4 +1,5 @@
-//! File operations: open, create, read, write, flush, release, and the other requests that take a file handle.
+//! File operations: open, create, read, write, flush, release, and the other requests that take a file
+//! handle.
 
 use super::close_state::{CloseError, LockOwners};
 use super::direct_io::{FailedDirectWrite, WriteReply};
@@ -124,7 +125,8 @@ impl MountState {
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, how) = self.opened(Arc::clone(&open), flags, caller.thread);
                 if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
-                    // The mount does not see reads from the page cache. Nearly every reader begins with the first page.
+                    // The mount does not see reads from the page cache. Nearly every reader begins with the
+                    // first page.
                     self.drop_pages_of(ino, 0..1).await;
                 }
                 if !answer.send(|reply| reply.opened(handle, how)) {
@@ -189,7 +191,8 @@ impl MountState {
             self.requests.pages_dropped(open.ino);
         }
         let how = match (append, keep) {
-            // The kernel's idea of the end is not asked for: every write comes here, and lands where the end is.
+            // The kernel's idea of the end is not asked for: every write comes here, and lands where the end
+            // is.
             (true, _) => FopenFlags::FOPEN_DIRECT_IO,
             (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
             (false, false) => FopenFlags::empty(),
@@ -276,8 +279,9 @@ impl MountState {
         let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
         let privileges = ended_by(&|| caller.cred(self));
-        // Register the write before an invalidation can wait for its pages. Write-back under a lease waits only for
-        // memory, and must be buffered before the lease ends: later it would overwrite other clients' data.
+        // Register the write before an invalidation can wait for its pages. Write-back under a lease waits
+        // only for memory, and must be buffered before the lease ends: later it would overwrite other
+        // clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
         let waiting = (!direct && !has_lease).then(|| self.write_waits(ino, id, &range));
         self.serve(request, reply, policy, move |fs, answer| async move {
@@ -295,7 +299,8 @@ impl MountState {
             let mut given_up = false;
             let done = tokio::select! {
                 biased;
-                // What still waits when it is given up is never written: it would come over what others write from here on.
+                // What still waits when it is given up is never written: it would come over what others write
+                // from here on.
                 () = answer.interrupted(), if !write_back => {
                     given_up = true;
                     Err(ErrorCode::ErrorInterrupted.into())
@@ -310,7 +315,8 @@ impl MountState {
                 fs.invalidate_privileges(ino);
             }
             answer.give(done, |reply, ()| reply.written(written));
-            // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but all pages.
+            // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
+            // all pages.
             if direct
                 && given_up
                 && let Ok(node) = fs.inodes.node(ino)
@@ -323,8 +329,8 @@ impl MountState {
         });
     }
 
-    /// Call after the reply to a write. If its lease has ended, the invalidation skipped its pages. Around the written
-    /// range they may hold data that another client has changed since.
+    /// Call after the reply to a write. If its lease has ended, the invalidation skipped its pages. Around
+    /// the written range they may hold data that another client has changed since.
     async fn drop_pages_unless_leased(self: &Arc<Self>, ino: InodeNo, term: Option<Term>, range: Range<u64>) {
         if term.is_none() || self.client.lease_term(ino) != term {
             self.drop_pages_of(ino, range).await;
@@ -399,7 +405,8 @@ impl MountState {
         }
     }
 
-    /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless fcntl(2) has taken O_APPEND away.
+    /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless
+    /// fcntl(2) has taken O_APPEND away.
     async fn write_directly(
         self: &Arc<Self>,
         file: &File,
@@ -408,7 +415,8 @@ impl MountState {
         privileges: &Privileges,
     ) -> FsResult<()> {
         let ino = file.open.ino;
-        // Before a write through its pages the kernel ends a capability by itself, root's, too; not before these.
+        // Before a write through its pages the kernel ends a capability by itself, root's, too; not before
+        // these.
         let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
         if keeps && self.client.cached_attr(ino).is_some_and(|(attr, _)| attr.has_capability) {
             match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
@@ -436,8 +444,8 @@ impl MountState {
             self.wait_for_size_recipients(ino).await;
         }
         if self.inodes.has_read_pages(ino) {
-            // The kernel invalidated the range that it expected, and did so before the write. Other threads may have
-            // read the old last page since, which has zeroes after the old end.
+            // The kernel invalidated the range that it expected, and did so before the write. Other threads
+            // may have read the old last page since, which has zeroes after the old end.
             let end = offset.max(to.offset).saturating_add(data.len() as u64);
             until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.drop_pages_of(ino, offset.min(to.offset)..end).await;
@@ -454,8 +462,8 @@ impl MountState {
         Ok(())
     }
 
-    /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and durable unless it is
-    /// little and all goes well.
+    /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and
+    /// durable unless it is little and all goes well.
     pub async fn flush(
         self: &Arc<Self>,
         thread: u32,
@@ -555,7 +563,8 @@ impl MountState {
         done
     }
 
-    /// What a program has written through a mapping is data, too. The kernel may not have brought it yet, and looks at no mapping itself.
+    /// What a program has written through a mapping is data, too. The kernel may not have brought it yet, and
+    /// looks at no mapping itself.
     pub(in crate::fuse) async fn bring_mapped(self: &Arc<Self>, ino: InodeNo) {
         let may_be_mapped =
             |file: &File| file.open.ino == ino && file.open.flags.read && file.open.flags.write;

@@ -16,7 +16,8 @@ const GET_FLAGS: [u32; 2] = [0x8008_6601, 0x8004_6601];
 const SET_FLAGS: [u32; 2] = [0x4008_6602, 0x4004_6602];
 /// The kernel checks the caller of this one. It passes the other number on unchecked.
 const NATIVE_SET_FLAGS: u32 = SET_FLAGS[if size_of::<libc::c_long>() == 8 { 0 } else { 1 }];
-/// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`: the same flags as XFS numbers them. The kernel asks so before it sets any.
+/// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`: the same flags as XFS numbers them. The kernel asks so before
+/// it sets any.
 const GET_XFLAGS: u32 = 0x801c_581f;
 const SET_XFLAGS: u32 = 0x401c_5820;
 /// `struct fsxattr`, in bytes; its first word are the flags, the rest is all zeroes here.
@@ -89,7 +90,8 @@ impl MountState {
             Some(Err(error)) => Err(error),
         };
         answer.give(result, |reply, mut bytes| {
-            // The kernel's own calls pass an int buffer although the ioctl number says long (fs/fuse/ioctl.c).
+            // The kernel's own calls pass an int buffer although the ioctl number says long
+            // (fs/fuse/ioctl.c).
             bytes.truncate(buffer_size as usize);
             reply.ioctl(0, &bytes);
         });
@@ -116,7 +118,8 @@ impl MountState {
                 Ok(bytes)
             }
             Command::SetFlags(flags) => {
-                // The masters give uid 0 every capability, even if it has dropped them or is in a user namespace.
+                // The masters give uid 0 every capability, even if it has dropped them or is in a user
+                // namespace.
                 let changed = flags ^ self.client.getattr(ino).await?.flags;
                 if changed & (FLAG_IMMUTABLE | FLAG_APPEND) != 0
                     && procfs::lacks_linux_immutable(caller.thread)

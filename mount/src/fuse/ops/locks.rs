@@ -1,7 +1,7 @@
 //! Advisory locks (flock and fcntl).
 //!
-//! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they differ only in
-//! how a blocking request converts an existing lock.
+//! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
+//! differ only in how a blocking request converts an existing lock.
 
 use crate::fuse::convert::{kernel_lock_end, lock_number};
 use crate::fuse::interrupt::InterruptPolicy;
@@ -14,7 +14,8 @@ use dfs_proto::{FsResult, InodeNo};
 use fuser::{FileHandle, LockOwner, ReplyEmpty, ReplyLock, Request};
 use std::time::Duration;
 
-/// How often, and after how long, it is looked again at a thread that has not begun to wait for the answer to its request.
+/// How often, and after how long, it is looked again at a thread that has not begun to wait for the answer to
+/// its request.
 const LOOKS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -82,8 +83,8 @@ impl MountState {
         }
     }
 
-    /// Takes or gives up a lock, waiting for it when `lock.wait` says so, until a signal comes or the masters have been silent
-    /// for too long.
+    /// Takes or gives up a lock, waiting for it when `lock.wait` says so, until a signal comes or the masters
+    /// have been silent for too long.
     async fn take_unless_interrupted(
         &self,
         ino: InodeNo,
@@ -94,8 +95,8 @@ impl MountState {
         tokio::select! {
             biased;
             taken = self.take(ino, lock, kind) => taken,
-            // Dropping the wait cancels it at the master, even if the lock is being granted: the owner keeps what it had.
-            // The reply follows the drop, so a restarted call cannot overtake the cancellation.
+            // Dropping the wait cancels it at the master, even if the lock is being granted: the owner keeps
+            // what it had. The reply follows the drop, so a restarted call cannot overtake the cancellation.
             () = answer.interrupted(), if lock.wait => Err(ErrorCode::ErrorInterrupted.into()),
         }
     }
@@ -110,7 +111,8 @@ impl MountState {
         match taken {
             Ok(()) => {
                 if !answer.send(ReplyEmpty::ok) && lock.r#type() != lock::Type::Unlock {
-                    // A non-blocking request was killed or timed out, so its caller will not release the lock.
+                    // A non-blocking request was killed or timed out, so its caller will not release the
+                    // lock.
                     let back = v1::Lock { r#type: lock::Type::Unlock.into(), wait: false, ..lock };
                     if let Err(error) = self.client.setlk(ino, back).await {
                         tracing::warn!(%ino, %error, "a lock could not be released");
@@ -123,7 +125,8 @@ impl MountState {
 
     async fn take(&self, ino: InodeNo, lock: v1::Lock, kind: LockKind) -> FsResult<()> {
         if lock.wait && kind == LockKind::Flock && self.client.may_have_locks(ino, lock.owner) {
-            // flock(2) releases the old lock before it waits, so two holders of a shared lock can both upgrade.
+            // flock(2) releases the old lock before it waits, so two holders of a shared lock can both
+            // upgrade.
             match self.client.setlk(ino, v1::Lock { wait: false, ..lock }).await {
                 Err(error) if error.code == ErrorCode::ErrorWouldBlock => {}
                 decided => return decided,

@@ -42,8 +42,8 @@ impl Dfs {
             if &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root()) {
                 return answer.entry(&fs, client.getattr_by_handle(parent).await, None);
             }
-            // The kernel asks for attributes if it wants them, but it decides who may remove and change a file by what it
-            // has: that has to be true for all but root.
+            // The kernel asks for attributes if it wants them, but it decides who may remove and change a
+            // file by what it has: that has to be true for all but root.
             if caller.uid == 0
                 && let Some(attr) = client.known_name(parent, &child)
                 && !client.is_open(InodeNo(attr.ino))
@@ -86,7 +86,8 @@ impl Dfs {
                 Some((Some(attr), left)) => {
                     answer.entry(&fs, Ok(attr), Some(LeasedName { dir: parent, name: &child, left }));
                 }
-                // A local change overtook the lookup: the result is valid for this request but must not be cached.
+                // A local change overtook the lookup: the result is valid for this request but must not be
+                // cached.
                 None => answer.entry(&fs, found, (!is_dots).then(|| LeasedName::uncached(parent, &child))),
             }
         });

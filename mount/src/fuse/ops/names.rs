@@ -15,8 +15,8 @@ use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 
 impl Dfs {
-    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are irrelevant).
-    /// None: nothing was done.
+    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are
+    /// irrelevant). None: nothing was done.
     fn change_at_once<T>(
         &self,
         request: &Request,

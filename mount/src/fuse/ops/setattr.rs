@@ -1,5 +1,5 @@
-//! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses `/proc` to
-//! distinguish them.
+//! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses
+//! `/proc` to distinguish them.
 
 use super::files::File;
 use super::locks::in_call;
@@ -24,8 +24,8 @@ const CHOWNS: &[libc::c_long] = &[
     libc::SYS_lchown,
 ];
 
-/// The system calls for which overlayfs copies a file up, as this machine has them. None of the numbers is one that a 32-bit program has for
-/// its chown(2).
+/// The system calls for which overlayfs copies a file up, as this machine has them. None of the numbers is
+/// one that a 32-bit program has for its chown(2).
 const COPIERS: &[libc::c_long] = &[
     libc::SYS_openat,
     libc::SYS_openat2,
@@ -74,7 +74,8 @@ impl MountState {
         }
         // The kernel holds pages back as long as a size is being set.
         if change.size.is_none() && (change.mtime.is_some() || change.flags.is_some_and(|flags| flags != 0)) {
-            // Else the kernel could bring them later: the file would have the time of that, or be immutable by then.
+            // Else the kernel could bring them later: the file would have the time of that, or be immutable
+            // by then.
             self.bring_mapped(InodeNo(change.ino)).await;
         }
         if let Some(privileged) = self.is_copied_up(caller, &cred, &change).await {
@@ -94,8 +95,9 @@ impl MountState {
         }
     }
 
-    /// The credentials for a change. If only the kernel knows the caller (`idmap`), a chmod goes to the masters in the
-    /// name of the owner that the kernel has checked, so that it fails after a chown on another mount.
+    /// The credentials for a change. If only the kernel knows the caller (`idmap`), a chmod goes to the
+    /// masters in the name of the owner that the kernel has checked, so that it fails after a chown on
+    /// another mount.
     fn setattr_cred(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<Cred> {
         let cred = caller.cred(self);
         if caller.has_ids() {
@@ -121,9 +123,9 @@ impl MountState {
         Ok(if self.client.accepts_capabilities() { owner.with_capabilities(&keeps_setgid) } else { owner })
     }
 
-    /// Detects a copy-up by overlayfs, which sets a file's capability, its mode and then its owner. The request looks
-    /// like chown(2), which would clear the first two; only the system call distinguishes them. Returns the attributes
-    /// of a file that would lose privileges.
+    /// Detects a copy-up by overlayfs, which sets a file's capability, its mode and then its owner. The
+    /// request looks like chown(2), which would clear the first two; only the system call distinguishes them.
+    /// Returns the attributes of a file that would lose privileges.
     async fn is_copied_up(&self, caller: Caller, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let owner = change.uid.is_some() && change.gid.is_some();
         if !owner || change.mode.is_some() || change.size.is_some() {
@@ -150,8 +152,8 @@ impl MountState {
         self.client.getattr(ino).await
     }
 
-    /// Truncates for a caller that may open the file for writing but not truncate it by name, as the kernel's NFS
-    /// server lets the owner.
+    /// Truncates for a caller that may open the file for writing but not truncate it by name, as the kernel's
+    /// NFS server lets the owner.
     async fn resize_opened(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {
         let to_write = OpenFlags { write: true, ..OpenFlags::default() };
         let open = self.client.open(cred, InodeNo(change.ino), to_write).await?;
@@ -160,16 +162,17 @@ impl MountState {
         resized
     }
 
-    /// Before a write that ends privileges the kernel says so in words that it also has for chown(2) with -1 twice, which
-    /// on a file with such privileges is the owner's. The write does it by itself: nothing is to be done for it here.
+    /// Before a write that ends privileges the kernel says so in words that it also has for chown(2) with -1
+    /// twice, which on a file with such privileges is the owner's. The write does it by itself: nothing is to
+    /// be done for it here.
     async fn goes_before_a_write(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<bool> {
         let cred = if caller.has_ids() { caller.without_groups() } else { caller.cred(self) };
         let uid = self.client.taken_for(&cred).uid;
         let ino = InodeNo(change.ino);
         if uid == 0 {
-            // The kernel sends this before a write by root, which must clear only capabilities. A chown by root also
-            // clears set-user-id, as does another user's write that overlayfs performs as root. Only this request
-            // reveals that user.
+            // The kernel sends this before a write by root, which must clear only capabilities. A chown by
+            // root also clears set-user-id, as does another user's write that overlayfs performs as root.
+            // Only this request reveals that user.
             let others = procfs::user(caller.thread) != Some(0) || in_call(caller.thread, CHOWNS).await;
             return Ok(!others && self.is_open_for_writing(ino));
         }
@@ -182,14 +185,14 @@ impl MountState {
         let _locked = self.inodes.names.request_in(ino);
         let removed = self.client.removexattr(&caller.xattr_cred(self, name), ino, name).await;
         self.xattr_changed(caller.thread, ino, name);
-        // The kernel sends this before a write that only the open handle authorizes. The write itself removes the
-        // capability.
+        // The kernel sends this before a write that only the open handle authorizes. The write itself removes
+        // the capability.
         let refused = removed.as_ref().is_err_and(|error| error.code == ErrorCode::ErrorAccess);
         if refused && name == CAPABILITY && self.is_open_for_writing(ino) { Ok(()) } else { removed }
     }
 
-    /// Whether a write by this caller may clear set-user-id or set-group-id. The kernel does not refresh the mode
-    /// afterwards, and would run the program with its owner's rights while the old mode is cached.
+    /// Whether a write by this caller may clear set-user-id or set-group-id. The kernel does not refresh the
+    /// mode afterwards, and would run the program with its owner's rights while the old mode is cached.
     pub(in crate::fuse) fn may_end_privileges(&self, caller: Caller, ino: InodeNo) -> bool {
         let known = self.client.cached_attr(ino);
         self.client.taken_for(&caller.without_groups()).uid != 0

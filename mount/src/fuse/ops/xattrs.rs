@@ -48,7 +48,8 @@ impl Dfs {
     ) {
         let ino = self.inode(node);
         let fs = &self.0;
-        // As on file systems without SELinux labels: ls(1) requests the label of every file until it gets EOPNOTSUPP.
+        // As on file systems without SELinux labels: ls(1) requests the label of every file until it gets
+        // EOPNOTSUPP.
         let unsupported = !fs.has_selinux && key.as_bytes() == SELINUX_XATTR;
         let none = if unsupported { Errno::EOPNOTSUPP } else { errno(ErrorCode::ErrorNoData) };
         // Of every file that is listed the kernel wants to know the ACL.

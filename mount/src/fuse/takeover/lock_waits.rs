@@ -1,7 +1,7 @@
 //! Blocked lock requests: the only FUSE requests that stay unanswered across a takeover.
 //!
-//! Both processes hold such a request for a moment, and only one may reply. While the table is frozen, no wait starts
-//! or ends.
+//! Both processes hold such a request for a moment, and only one may reply. While the table is frozen, no
+//! wait starts or ends.
 
 use dfs_proto::takeover::LockWait;
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 struct WaitTable {
-    /// By request number, which is the order of arrival. Bounded by the kernel, which has one request a thread.
+    /// By request number, which is the order of arrival. Bounded by the kernel, which has one request a
+    /// thread.
     waits: BTreeMap<u64, LockWait>,
     frozen: bool,
 }

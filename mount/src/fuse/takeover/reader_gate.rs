@@ -1,8 +1,8 @@
 //! Reader gate: stops the threads that read FUSE requests, while replies can still be sent.
 //!
-//! The FUSE library cannot stop a reader without closing the device. So a reader parks itself at the end of the STATFS
-//! callback, where it holds no unstarted request. The kernel never answers statfs(2) from a cache, so one call for each
-//! reader stops them all. Further requests wait in the kernel's queue.
+//! The FUSE library cannot stop a reader without closing the device. So a reader parks itself at the end of
+//! the STATFS callback, where it holds no unstarted request. The kernel never answers statfs(2) from a cache,
+//! so one call for each reader stops them all. Further requests wait in the kernel's queue.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

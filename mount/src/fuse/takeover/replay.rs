@@ -1,8 +1,8 @@
 //! Request replay: starts the FUSE library on a connection that another process has initialized.
 //!
-//! The library expects FUSE_INIT first, and passes on interrupts only for requests that it has read itself. So it starts
-//! on a socket, from which it reads FUSE_INIT and the blocked lock requests again. Then the device replaces the socket
-//! under the same descriptor number. Until then nothing reaches the kernel.
+//! The library expects FUSE_INIT first, and passes on interrupts only for requests that it has read itself.
+//! So it starts on a socket, from which it reads FUSE_INIT and the blocked lock requests again. Then the
+//! device replaces the socket under the same descriptor number. Until then nothing reaches the kernel.
 
 use super::reader_gate::READERS;
 use crate::fuse::convert::{kernel_lock_end, lock_number};
@@ -59,7 +59,8 @@ impl Replay {
         fs.0.readers.close();
         let (socket, session_end) = UnixDatagram::pair()?;
         socket.set_write_timeout(Some(TIMEOUT))?;
-        // Capabilities cannot be added to a live connection, so those that the old process did not enable are hidden.
+        // Capabilities cannot be added to a live connection, so those that the old process did not enable are
+        // hidden.
         let offered = connection.offered & !(wanted & !connection.enabled) | InitFlags::FUSE_INIT_EXT.bits();
         let init = [connection.major, connection.minor, u32::MAX, offered as u32, (offered >> 32) as u32];
         socket.send(&request(INIT, MADE_UP, 0, &init.map(u32::to_ne_bytes).concat()))?;
@@ -90,13 +91,14 @@ impl Replay {
     /// # Errors
     /// As dup3(2), which needs no resources here.
     pub fn finish(self, fs: &MountState, mut device: &File) -> io::Result<()> {
-        // SAFETY: both descriptors are open: the session owns the second and cannot end while its readers are parked.
+        // SAFETY: both descriptors are open: the session owns the second and cannot end while its readers are
+        // parked.
         if unsafe { libc::dup3(device.as_raw_fd(), self.session_fd, libc::O_CLOEXEC) } < 0 {
             return Err(io::Error::last_os_error());
         }
         for wait in &self.lock_waits {
-            // The old process may have read the request's only FUSE_INTERRUPT. EAGAIN makes the kernel send it again, and
-            // fails with EINVAL if there was none (`queue_interrupt` in fs/fuse/dev.c).
+            // The old process may have read the request's only FUSE_INTERRUPT. EAGAIN makes the kernel send
+            // it again, and fails with EINVAL if there was none (`queue_interrupt` in fs/fuse/dev.c).
             let length = OUT_HEADER.to_ne_bytes();
             let errno = (-libc::EAGAIN).to_ne_bytes();
             let again = [&length[..], &errno, &(wait.unique | INT_REQ_BIT).to_ne_bytes()].concat();

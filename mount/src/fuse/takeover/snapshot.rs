@@ -1,4 +1,5 @@
-//! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new one.
+//! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new
+//! one.
 
 use crate::fuse::ops::close_state::{CloseError, LockOwners};
 use crate::fuse::ops::direct_io::FailedDirectWrite;
@@ -16,8 +17,8 @@ use std::time::Duration;
 const IDLE_REFERENCES: usize = 2;
 
 impl MountState {
-    /// Suspends the mount and its client, and returns their snapshot. All readers must be parked. To undo it, call
-    /// [`dfs_client::Client::resume`] and [`MountState::unpause`].
+    /// Suspends the mount and its client, and returns their snapshot. All readers must be parked. To undo it,
+    /// call [`dfs_client::Client::resume`] and [`MountState::unpause`].
     ///
     /// # Errors
     /// What the mount is busy with. It is then unchanged.

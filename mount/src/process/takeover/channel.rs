@@ -1,4 +1,5 @@
-//! The takeover codec: versioned frames, with file descriptors, over a Unix stream socket (`docs/formats/takeover.md`).
+//! The takeover codec: versioned frames, with file descriptors, over a Unix stream socket
+//! (`docs/formats/takeover.md`).
 
 use bytes::Bytes;
 use dfs_proto::takeover::Frame;
@@ -79,7 +80,8 @@ impl Channel {
         }
     }
 
-    /// Receives the last frame. From then on the peer's sends fail, so both sides agree on whether it was sent in time.
+    /// Receives the last frame. From then on the peer's sends fail, so both sides agree on whether it was
+    /// sent in time.
     pub fn receive_last(&self, deadline: Instant) -> io::Result<Body> {
         let arrived = loop {
             self.0.set_read_timeout(Some(time_left(deadline)))?;
@@ -105,7 +107,8 @@ impl Channel {
                     filled += message.bytes;
                     for control in message.cmsgs()? {
                         let ControlMessageOwned::ScmRights(received) = control else { continue };
-                        // SAFETY: the kernel has just installed these descriptors, so they have no other owner.
+                        // SAFETY: the kernel has just installed these descriptors, so they have no other
+                        // owner.
                         descriptors
                             .extend(received.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                     }
@@ -145,7 +148,8 @@ fn check_length(length: usize) -> io::Result<usize> {
     Ok(length)
 }
 
-/// Never zero: that would disable the socket's timeout, and data that has arrived must be read even after the deadline.
+/// Never zero: that would disable the socket's timeout, and data that has arrived must be read even after the
+/// deadline.
 fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_micros(1))
 }

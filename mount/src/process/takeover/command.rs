@@ -1,4 +1,5 @@
-//! The `--takeover` command: asks the process of a mount to replace itself with this program, and reports the outcome.
+//! The `--takeover` command: asks the process of a mount to replace itself with this program, and reports the
+//! outcome.
 
 use super::channel::{Channel, after, encode_path, unexpected};
 use super::control_socket;

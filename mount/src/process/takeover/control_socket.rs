@@ -1,7 +1,8 @@
 //! The control socket, on which the process of a mount accepts takeover requests.
 //!
-//! It is named after the mount's device number, in a directory that only the mount's owner can enter. An abstract socket
-//! would not do: any user could take its name, and root in a container that shares the host's network could connect.
+//! It is named after the mount's device number, in a directory that only the mount's owner can enter. An
+//! abstract socket would not do: any user could take its name, and root in a container that shares the host's
+//! network could connect.
 
 use super::channel::Channel;
 use crate::process::mountpoint::Mount;

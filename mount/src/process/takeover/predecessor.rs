@@ -1,8 +1,9 @@
-//! The old process's side of a takeover: starts the new process, pauses the mount, and hands over its snapshot.
+//! The old process's side of a takeover: starts the new process, pauses the mount, and hands over its
+//! snapshot.
 //!
-//! The new process is a child, so it inherits the user, the namespaces, the cgroup, the environment and the standard
-//! streams. It touches neither the kernel nor the session before the commit point. Any failure before that only ends the
-//! pause.
+//! The new process is a child, so it inherits the user, the namespaces, the cgroup, the environment and the
+//! standard streams. It touches neither the kernel nor the session before the commit point. Any failure
+//! before that only ends the pause.
 
 use super::channel::{Channel, after, decode_path, encode_path, unexpected};
 use super::control_socket::ControlSocket;
@@ -26,7 +27,8 @@ use std::time::{Duration, Instant};
 
 /// How long the command may take to send its request or to read the outcome.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the session may take to reconnect. It has no stream just after another takeover, and during an election.
+/// How long the session may take to reconnect. It has no stream just after another takeover, and during an
+/// election.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the new process may take to start and to try the cluster. The mount is served meanwhile.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -36,8 +38,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const STALE_NAMES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the readers may take to park. One of them serves the mount meanwhile.
 const PARK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a pause waits for work in progress. That work may depend on a request that is not read during the pause, as
-/// an invalidation does that waits for a locked page. So the mount is then served briefly, and paused again.
+/// How long a pause waits for work in progress. That work may depend on a request that is not read during the
+/// pause, as an invalidation does that waits for a locked page. So the mount is then served briefly, and
+/// paused again.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(400);
 /// Short, so that a fast writer cannot refill the write buffer.
 const BETWEEN_PAUSES: Duration = Duration::from_millis(10);
@@ -65,8 +68,9 @@ pub struct Predecessor<'m> {
 }
 
 impl Predecessor<'_> {
-    /// Serves one connection to the control socket. Returns the new process's id if the mount is now its own. This
-    /// process must then exit without dropping anything: a dropped reply would fail a blocked lock request.
+    /// Serves one connection to the control socket. Returns the new process's id if the mount is now its own.
+    /// This process must then exit without dropping anything: a dropped reply would fail a blocked lock
+    /// request.
     pub fn serve(&self, command: Channel) -> Option<u32> {
         match read_request(&command).and_then(|program| self.hand_over(&decode_path(&program))) {
             Ok(pid) => {
@@ -237,7 +241,8 @@ impl Predecessor<'_> {
         }
     }
 
-    /// Names the new process in the pid file and to systemd, which accepts that only from the current main process.
+    /// Names the new process in the pid file and to systemd, which accepts that only from the current main
+    /// process.
     fn announce(&self, pid: u32) {
         if let Some(path) = &self.request.pid_file
             && let Err(error) = PidFile::write(path, pid)

@@ -28,7 +28,8 @@ pub struct Successor<'c> {
     listener: OwnedFd,
 }
 
-/// Takes the mount over from the process at the other end of the standard input, and serves it. Returns the exit status.
+/// Takes the mount over from the process at the other end of the standard input, and serves it. Returns the
+/// exit status.
 ///
 /// # Errors
 /// A failure that the old process could not be told of.
@@ -80,8 +81,8 @@ impl Successor<'_> {
         (self.setup.major, self.setup.minor)
     }
 
-    /// Proves with a trial session that the cluster accepts this program and its settings. Then has the old process pause
-    /// the mount, and returns its snapshot.
+    /// Proves with a trial session that the cluster accepts this program and its settings. Then has the old
+    /// process pause the mount, and returns its snapshot.
     pub fn prepare(&self, runtime: &Runtime, config: &ClientConfig) -> io::Result<MountSnapshot> {
         let config = ClientConfig { connect_timeout: TRIAL_TIMEOUT, ..config.clone() };
         let trial = runtime.block_on(Client::connect(Env::real(), config)).map_err(io::Error::other)?;
@@ -93,7 +94,8 @@ impl Successor<'_> {
         Ok(snapshot)
     }
 
-    /// The commit point. If this succeeds, the old process never serves again. If it fails, this process must not serve.
+    /// The commit point. If this succeeds, the old process never serves again. If it fails, this process must
+    /// not serve.
     pub fn commit(self) -> io::Result<ControlSocket> {
         self.predecessor.send(Body::Serving(Empty {}), after(STEP_TIMEOUT))?;
         let device = self.device_number();

@@ -13,8 +13,8 @@ use range_tokens::RangeTokens;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A use of a chunk: a slice of an inode at a file offset. A session that has the inode open for reading may read
-/// the chunk.
+/// A use of a chunk: a slice of an inode at a file offset. A session that has the inode open for reading may
+/// read the chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkRef {
     pub(crate) chunk: ChunkId,
@@ -68,7 +68,8 @@ impl ChunkLocations {
         }
     }
 
-    /// The chunk's committed length (final, once it is sealed), if it is cached and all of the chunk may be read.
+    /// The chunk's committed length (final, once it is sealed), if it is cached and all of the chunk may be
+    /// read.
     pub(crate) fn length(&self, chunk: ChunkId) -> Option<u64> {
         self.cached(chunk).filter(|access| !access.token.is_empty()).map(|access| access.length)
     }
@@ -82,7 +83,8 @@ impl ChunkLocations {
         (now.saturating_sub(*since) < lifetime && !access.replicas.is_empty()).then(|| Arc::clone(access))
     }
 
-    /// The chunk's location, with a token for `len` bytes at `from`. `fresh`: bypass the cache, because its entry did not work.
+    /// The chunk's location, with a token for `len` bytes at `from`. `fresh`: bypass the cache, because its
+    /// entry did not work.
     ///
     /// # Errors
     /// ErrorNoChunk when the chunk is gone or no longer at this file offset; session errors.
@@ -109,14 +111,16 @@ impl ChunkLocations {
         match chunks.pop().map(Arc::new).and_then(with_token) {
             Some(access) if access.chunk == chunk.get() => Ok(access),
             _ => {
-                // Other cached layouts may still name the chunk (compaction). Each read would first try all replicas in vain.
+                // Other cached layouts may still name the chunk (compaction). Each read would first try all
+                // replicas in vain.
                 self.lock().pop(&chunk);
                 Err(FsError::new(ErrorCode::ErrorNoChunk, format!("chunk {chunk} is gone")))
             }
         }
     }
 
-    /// Fetches the locations of these chunks in batches. A chunk that the master does not know fails when it is read.
+    /// Fetches the locations of these chunks in batches. A chunk that the master does not know fails when it
+    /// is read.
     ///
     /// # Errors
     /// Session errors.

@@ -1,4 +1,5 @@
-//! Range tokens: a restricted identity gets a token for each stretch of its files' bytes, and none for the whole chunk.
+//! Range tokens: a restricted identity gets a token for each stretch of its files' bytes, and none for the
+//! whole chunk.
 
 use bytes::Bytes;
 use dfs_proto::ChunkId;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 /// The most tokens. A reader fetches a dropped one again.
 const TOKENS_MAX: usize = 1 << 18;
-/// How many ranges before an offset are searched. Ranges overlap when the leader has answered for a part of an earlier one.
+/// How many ranges before an offset are searched. Ranges overlap when the leader has answered for a part of
+/// an earlier one.
 const SEARCHED: usize = 64;
 
 /// The tokens and the times of their arrival, by chunk, start and end.

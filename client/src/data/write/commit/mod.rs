@@ -29,15 +29,15 @@ impl Part {
     }
 }
 
-/// Builds the slices for records given oldest first. Where two overlap, the later one wins. Pieces that are adjacent in
-/// both file and chunk are merged. The slices are disjoint and in file order.
+/// Builds the slices for records given oldest first. Where two overlap, the later one wins. Pieces that are
+/// adjacent in both file and chunk are merged. The slices are disjoint and in file order.
 #[must_use]
 pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
     slices_in(records, |_| false)
 }
 
-/// Whether an encrypted record continues the envelope of the one before. A record that goes into the read cache never does: the cache
-/// addresses it by its own chunk offset.
+/// Whether an encrypted record continues the envelope of the one before. A record that goes into the read
+/// cache never does: the cache addresses it by its own chunk offset.
 fn continues_envelope(before: &Record, record: &Record) -> bool {
     before.len().is_multiple_of(UNIT)
         && record.bytes.len() > KEEP_MAX

@@ -1,16 +1,16 @@
-//! Prepared commits: the commit is sent in parallel with its data, so that an fsync of a small write waits for the
-//! daemons' disks and the masters' logs at the same time.
+//! Prepared commits: the commit is sent in parallel with its data, so that an fsync of a small write waits
+//! for the daemons' disks and the masters' logs at the same time.
 //!
-//! This costs an extra commit, so the client does it only while no other file's data is in flight, as for fan-out
-//! (`fan_out.rs`). The master's half is in `master/src/state/ops/data/prepared.rs`.
+//! This costs an extra commit, so the client does it only while no other file's data is in flight, as for
+//! fan-out (`fan_out.rs`). The master's half is in `master/src/state/ops/data/prepared.rs`.
 //!
 //! ```text
 //!   append + sync ─▶ every replica ─┐
 //!   Commit{prepare} ─▶ masters ─────┴─▶ fsync returns      next commit, or 20 ms later: Commit{confirms}
 //! ```
 //!
-//! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the lease
-//! is not returned.
+//! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the
+//! lease is not returned.
 
 use crate::data::write::PoolKey;
 use crate::data::write::RunNo;
@@ -112,8 +112,8 @@ impl<P: PoolKey> Inode<P> {
         prepared.or_else(|| self.oldest_uncommitted())
     }
 
-    /// How many of the oldest records can go in a prepared commit. That is all awaited records, if they are being
-    /// fanned out to one chunk and every waiter needs only durability. Otherwise it is 0.
+    /// How many of the oldest records can go in a prepared commit. That is all awaited records, if they are
+    /// being fanned out to one chunk and every waiter needs only durability. Otherwise it is 0.
     #[must_use]
     pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk<P>>) -> usize {
         let only_synced = self.waiters.iter().all(|(_, waiter)| matches!(waiter, Waiter::Sync(_)));
@@ -130,7 +130,8 @@ impl<P: PoolKey> Inode<P> {
         if count <= COMMIT_RECORDS && self.sent.iter().take(count).all(goes) { count } else { 0 }
     }
 
-    /// Updates the prepared commits after a chunk is synced up to `synced` on every replica. True: one became durable.
+    /// Updates the prepared commits after a chunk is synced up to `synced` on every replica. True: one became
+    /// durable.
     pub(in crate::data::write) fn synced(&mut self, chunk: ChunkId, synced: u64) -> bool {
         let committing = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut());
         let mut more = false;
@@ -166,9 +167,9 @@ impl<P: PoolKey> Inode<P> {
 }
 
 impl<P: PoolKey> Core<P> {
-    /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it already is.
-    /// `plain`: the file's size at the masters, if it has no holes and no other client can see it until this one allows
-    /// it. None: use no prepared commit.
+    /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it
+    /// already is. `plain`: the file's size at the masters, if it has no holes and no other client can see it
+    /// until this one allows it. None: use no prepared commit.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -179,8 +180,8 @@ impl<P: PoolKey> Core<P> {
         self.sync_with_others(ino, plain, now)
     }
 
-    /// The same for a sync of all files. An error that a write has already returned is left for a sync or close of the
-    /// file itself.
+    /// The same for a sync of all files. An error that a write has already returned is left for a sync or
+    /// close of the file itself.
     ///
     /// # Errors
     /// An earlier unreported error of the inode, once.
@@ -267,8 +268,8 @@ impl<P: PoolKey> Core<P> {
         self.send_again(ino, again, now);
     }
 
-    /// Handles a new session. Sealing decides the old session's prepared commits, and applies those whose data is on
-    /// every replica.
+    /// Handles a new session. Sealing decides the old session's prepared commits, and applies those whose
+    /// data is on every replica.
     pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
         self.session = session;
         let old =

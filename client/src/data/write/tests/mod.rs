@@ -1,4 +1,5 @@
-//! The core against a model cluster: whatever fails and however events interleave, flushed bytes are committed.
+//! The core against a model cluster: whatever fails and however events interleave, flushed bytes are
+//! committed.
 
 mod world;
 

@@ -72,8 +72,8 @@ pub struct World {
     /// The data that must be committed when each flush returns.
     pub flushes: HashMap<Waiter, (InodeNo, Vec<u8>)>,
     pub lost: Vec<FsError>,
-    /// Each file's mtime at the master, and its expected mtime once everything is committed. In seconds; positive if a
-    /// write set it.
+    /// Each file's mtime at the master, and its expected mtime once everything is committed. In seconds;
+    /// positive if a write set it.
     pub times: HashMap<InodeNo, i64>,
     pub due_times: HashMap<InodeNo, i64>,
     pub next_time: i64,
@@ -235,7 +235,8 @@ impl World {
         }
     }
 
-    /// How long a chunk may grow before the disks are full. Abandoned chunks are truncated to their committed length.
+    /// How long a chunk may grow before the disks are full. Abandoned chunks are truncated to their committed
+    /// length.
     pub fn left_for(&self, id: u64) -> u64 {
         let Some(disk) = self.disk else { return u64::MAX };
         let length = |chunk: &ModelChunk| {
@@ -431,7 +432,8 @@ impl World {
                 self.make(ino, &commit.slices);
             }
             let file = self.committed.entry(ino).or_default();
-            // Some responses time out, but only harmless ones: for other commits the waiters would get an error.
+            // Some responses time out, but only harmless ones: for other commits the waiters would get an
+            // error.
             self.answers += 1;
             if self.forgets && self.answers.is_multiple_of(5) && harmless {
                 Err(ErrorCode::ErrorTimedOut.into())

@@ -11,8 +11,8 @@ use std::time::Duration;
 pub(super) const FEW_INODES: usize = 8;
 
 impl LeaseTable {
-    /// Registers a claim, and returns true if it passes at once. A query that passes at once has already ended.
-    /// A claim that has to wait appears later in [`super::Actions::passed`].
+    /// Registers a claim, and returns true if it passes at once. A query that passes at once has already
+    /// ended. A claim that has to wait appears later in [`super::Actions::passed`].
     pub fn claim(
         &mut self,
         session: SessionId,
@@ -37,8 +37,8 @@ impl LeaseTable {
         (id, passed)
     }
 
-    /// Ends a claim: its change was applied or never will be, its query was answered, or its wait was cancelled. Does nothing if
-    /// the claim has already ended.
+    /// Ends a claim: its change was applied or never will be, its query was answered, or its wait was
+    /// cancelled. Does nothing if the claim has already ended.
     pub fn end(&mut self, id: ClaimId, now: Duration) {
         let passed = !self.waiting.contains(&id);
         let Some(claim) = self.remove(id) else { return };
@@ -116,8 +116,9 @@ impl LeaseTable {
         is_clear
     }
 
-    /// Whether a claim still waits after an event on `ino`. Leases come back in about the order of their recalls, so the search for a
-    /// conflict begins at that inode. A claim on many inodes would otherwise take quadratic time.
+    /// Whether a claim still waits after an event on `ino`. Leases come back in about the order of their
+    /// recalls, so the search for a conflict begins at that inode. A claim on many inodes would otherwise
+    /// take quadratic time.
     fn still_waits(&mut self, id: ClaimId, ino: InodeNo, now: Duration) -> bool {
         let Some(claim) = self.claims.get(&id).filter(|claim| claim.inos.len() > FEW_INODES) else {
             return false;

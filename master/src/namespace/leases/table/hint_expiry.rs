@@ -1,7 +1,7 @@
 //! Lease hint expiry: finds hints for buckets in which the session no longer holds such a lease.
 //!
-//! Without it, a session that has touched many files would block nearly every inode after an election, until it reclaims or
-//! expires.
+//! Without it, a session that has touched many files would block nearly every inode after an election, until
+//! it reclaims or expires.
 //!
 //! ```text
 //!                           nothing is held there             a lease is wanted there
@@ -9,13 +9,14 @@
 //!  the log has:       noted ──────────────────────────▶ forgotten ───────────────────▶ noted ───┘
 //! ```
 //!
-//! The log's hints always cover the leases. The leader drops a hint before the log does, and grants no lease in the bucket until
-//! a later command has logged the hint again. `hint_writer.rs` has one such command in flight at a time.
+//! The log's hints always cover the leases. The leader drops a hint before the log does, and grants no lease
+//! in the bucket until a later command has logged the hint again. `hint_writer.rs` has one such command in
+//! flight at a time.
 //!
-//! Only inodes that a session creates under its reserved numbers are leased without a check of the hints. The log keeps a
-//! bucket's hints while the session has a number left in it (`state/ops/session.rs`). While a session's hints are being removed,
-//! its creates wait (`grant_for_create` in `namespace/mutations/mod.rs`). Otherwise it could use a bucket's last number between the scan and
-//! the command, and lose the hint.
+//! Only inodes that a session creates under its reserved numbers are leased without a check of the hints. The
+//! log keeps a bucket's hints while the session has a number left in it (`state/ops/session.rs`). While a
+//! session's hints are being removed, its creates wait (`grant_for_create` in `namespace/mutations/mod.rs`).
+//! Otherwise it could use a bucket's last number between the scan and the command, and lose the hint.
 
 use super::{Kind, LeaseHints, LeaseTable, SEALING};
 use crate::state::lease_hints::bucket_of;
@@ -59,8 +60,9 @@ impl LeaseHints {
 }
 
 impl LeaseTable {
-    /// Scans at most `most` more leases. Returns hints of one session that the log must now remove; no lease is granted in their
-    /// buckets until [`LeaseTable::noted`]. None: all sessions have been scanned, and the next call starts over.
+    /// Scans at most `most` more leases. Returns hints of one session that the log must now remove; no lease
+    /// is granted in their buckets until [`LeaseTable::noted`]. None: all sessions have been scanned, and the
+    /// next call starts over.
     #[must_use]
     pub fn take_unused(&mut self, most: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         let before = self.look.take();

@@ -1,7 +1,7 @@
 //! Lease hints in the lease table: the buckets in which the log allows a session to hold leases.
 //!
-//! After an election the hints are all that the leader knows until the session reclaims. So a lease is granted only where the log
-//! has a hint for it. `unused_hints.rs` removes hints that cover no lease.
+//! After an election the hints are all that the leader knows until the session reclaims. So a lease is
+//! granted only where the log has a hint for it. `unused_hints.rs` removes hints that cover no lease.
 
 use super::{Kind, LeaseTable, What};
 use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_group, bucket_of};
@@ -76,8 +76,8 @@ impl LeaseTable {
         false
     }
 
-    /// Rechecks only the claims that a session's hints may have blocked: after an election thousands of sessions return while
-    /// thousands of claims wait.
+    /// Rechecks only the claims that a session's hints may have blocked: after an election thousands of
+    /// sessions return while thousands of claims wait.
     pub(super) fn settle_noted(&mut self, notes: &LeaseHints, now: Duration) {
         let noted = |ino: &InodeNo| {
             let bucket = bucket_of(*ino);

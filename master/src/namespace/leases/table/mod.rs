@@ -1,8 +1,8 @@
 //! The lease table: which session may cache which inode, and how other operations get past the holders.
 //!
-//! A read *lease* lets a session answer from its cache of an inode. A write lease also lets it buffer its writes for a while. Any
-//! other use of the inode makes a *claim*. A claim passes when no lease of another session conflicts with it; conflicting leases
-//! are recalled.
+//! A read *lease* lets a session answer from its cache of an inode. A write lease also lets it buffer its
+//! writes for a while. Any other use of the inode makes a *claim*. A claim passes when no lease of another
+//! session conflicts with it; conflicting leases are recalled.
 //!
 //! | claim | passes when others hold | while it waits or lasts, others get |
 //! |---|---|---|
@@ -18,18 +18,21 @@
 //!                          └── claimed meanwhile: recalled as soon as it is sent ──┘            or less
 //! ```
 //!
-//! Claims on one inode pass in order of arrival, with these exceptions. `Change` and `Names` pass together, as do several
-//! `Take(Read)`, and all claims of one session. `See` waits for no claim, and only `Take(Write)` waits for it.
+//! Claims on one inode pass in order of arrival, with these exceptions. `Change` and `Names` pass together,
+//! as do several `Take(Read)`, and all claims of one session. `See` waits for no claim, and only
+//! `Take(Write)` waits for it.
 //!
-//! No claim waits for a later one. A lease holder never waits for the claims that recall its lease, since the flush before the
-//! return is a `Change` too. So claims cannot deadlock. Nor do they starve: a query that waited for one writer is answered before
-//! the next writer begins, and that writer waits only for the queries that arrived during the first one's lease.
+//! No claim waits for a later one. A lease holder never waits for the claims that recall its lease, since the
+//! flush before the return is a `Change` too. So claims cannot deadlock. Nor do they starve: a query that
+//! waited for one writer is answered before the next writer begins, and that writer waits only for the
+//! queries that arrived during the first one's lease.
 //!
-//! A response may be cached only if the inode has not changed since it was read. The caller takes [`LeaseTable::clock`] before it
-//! reads the state, and [`LeaseTable::grant`] refuses if a change of the inode has ended since or is in progress.
+//! A response may be cached only if the inode has not changed since it was read. The caller takes
+//! [`LeaseTable::clock`] before it reads the state, and [`LeaseTable::grant`] refuses if a change of the
+//! inode has ended since or is in progress.
 //!
-//! After an election only the holders know their leases. A session that has not reclaimed yet blocks every claim on the inodes
-//! that its lease hints cover ([`crate::state::lease_hints`]), and no other.
+//! After an election only the holders know their leases. A session that has not reclaimed yet blocks every
+//! claim on the inodes that its lease hints cover ([`crate::state::lease_hints`]), and no other.
 
 mod claims;
 mod hint_expiry;
@@ -50,7 +53,8 @@ pub use hints::LeaseHints;
 const STAMPS: usize = 4096;
 /// Above nine tenths of the limit, a tenth of all leases is recalled.
 const CROWDED: (usize, usize) = (9, 10);
-/// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size` computes.
+/// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size`
+/// computes.
 pub const BYTES_PER_LEASE: usize = 160;
 
 /// A pseudo-session that holds write leases on inodes that are hidden until a seal decides their contents.
@@ -144,7 +148,8 @@ pub struct Recall {
 /// The consequences of events, which the caller carries out in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Actions {
-    /// Claims that have passed. A `Take` has ended and holds its lease, to be sent with the response; other claims last.
+    /// Claims that have passed. A `Take` has ended and holds its lease, to be sent with the response; other
+    /// claims last.
     pub passed: Vec<ClaimId>,
     pub recalls: Vec<Recall>,
     /// Hints that the log must record before leases in their buckets can be granted.
@@ -206,7 +211,8 @@ pub struct LeaseTable {
     nodes: HashMap<InodeNo, Node>,
     holders: BTreeMap<SessionId, Holder>,
     claims: BTreeMap<ClaimId, Claim>,
-    /// The claims that have not passed. They are few, even while a lone client has thousands of changes in flight.
+    /// The claims that have not passed. They are few, even while a lone client has thousands of changes in
+    /// flight.
     waiting: BTreeSet<ClaimId>,
     recalled: BTreeMap<(SessionId, InodeNo), Recalled>,
     /// Sessions from before the election that have not reclaimed their leases.
@@ -225,7 +231,8 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// An empty table that grants at most `limit` leases at a time. `unclaimed`: the sessions from before the election.
+    /// An empty table that grants at most `limit` leases at a time. `unclaimed`: the sessions from before the
+    /// election.
     #[must_use]
     pub fn new(limit: usize, unclaimed: impl IntoIterator<Item = (SessionId, LeaseHints)>) -> Self {
         let no_grace = defect::has(Defect::NoGrace);
@@ -268,7 +275,8 @@ impl LeaseTable {
         (lease.kind == Kind::Write).then_some(lease.session)
     }
 
-    /// Whether an inode is hidden until a seal decides its contents, which takes as long as chunk daemons are away.
+    /// Whether an inode is hidden until a seal decides its contents, which takes as long as chunk daemons are
+    /// away.
     #[must_use]
     pub fn awaits_sealing(&self, ino: InodeNo) -> bool {
         self.writer(ino) == Some(SEALING)
@@ -309,14 +317,15 @@ impl LeaseTable {
         self.total
     }
 
-    /// Whether the table is too full for a new lease on this inode, even for a `Take`, which may exceed the limit by a tenth.
+    /// Whether the table is too full for a new lease on this inode, even for a `Take`, which may exceed the
+    /// limit by a tenth.
     #[must_use]
     pub fn is_full(&self, session: SessionId, ino: InodeNo) -> bool {
         self.total >= self.limit + self.limit / CROWDED.1 && self.held(session, ino).is_none()
     }
 
-    /// When the table is nearly full: how many leases each session must return, in proportion to its count, so that every session
-    /// can still get some.
+    /// When the table is nearly full: how many leases each session must return, in proportion to its count,
+    /// so that every session can still get some.
     #[must_use]
     pub fn surplus(&self) -> Vec<(SessionId, usize)> {
         if self.total <= self.limit / CROWDED.1 * CROWDED.0 {
@@ -328,8 +337,8 @@ impl LeaseTable {
 
     // ---- sessions ----
 
-    /// Registers a session that takes leases, or reclaims its leases after a lost stream or an election. Leases that it does not
-    /// list end. Leases that it lists without right are recalled.
+    /// Registers a session that takes leases, or reclaims its leases after a lost stream or an election.
+    /// Leases that it does not list end. Leases that it lists without right are recalled.
     pub fn assert_session(
         &mut self,
         session: SessionId,
@@ -370,7 +379,8 @@ impl LeaseTable {
         }
     }
 
-    /// Repeats a pending recall after the holder has reclaimed `kind`, unless that already satisfies the recall.
+    /// Repeats a pending recall after the holder has reclaimed `kind`, unless that already satisfies the
+    /// recall.
     fn recall_again(&mut self, session: SessionId, ino: InodeNo, kind: Kind, now: Duration) {
         let Some(recalled) = self.recalled.get_mut(&(session, ino)) else { return };
         if recalled.keep >= Some(kind) {
@@ -382,8 +392,8 @@ impl LeaseTable {
         self.actions.recalls.push(recall);
     }
 
-    /// Ends the leases and waiting claims of a session that has ended or takes no leases. Changes that have passed last until
-    /// they end, because they may still be applied.
+    /// Ends the leases and waiting claims of a session that has ended or takes no leases. Changes that have
+    /// passed last until they end, because they may still be applied.
     pub fn end_session(&mut self, session: SessionId, now: Duration) {
         self.end_waiting(session, now);
         let inos = self.holders.remove(&session).map(|holder| holder.inos).unwrap_or_default();
@@ -398,7 +408,8 @@ impl LeaseTable {
         }
     }
 
-    /// Hides inodes until [`LeaseTable::decided`], because an ending or ended session has prepared commits for them.
+    /// Hides inodes until [`LeaseTable::decided`], because an ending or ended session has prepared commits
+    /// for them.
     pub fn undecided(&mut self, inos: &[InodeNo]) {
         self.holders.entry(SEALING).or_default();
         for ino in inos {
@@ -451,8 +462,8 @@ impl LeaseTable {
         changed > since.0
     }
 
-    /// Sessions that have made no progress on a recall since `before`. A session whose change of the inode is on its way into the
-    /// log counts as making progress, however long the log takes.
+    /// Sessions that have made no progress on a recall since `before`. A session whose change of the inode is
+    /// on its way into the log counts as making progress, however long the log takes.
     #[must_use]
     pub fn overdue(&self, before: Duration) -> BTreeSet<SessionId> {
         self.stalled_recalls(before).into_iter().map(|(session, ..)| session).collect()
@@ -472,7 +483,8 @@ impl LeaseTable {
         node.claims.iter().any(|id| passed(id) && self.claims.get(id).is_some_and(is_its_change))
     }
 
-    /// Ends leases that were recalled before `before` and never sent to their holders: the responses that carried them are lost.
+    /// Ends leases that were recalled before `before` and never sent to their holders: the responses that
+    /// carried them are lost.
     pub fn end_undelivered(&mut self, before: Duration, now: Duration) {
         let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before).map(|(of, _)| *of);
         for (session, ino) in late.collect::<Vec<_>>() {
@@ -482,7 +494,8 @@ impl LeaseTable {
         }
     }
 
-    /// Records progress on a recall: the holder is committing its buffered writes to the inode, or has changed it.
+    /// Records progress on a recall: the holder is committing its buffered writes to the inode, or has
+    /// changed it.
     pub fn progress(&mut self, session: SessionId, ino: InodeNo, now: Duration) {
         if let Some(recalled) = self.recalled.get_mut(&(session, ino)) {
             recalled.since = now;
@@ -491,8 +504,9 @@ impl LeaseTable {
 
     // ---- leases ----
 
-    /// Grants a lease if nothing conflicts and no other session has changed the inode since `seen`. The caller sends it with the
-    /// response that it read then. False: the response must not be cached, or the session holds the lease already.
+    /// Grants a lease if nothing conflicts and no other session has changed the inode since `seen`. The
+    /// caller sends it with the response that it read then. False: the response must not be cached, or the
+    /// session holds the lease already.
     #[must_use]
     pub fn grant(&mut self, session: SessionId, ino: InodeNo, kind: Kind, seen: Clock) -> bool {
         if !self.holders.contains_key(&session) || self.recalled.contains_key(&(session, ino)) {
@@ -513,8 +527,8 @@ impl LeaseTable {
         true
     }
 
-    /// Grants the write lease on an inode that a session is about to create under a reserved number. No other session can know of
-    /// the inode yet.
+    /// Grants the write lease on an inode that a session is about to create under a reserved number. No other
+    /// session can know of the inode yet.
     pub fn grant_for_create(&mut self, session: SessionId, ino: InodeNo) {
         let known = self.nodes.get(&ino).is_some_and(|node| !node.leases.is_empty());
         if self.holders.contains_key(&session) && !known {
@@ -523,8 +537,8 @@ impl LeaseTable {
         }
     }
 
-    /// Marks grants as sent, just before their responses go out. Returns the grant number and the leases that still hold: those
-    /// that ended meanwhile are left out.
+    /// Marks grants as sent, just before their responses go out. Returns the grant number and the leases that
+    /// still hold: those that ended meanwhile are left out.
     pub fn sent(&mut self, session: SessionId, inos: &[InodeNo]) -> (u64, Vec<(InodeNo, Kind)>) {
         let number = self.next_grant;
         self.next_grant += 1;
@@ -543,7 +557,8 @@ impl LeaseTable {
         (number, grants)
     }
 
-    /// Ends a lease without a recall. Both sides know that it has ended: the inode lost its last name and is not open.
+    /// Ends a lease without a recall. Both sides know that it has ended: the inode lost its last name and is
+    /// not open.
     pub fn forget(&mut self, session: SessionId, ino: InodeNo, now: Duration) {
         if self.lease(session, ino).is_some() {
             self.end_lease(session, ino);
@@ -558,8 +573,8 @@ impl LeaseTable {
         }
     }
 
-    /// Handles the return of the lease with this grant number, down to `keep`. A later grant that the session has not seen yet is
-    /// unaffected.
+    /// Handles the return of the lease with this grant number, down to `keep`. A later grant that the session
+    /// has not seen yet is unaffected.
     pub fn returned(
         &mut self,
         session: SessionId,
@@ -585,8 +600,8 @@ impl LeaseTable {
         self.settle(ino, now);
     }
 
-    /// Records that a session is flushing before it returns a recalled lease. Sessions that flush one inode do not wait for each
-    /// other: they cache nothing that another's commit could make stale.
+    /// Records that a session is flushing before it returns a recalled lease. Sessions that flush one inode
+    /// do not wait for each other: they cache nothing that another's commit could make stale.
     pub fn flushing(&mut self, session: SessionId, ino: InodeNo, grant: u64, now: Duration) {
         let Some(lease) = lease_mut(&mut self.nodes, session, ino) else { return };
         if lease.grant == grant && lease.sent.is_some() {
@@ -601,12 +616,14 @@ impl LeaseTable {
             && self.others_allow(session, ino, kind, |_| true)
     }
 
-    /// Whether a session may have been given a lease before the election: nothing in this term contradicts it.
+    /// Whether a session may have been given a lease before the election: nothing in this term contradicts
+    /// it.
     fn is_assertable(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
         self.others_allow(session, ino, kind, |claim| !self.waiting.contains(claim))
     }
 
-    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims that `counts` selects.
+    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims that
+    /// `counts` selects.
     fn others_allow(
         &self,
         session: SessionId,

@@ -392,8 +392,8 @@ fn a_running_query_does_not_cost_a_reader_its_lease_after_an_election() {
     assert!(!leases.claim(c, What::Change, vec![ino], NOW).1, "somebody caches it");
 }
 
-/// What a lease costs, with one holder an inode: the hash table grows by doubling and is at least 7/16 full, the set of a
-/// session's inodes at least half, and an allocation takes 16 bytes more at most.
+/// What a lease costs, with one holder an inode: the hash table grows by doubling and is at least 7/16 full,
+/// the set of a session's inodes at least half, and an allocation takes 16 bytes more at most.
 #[test]
 fn size() {
     let node = size_of::<(InodeNo, Node)>() + 1;
@@ -768,7 +768,8 @@ proptest! {
     }
 }
 
-/// Every order of a few steps, without crashes: every state that is reached is checked and brought to its end.
+/// Every order of a few steps, without crashes: every state that is reached is checked and brought to its
+/// end.
 #[test]
 fn every_short_interleaving_of_three_clients_and_two_inodes() {
     let mut all = Vec::new();

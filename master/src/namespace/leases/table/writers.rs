@@ -19,7 +19,8 @@ impl LeaseTable {
         self.holders.iter().filter(|(_, holder)| !holder.notes.write.is_empty()).map(|(session, _)| *session)
     }
 
-    /// Whether no change has ended since then, none is in progress besides the caller's `own_claims`, and no seal will make one.
+    /// Whether no change has ended since then, none is in progress besides the caller's `own_claims`, and no
+    /// seal will make one.
     #[must_use]
     pub fn is_idle_since(&self, since: Clock, own_claims: usize) -> bool {
         self.clock() == since && self.claims.len() == own_claims && self.count(SEALING) == 0

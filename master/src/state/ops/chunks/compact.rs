@@ -1,13 +1,15 @@
-//! Compaction commands: move the extents of sparse chunks, and the slices that use them, into a chunk made of their copies.
+//! Compaction commands: move the extents of sparse chunks, and the slices that use them, into a chunk made of
+//! their copies.
 //!
 //! ```text
 //!   ReserveChunk ──▶ daemons make the chunk, every replica on its disk ──▶ Relocate(new) ──▶ Relocate … ──▶ old chunk idle
 //!                └──▶ it fails, or another master leads ──▶ ReleaseChunks ──▶ what was made is deleted
 //! ```
 //!
-//! A file's content does not change, so neither does its inode or its version. Cached slices stay valid while the old chunk
-//! exists, and a client that finds it gone fetches the slices again. An extent that lost its last user since the copy is skipped.
-//! Extents of a sealed chunk never change or reappear, so it suffices to check that the extent exists.
+//! A file's content does not change, so neither does its inode or its version. Cached slices stay valid while
+//! the old chunk exists, and a client that finds it gone fetches the slices again. An extent that lost its
+//! last user since the copy is skipped. Extents of a sealed chunk never change or reappear, so it suffices to
+//! check that the extent exists.
 
 use super::lifecycle::{check_nodes, existing};
 use crate::state::context::ApplyContext;
@@ -120,7 +122,8 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
         nodes: new.nodes.clone(),
         live: 0,
         capacity: new.length,
-        // The sources' replication factors may have changed since the rewrite began, so each moved extent raises this one.
+        // The sources' replication factors may have changed since the rewrite began, so each moved extent
+        // raises this one.
         wanted_replicas: if s.tracks_replication { 1 } else { new.replicas },
         joined: 0,
         data_key: new.data_key,

@@ -1,4 +1,5 @@
-//! The defragmentation command: replaces adjacent slices of a file with one slice of a chunk made of their copies.
+//! The defragmentation command: replaces adjacent slices of a file with one slice of a chunk made of their
+//! copies.
 //!
 //! ```text
 //!   file   |-A-|-B-|-C-|-D-|            |------ E ------|
@@ -6,8 +7,9 @@
 //!   chunks   many extents, anywhere      one extent of a sealed chunk
 //! ```
 //!
-//! As in compaction (`compact.rs`), neither the content nor the inode changes. The command lists the copied slices. If one of
-//! them differs, the file was written, truncated or moved since, and that run stays as it is.
+//! As in compaction (`compact.rs`), neither the content nor the inode changes. The command lists the copied
+//! slices. If one of them differs, the file was written, truncated or moved since, and that run stays as it
+//! is.
 
 use super::compact::{open_target, place_in, put_target};
 use crate::state::context::ApplyContext;

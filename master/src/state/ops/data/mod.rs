@@ -1,4 +1,5 @@
-//! File data operations: commit, truncate, fallocate and copy_file_range. All of them change only the slice map.
+//! File data operations: commit, truncate, fallocate and copy_file_range. All of them change only the slice
+//! map.
 
 pub(crate) mod prepared;
 pub(crate) mod replication_factor;
@@ -86,8 +87,8 @@ fn check(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitS
     Ok(())
 }
 
-/// Enforces a file's own `min_replicas` where the chunk was allocated without it: by an older client, or before it was set. The client
-/// sends the bytes again, to a new chunk.
+/// Enforces a file's own `min_replicas` where the chunk was allocated without it: by an older client, or
+/// before it was set. The client sends the bytes again, to a new chunk.
 fn check_quorum(s: &ApplyContext<'_>, inode: &Inode, slice: &CommitSlice) -> OpResult<()> {
     let copies = chunk_of(s, slice)?.nodes.len();
     let required = |registered| {
@@ -144,7 +145,8 @@ fn past_or_now(s: &ApplyContext<'_>, time: Option<Timestamp>) -> Timestamp {
     past(time, s.now).unwrap_or(s.now)
 }
 
-/// Marks the inode as changed at `at`: programs saw the change when they wrote, not when the client committed.
+/// Marks the inode as changed at `at`: programs saw the change when they wrote, not when the client
+/// committed.
 pub fn done(s: &ApplyContext<'_>, inode: &mut Inode, at: Option<Timestamp>) {
     let done = past_or_now(s, at);
     let before = inode.attr.ctime.unwrap_or_default();
@@ -221,8 +223,8 @@ pub fn resize(s: &mut ApplyContext<'_>, inode: &mut Inode, size: u64) -> OpResul
     if size > FILE_SIZE_MAX {
         return Err(ErrorCode::ErrorFileTooBig.into());
     }
-    // Stop at the size: beyond it are only rows that earlier steps deleted, and scanning past those is slow. A corrupt file may
-    // have slices there, which entries of older versions removed too.
+    // Stop at the size: beyond it are only rows that earlier steps deleted, and scanning past those is slow.
+    // A corrupt file may have slices there, which entries of older versions removed too.
     let end = if s.takes_steps { inode.attr.size } else { u64::MAX };
     slices::cut(s, inode, ByteOffset(size), ByteOffset(end))?;
     if size <= inode.attr.size {
@@ -271,8 +273,8 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     Ok(entry(&inode, false))
 }
 
-/// Records `[from, to)` as preallocated. If it is only part of the file and has more slices than one command may read,
-/// the holes after those slices are left out.
+/// Records `[from, to)` as preallocated. If it is only part of the file and has more slices than one command
+/// may read, the holes after those slices are left out.
 fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> OpResult<()> {
     let size = inode.attr.size;
     if from == 0 && to >= size {
@@ -293,7 +295,8 @@ fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> O
     Ok(())
 }
 
-/// copy_file_range(2) by reference: the target's slices point to the source's extents. May copy less than asked for.
+/// copy_file_range(2) by reference: the target's slices point to the source's extents. May copy less than
+/// asked for.
 pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpResult<Body> {
     let source = file(&Tx::new(&Views(&s.tx)), op.from)?;
     let mut target = file(&s.tx, op.to)?;

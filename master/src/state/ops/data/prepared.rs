@@ -1,7 +1,7 @@
 //! Prepared commits: commits that are logged before their bytes are durable.
 //!
-//! A write with fsync waits for the daemons' disks and for the masters' logs. The two waits can overlap: the client sends the
-//! commit together with the bytes, and the inode's row keeps it invisibly.
+//! A write with fsync waits for the daemons' disks and for the masters' logs. The two waits can overlap: the
+//! client sends the commit together with the bytes, and the inode's row keeps it invisibly.
 //!
 //! ```text
 //!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ applied      every replica has acknowledged the bytes to the client
@@ -9,9 +9,10 @@
 //!                          └───────SealedChunk──────▶ either       the client is gone: applied if the chunk has the bytes
 //! ```
 //!
-//! A client reports the bytes as durable only after both: the row is in a majority of logs, and every replica has the bytes. So
-//! any replica that is asked during sealing has them, and the commit takes effect. Until then no other session sees the inode.
-//! The session holds the write lease, and the leader keeps that lease if the session ends (`namespace/leases/table/`).
+//! A client reports the bytes as durable only after both: the row is in a majority of logs, and every replica
+//! has the bytes. So any replica that is asked during sealing has them, and the commit takes effect. Until
+//! then no other session sees the inode. The session holds the write lease, and the leader keeps that lease
+//! if the session ends (`namespace/leases/table/`).
 
 use super::{done, make_prepared, slices};
 use crate::state::context::{ApplyContext, Caller};
@@ -61,7 +62,8 @@ pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
     })
 }
 
-/// Updates the index of prepared commits to match the inode. `before` is the inode's previous prepared commit.
+/// Updates the index of prepared commits to match the inode. `before` is the inode's previous prepared
+/// commit.
 pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>) {
     let chunk_of = |commit: &v1::Commit| place_of(commit).0;
     let before = before.map(chunk_of);
@@ -77,7 +79,8 @@ pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>
     }
 }
 
-/// Resolves the prepared commits of a chunk that is being sealed: applies those that fit within `length`, and drops the others.
+/// Resolves the prepared commits of a chunk that is being sealed: applies those that fit within `length`, and
+/// drops the others.
 pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpResult<()> {
     for ino in s.tx.collect(&keys::prepared_in(chunk), usize::MAX, |key, _| Ok(InodeNo(number(key, 1)?)))? {
         let key = keys::inode(ino);
@@ -99,8 +102,8 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
     Ok(())
 }
 
-/// Whether no other commit has used any of the bytes meanwhile. Only a misbehaving client does that, and it must not make sealing
-/// fail.
+/// Whether no other commit has used any of the bytes meanwhile. Only a misbehaving client does that, and it
+/// must not make sealing fail.
 fn are_new(s: &ApplyContext<'_>, commit: &v1::Commit) -> OpResult<bool> {
     for slice in &commit.slices {
         let stored = slice.extent_range();

@@ -5,9 +5,10 @@
 //!   SetAttr ──▶ the change is pending ──▶ the leader checks the users of the file's chunks ──▶ SetWishes ──▶ Reviewed: done
 //! ```
 //!
-//! So no chunk's factor is below that of a file that uses it, unless the file has a pending change. A factor is lowered only if
-//! no slice began to use the chunk since the leader began its paged scan; [`ChunkState::joined`] counts those slices. A file
-//! that stops using a chunk lowers nothing. The surplus is found when the factor of a remaining user is set.
+//! So no chunk's factor is below that of a file that uses it, unless the file has a pending change. A factor
+//! is lowered only if no slice began to use the chunk since the leader began its paged scan;
+//! [`ChunkState::joined`] counts those slices. A file that stops using a chunk lowers nothing. The surplus is
+//! found when the factor of a remaining user is set.
 
 use super::slices;
 use crate::state::context::ApplyContext;
@@ -27,7 +28,8 @@ pub fn of(cluster: &ClusterRow, attr: &Attr) -> u32 {
     replicas.clamp(1, REPLICAS_MAX)
 }
 
-/// Records that a file starts to use a chunk, and raises the chunk's factor to the file's. The caller writes the chunk.
+/// Records that a file starts to use a chunk, and raises the chunk's factor to the file's. The caller writes
+/// the chunk.
 pub fn join(s: &ApplyContext<'_>, chunk: &mut ChunkState, inode: &Inode) {
     if s.tracks_replication {
         chunk.wanted_replicas = chunk.wanted_replicas.max(of(&s.cluster, &inode.attr));
@@ -98,7 +100,8 @@ pub fn forget(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
     Ok(())
 }
 
-/// Sets the replication factors of chunks. Returns those left unchanged, whose users may differ from what the leader saw.
+/// Sets the replication factors of chunks. Returns those left unchanged, whose users may differ from what the
+/// leader saw.
 pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
     if op.wishes.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");

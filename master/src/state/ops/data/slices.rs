@@ -6,8 +6,9 @@
 //!   chunk  ...|------ extent X ------|...|--- extent Y ---|...   rows (chunk, offset): as it was committed, never overlapping
 //! ```
 //!
-//! A slice lies inside one extent. An extent counts its users, which are slices; it goes, and its bytes stop being live,
-//! with the last of them. Cutting a hole into a slice makes it two users, so an extent is live as a whole or not at all.
+//! A slice lies inside one extent. An extent counts its users, which are slices; it goes, and its bytes stop
+//! being live, with the last of them. Cutting a hole into a slice makes it two users, so an extent is live as
+//! a whole or not at all.
 
 use super::replication_factor;
 use crate::state::context::ApplyContext;
@@ -54,7 +55,8 @@ pub fn overlapping(
     Ok(found)
 }
 
-/// The offset of the next slice after the first `count` that begin in `[from, to)`, if it also begins in that range.
+/// The offset of the next slice after the first `count` that begin in `[from, to)`, if it also begins in that
+/// range.
 pub fn next_after(
     tx: &Tx<'_>,
     ino: InodeNo,
@@ -116,8 +118,8 @@ pub fn insert(s: &mut ApplyContext<'_>, inode: &mut Inode, at: ByteOffset, row: 
     Ok(())
 }
 
-/// Returns the extent that contains this range of a chunk, or creates one without users. A range that crosses an extent boundary
-/// belongs to no commit, and is refused.
+/// Returns the extent that contains this range of a chunk, or creates one without users. A range that crosses
+/// an extent boundary belongs to no commit, and is refused.
 pub fn extent_for(
     s: &mut ApplyContext<'_>,
     chunk: &mut ChunkState,
@@ -154,9 +156,10 @@ pub fn extent_before(
     Ok(Some((start, start + ByteLen(extent.length))))
 }
 
-/// Extends a slice and its extent with bytes that directly follow it in both file and chunk, if no other slice uses the extent. A
-/// million small appends thus do not need a million rows. An extent is live as a whole, so it grows only up to the maximum record
-/// length. Returns whether it extended the slice. The file range must be a hole, and the chunk bytes must be new.
+/// Extends a slice and its extent with bytes that directly follow it in both file and chunk, if no other
+/// slice uses the extent. A million small appends thus do not need a million rows. An extent is live as a
+/// whole, so it grows only up to the maximum record length. Returns whether it extended the slice. The file
+/// range must be a hole, and the chunk bytes must be new.
 pub fn extend(
     s: &mut ApplyContext<'_>,
     inode: &mut Inode,

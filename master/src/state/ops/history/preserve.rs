@@ -1,8 +1,8 @@
 //! Copy-on-write: copies the rows that a command is about to change into the history table.
 //!
-//! A slice goes to a *holder*, a hidden file, at its original offset. There it is an ordinary user of its extent, so garbage
-//! collection, compaction, repair and key rotation need no knowledge of snapshots. A holder gets the slices that one inode had at one
-//! snapshot, which cannot overlap.
+//! A slice goes to a *holder*, a hidden file, at its original offset. There it is an ordinary user of its
+//! extent, so garbage collection, compaction, repair and key rotation need no knowledge of snapshots. A
+//! holder gets the slices that one inode had at one snapshot, which cannot overlap.
 
 use crate::state::context::ApplyContext;
 use crate::state::history::as_of::{AsOf, NOW};
@@ -31,10 +31,11 @@ fn by_owner(changes: &Changes) -> BTreeMap<InodeNo, Vec<&[u8]>> {
     rows
 }
 
-/// Whether no snapshot sees the changes that an operation has made. `tree`: the state before it. `needs_snapshot`: a cached coverage
-/// counts only if its snapshot still exists.
+/// Whether no snapshot sees the changes that an operation has made. `tree`: the state before it.
+/// `needs_snapshot`: a cached coverage counts only if its snapshot still exists.
 ///
-/// Also drops the history of rows that have come and gone since the last snapshot, so that temporary files leave none.
+/// Also drops the history of rows that have come and gone since the last snapshot, so that temporary files
+/// leave none.
 pub fn is_complete(
     tx: &mut Tx<'_>,
     tree: &TreeState,

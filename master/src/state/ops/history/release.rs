@@ -1,4 +1,5 @@
-//! Release: hands each history row of a deleted snapshot to the next older snapshot that sees it, or frees it.
+//! Release: hands each history row of a deleted snapshot to the next older snapshot that sees it, or frees
+//! it.
 
 use super::preserve;
 use crate::state::context::ApplyContext;
@@ -110,7 +111,8 @@ impl Heirs {
         Ok(if let Some(HistoryRow { old: Some(Old::Holder(holder)) }) = row { Some(holder) } else { None })
     }
 
-    /// The bytes that deleting the snapshot frees through its history row of the slice `key`. An extent counts at its first user.
+    /// The bytes that deleting the snapshot frees through its history row of the slice `key`. An extent
+    /// counts at its first user.
     pub fn exclusive_bytes(&mut self, tx: &Tx<'_>, key: &[u8]) -> io::Result<u64> {
         let (Some(holder), at) = (self.holder(tx, key)?, number(key, 1)?) else { return Ok(0) };
         let slice: SliceRow = tx.row(&keys::slice(InodeNo(holder), ByteOffset(at)))?.unwrap_or_default();

@@ -28,7 +28,8 @@ fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// The same after a new version. While an alert pauses the expiry of history, only the limit for all files applies.
+/// The same after a new version. While an alert pauses the expiry of history, only the limit for all files
+/// applies.
 fn expire(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
     trim(s, file, if s.cluster.pauses_expiry() { count.max(KEEP_MAX) } else { count })
 }
@@ -56,7 +57,8 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
     Ok(())
 }
 
-/// A program has closed the file after a write, or is about to overwrite it with a version, which must survive this.
+/// A program has closed the file after a write, or is about to overwrite it with a version, which must
+/// survive this.
 pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<()> {
     keep(
         s,
@@ -109,8 +111,8 @@ fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) ->
     Ok(())
 }
 
-/// Editors save by renaming a new file over the old one, so the new file continues the old one's versions. A file that moves into a
-/// directory with versions adopts its policy. The caller writes `moved`.
+/// Editors save by renaming a new file over the old one, so the new file continues the old one's versions. A
+/// file that moves into a directory with versions adopts its policy. The caller writes `moved`.
 pub fn renamed(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,

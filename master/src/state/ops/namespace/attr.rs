@@ -1,5 +1,5 @@
-//! Setattr: chmod, chown, truncate, utimensat and chattr, checked in the order of the kernel's notify_change() and
-//! setattr_prepare().
+//! Setattr: chmod, chown, truncate, utimensat and chattr, checked in the order of the kernel's
+//! notify_change() and setattr_prepare().
 
 use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::kv::Tx;

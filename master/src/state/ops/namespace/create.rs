@@ -71,7 +71,8 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
         Kind::Symlink if op.target.contains(&0) => {
             return refused(ErrorCode::ErrorInvalid, "a symlink with a zero byte");
         }
-        // A character device 0:0 is an overlayfs whiteout. It gives access to no device, so any user may create it.
+        // A character device 0:0 is an overlayfs whiteout. It gives access to no device, so any user may
+        // create it.
         Kind::Char if op.rdev != 0 && !permissions::is_root(by.cred) => {
             return Err(ErrorCode::ErrorNotPermitted.into());
         }

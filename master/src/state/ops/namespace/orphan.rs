@@ -54,8 +54,8 @@ pub fn delete(s: &mut ApplyContext<'_>, ino: InodeNo) {
     s.unindex(ino, NO_PARENT, &[]);
 }
 
-/// Frees orphans, up to the command's limit on slices and xattrs in total. The rest stay orphans, and the leader proposes them
-/// again.
+/// Frees orphans, up to the command's limit on slices and xattrs in total. The rest stay orphans, and the
+/// leader proposes them again.
 pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
     if op.inos.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many orphans in one command");
@@ -122,7 +122,8 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
     Ok(freed)
 }
 
-/// Lazy atime: merged by `Attr::was_read` and capped at the time of the command. It does not advance `version`.
+/// Lazy atime: merged by `Attr::was_read` and capped at the time of the command. It does not advance
+/// `version`.
 pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::Body> {
     if op.items.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many inodes in one command");

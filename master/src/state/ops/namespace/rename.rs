@@ -1,5 +1,5 @@
-//! rename(2) with RENAME_NOREPLACE, RENAME_EXCHANGE and RENAME_WHITEOUT, in the order of do_renameat2() and vfs_rename() of
-//! the kernel.
+//! rename(2) with RENAME_NOREPLACE, RENAME_EXCHANGE and RENAME_WHITEOUT, in the order of do_renameat2() and
+//! vfs_rename() of the kernel.
 
 use super::create;
 use super::remove::lose_name;
@@ -166,7 +166,8 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
             dir.modified(now);
         })?;
     }
-    // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the parents' rows.
+    // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the
+    // parents' rows.
     for (inode, parent) in [(&mut moved, to), (&mut target, from)] {
         if inode.is_dir() {
             inode.attr.parent = parent.get();

@@ -1,7 +1,8 @@
-//! Storage policy: the replication factor and chunk size of a file or directory, exposed as the xattrs `user.dfs.replication` and
-//! `user.dfs.chunk_size`. A new inode inherits its directory's policy.
+//! Storage policy: the replication factor and chunk size of a file or directory, exposed as the xattrs
+//! `user.dfs.replication` and `user.dfs.chunk_size`. A new inode inherits its directory's policy.
 //!
-//! listxattr omits them. Tools that copy xattrs would otherwise carry them to where they mean nothing, or remove them.
+//! listxattr omits them. Tools that copy xattrs would otherwise carry them to where they mean nothing, or
+//! remove them.
 
 use super::attr;
 use crate::state::context::{ApplyContext, Caller};

@@ -4,9 +4,11 @@
 //!   named ──last name removed──▶ orphan ──Reap──▶ trashed ──last entry purged──▶ orphan ──Reap──▶ gone
 //! ```
 //!
-//! A trashed inode never gets a name again, so no cache can confuse it with the removed file. A restore clones it.
+//! A trashed inode never gets a name again, so no cache can confuse it with the removed file. A restore
+//! clones it.
 //!
-//! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and the next to expire.
+//! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and
+//! the next to expire.
 
 use crate::state::access::scope;
 use crate::state::context::ApplyContext;
@@ -64,7 +66,8 @@ pub(in crate::state) fn record(
     Ok(())
 }
 
-/// Keeps an orphan that has entries and is no longer open. Its row in the parent index stays, for scope checks.
+/// Keeps an orphan that has entries and is no longer open. Its row in the parent index stays, for scope
+/// checks.
 pub(in crate::state) fn retain(s: &mut ApplyContext<'_>, mut inode: Inode) {
     s.tx.delete(keys::orphan(inode.ino()));
     inode.trashed = true;

@@ -1,5 +1,5 @@
-//! Extended attributes (xattrs): namespaces and permissions follow the kernel's xattr_permission(), and ACLs stay in step with
-//! the mode.
+//! Extended attributes (xattrs): namespaces and permissions follow the kernel's xattr_permission(), and ACLs
+//! stay in step with the mode.
 
 use super::storage_policy::Policy;
 use crate::state::context::{ApplyContext, Caller, entry};
@@ -125,7 +125,8 @@ fn set_plain(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetXattr) -> 
     Ok(())
 }
 
-/// An access ACL sets the mode, and is not stored if it is equivalent to the mode. See the kernel's `posix_acl_update_mode()`.
+/// An access ACL sets the mode, and is not stored if it is equivalent to the mode. See the kernel's
+/// `posix_acl_update_mode()`.
 fn set_access_acl(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,

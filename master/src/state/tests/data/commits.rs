@@ -158,7 +158,8 @@ fn preallocation_counts_holes_once_and_reads_a_bounded_number_of_slices() {
     for slices in slices.chunks(dfs_proto::limits::COMMIT_SLICES_MAX) {
         w.commit(ino, slices.to_vec()).unwrap();
     }
-    // Nine slices are not read, and neither are the holes before them counted. Their bytes make one more block.
+    // Nine slices are not read, and neither are the holes before them counted. Their bytes make one more
+    // block.
     assert_eq!(allocate(512, (limit + 19) * 512), limit + 10 + 1);
     w.check();
     assert_eq!(allocate(0, (limit + 20) * 512), limit + 20);

@@ -1,5 +1,6 @@
-//! Snapshots, versions, trash and usage under random operations: each snapshot must stay equal to the tree at its creation (I14), the
-//! counters must equal a walk (I15), and nothing may be left once all history is deleted.
+//! Snapshots, versions, trash and usage under random operations: each snapshot must stay equal to the tree at
+//! its creation (I14), the counters must equal a walk (I15), and nothing may be left once all history is
+//! deleted.
 
 use super::*;
 use crate::state::keys::tag;
@@ -227,7 +228,8 @@ proptest! {
             let _refused = run.act(op);
             match at {
                 40 => run.w.settle(),
-                // As after a restore: snapshots then span two blocks of inode numbers, and a recount runs beside the operations.
+                // As after a restore: snapshots then span two blocks of inode numbers, and a recount runs
+                // beside the operations.
                 100 => {
                     let mut row = v1::ClusterRow { next_ino: 1 << 50, ..run.w.row() };
                     usage::accounting::restart(row.tree.as_mut().unwrap());

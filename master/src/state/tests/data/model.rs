@@ -1,4 +1,5 @@
-//! Tests of the slice map against plain arrays, under writes, compaction, defragmentation and replication changes.
+//! Tests of the slice map against plain arrays, under writes, compaction, defragmentation and replication
+//! changes.
 
 use super::*;
 use proptest::prelude::*;
