@@ -6,9 +6,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "monitor", "storage", "takeover", "dormant",
     ]
     .map(|f| format!("proto/{f}.proto"));
+
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
     }
+
     let descriptors = protox::compile(&files, ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")

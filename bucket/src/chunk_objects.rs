@@ -116,6 +116,7 @@ mod tests {
             objects.blocks().filter(|block| objects.ends_object(*block)).collect::<Vec<_>>(),
             [7 * BLOCK, offset]
         );
+
         objects.encode(offset, b"abc", &mut stored);
         assert_eq!(stored, [97, 98, 99, 247, 129, 40, 35]);
         assert_eq!(objects.decode(offset, &stored.clone().into()).as_deref(), Some(&b"abc"[..]));
@@ -123,6 +124,7 @@ mod tests {
             ChunkObjects { chunk: 27, ..objects.clone() }.decode(offset, &stored.clone().into()),
             None
         );
+
         for at in 0..stored.len() {
             let mut damaged = stored.clone();
             damaged[at] ^= 1;

@@ -25,18 +25,21 @@ impl S3 {
         if !keys.is_usable() {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "the bucket's keys are missing or invalid"));
         }
+
         // `Bucket` has the time-outs and the retries.
         let is_plain = location.endpoint.starts_with("http://");
         let options = ClientOptions::new()
             .with_allow_http(is_plain)
             .with_no_system_certificates(is_plain)
             .with_timeout_disabled();
+
         let mut builder = AmazonS3Builder::new()
             .with_client_options(options)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_disable_bulk_delete(true)
             .with_bucket_name(&location.bucket)
             .with_region(&location.region);
+
         if !location.endpoint.is_empty() {
             builder = builder.with_endpoint(&location.endpoint);
         }
@@ -66,6 +69,7 @@ fn failed(error: Error) -> FsError {
         }
         _ => format!("the request to the bucket failed: {text}"),
     };
+
     let code = match error {
         Error::NotFound { .. } if !cause.ends_with("NoSuchBucket") => ErrorCode::ErrorNotFound,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorCode::ErrorAccess,

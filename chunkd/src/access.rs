@@ -65,6 +65,7 @@ impl Access {
             {
                 return Err(unusable("it is foreign: the cluster key belongs to another cluster"));
             }
+
             let tls = MutualTls::new(&env, credential, Some(path.clone()))
                 .map_err(|error| unusable(&error.to_string()))?;
             env = tls.with_settings(authentication, config.tls).into_env(env);
@@ -73,6 +74,7 @@ impl Access {
                 .with_cluster_tls(key)
                 .map_err(|error| StartError::Failed(format!("cannot make a certificate: {error}")))?;
         }
+
         let cluster_id = cluster_id.ok_or_else(|| StartError::Usage("`credential` is missing".to_owned()))?;
         // The masters may have begun to authenticate before this daemon.
         let token_keys = cluster_key.iter().map(|key| scoped_token::token_key(key, &[])).collect();

@@ -114,28 +114,33 @@ impl Config {
         if authentication != Authentication::Off && self.credential.is_none() {
             return Err(format!("authentication = {:?} needs a `credential`", authentication.name()));
         }
+
         if authentication != Authentication::Required && self.cluster_key_file.as_os_str().is_empty() {
             return Err(
                 "missing field `cluster_key_file`, which a daemon needs unless it requires authentication"
                     .to_owned(),
             );
         }
+
         for address in self.masters.iter().chain([&self.listen]).chain(&self.advertise) {
             if address::port(address).is_none() {
                 return Err(format!("{address:?} is not host:port"));
             }
         }
+
         if self.masters.is_empty() {
             return Err("`masters` is empty: list at least one host:port".to_owned());
         }
         if self.data.is_empty() || self.data.iter().any(|path| path.as_os_str().is_empty()) {
             return Err("`data` names no directory".to_owned());
         }
+
         for (at, path) in self.data.iter().enumerate() {
             if self.data[..at].contains(path) {
                 return Err(format!("`data` names {} twice", path.display()));
             }
         }
+
         // Clients and daemons that forward would give up first, without knowing whose disk it was.
         if !(1..FORWARD_PROGRESS_MS).contains(&self.patience_ms) {
             return Err(format!(
@@ -144,6 +149,7 @@ impl Config {
                 FORWARD_PROGRESS_MS - 1
             ));
         }
+
         if self.advertise.is_none() && self.listens_everywhere() {
             return Err(format!(
                 "`listen` is {:?}, so `advertise` must give the address at which others reach this daemon",

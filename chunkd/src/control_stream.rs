@@ -101,12 +101,14 @@ impl ControlStream {
         let mut hint = None;
         let mut pause_ms = PAUSE_MS.0;
         let mut last_error = String::new();
+
         loop {
             let address = hint.take().unwrap_or_else(|| {
                 let known = self.known();
                 next += 1;
                 known[(next - 1) % known.len()].clone()
             });
+
             match self.attach(&address).await {
                 End::Redirect(leader) if !leader.is_empty() && redirects < REDIRECTS => {
                     redirects += 1;
@@ -128,6 +130,7 @@ impl ControlStream {
                     }
                 }
             }
+
             redirects = 0;
             // Daemons that lost the same master do not come back all at once.
             let pause = pause_ms / 2 + self.env.random() % (pause_ms / 2 + 1);
@@ -172,6 +175,7 @@ impl ControlStream {
             Ok(Err(error)) => return End::Failed(error),
             Err(_) => return End::Failed(FsError::new(ErrorCode::ErrorTimedOut, "no answer")),
         };
+
         if let Some(refusal) = first.refusal {
             let error = FsError::from(refusal);
             if error.code != ErrorCode::ErrorWrongCluster {
@@ -182,36 +186,43 @@ impl ControlStream {
                 _ => End::Failed(error),
             };
         }
+
         let Some(welcome) = first.welcome else {
             return End::Failed(FsError::new(
                 ErrorCode::ErrorIo,
                 "the master's first frame is not a welcome",
             ));
         };
+
         // Before the term: that of another history would make this daemon refuse its own leader.
         if let Err(error) =
             check_version(first.version).and_then(|()| self.history.accept(&first.history, first.level))
         {
             return End::Failed(error);
         }
+
         self.history.store().await;
         self.awaiting_admission.store(false, Ordering::Relaxed);
         self.learn(first.masters, true);
+
         // A leader that has been replaced and does not know it yet is not followed.
         if let Err(error) = self.terms.observe(welcome.term) {
             return End::Failed(error);
         }
+
         self.access.update(first.tokens);
         if let Err(error) = self.terms.keep(welcome.term).await {
             tracing::error!(%error, "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads");
         }
         tracing::info!(master = address, term = welcome.term, "attached to the master");
+
         let every_ms = if welcome.heartbeat_ms == 0 { HEARTBEAT_MS } else { welcome.heartbeat_ms };
         self.attached.store(true, Ordering::Relaxed);
         let end = tokio::select! {
             error = self.send_reports(&frames, Duration::from_millis(every_ms)) => End::Detached(error),
             error = self.listen(&mut orders, &frames) => End::Detached(error),
         };
+
         self.attached.store(false, Ordering::Relaxed);
         end
     }
@@ -280,6 +291,7 @@ impl ControlStream {
         let mut meter = LoadMeter::new(&self.store);
         // The first beat goes first: the master knows the space before it hears of many chunks.
         send(frames, self.heartbeat(0, &mut meter).await).await?;
+
         let mut first = 1;
         // The report names everything: what a slow disk holds would be taken for lost.
         while self.store.0.dirs.unread().is_some() {
@@ -287,6 +299,7 @@ impl ControlStream {
             send(frames, self.heartbeat(first, &mut meter).await).await?;
             first += 1;
         }
+
         let mut failures = self.store.0.dirs.failures();
         let found = self.store.report();
         let mut parts = found.chunks(REPORT_CHUNKS).peekable();
@@ -296,9 +309,11 @@ impl ControlStream {
         while let Some(part) = parts.next() {
             send(frames, report(part, parts.peek().is_none())).await?;
         }
+
         let mut unsealed =
             tokio::time::interval_at(Instant::now() + UNSEALED_REPORT_INTERVAL, UNSEALED_REPORT_INTERVAL);
         unsealed.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         let mut beats = tokio::time::interval(every);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for seq in first.. {
@@ -309,6 +324,7 @@ impl ControlStream {
                     _ = unsealed.tick() => self.report_those(frames, |found| !found.sealed).await?,
                 }
             }
+
             send(frames, self.heartbeat(seq, &mut meter).await).await?;
             // What stands in a directory that has failed cannot be relied on any more. A disk that hung may
             // go on: then the master asks for each chunk on it.
@@ -319,6 +335,7 @@ impl ControlStream {
                 self.report_those(frames, |found| found.damaged || is_back).await?;
             }
         }
+
         Err(FsError::new(ErrorCode::ErrorIo, "heartbeat numbers are exhausted"))
     }
 
@@ -353,6 +370,7 @@ impl ControlStream {
         // relied on.
         let mut answers_beats = false;
         let bound = Duration::from_millis(NODE_DEAD_MS);
+
         loop {
             let frame = match tokio::time::timeout(bound, orders.message()).await {
                 Ok(Ok(Some(frame))) => frame,
@@ -371,6 +389,7 @@ impl ControlStream {
             self.access.update(frame.tokens);
             self.copier.forms.tiers.update(frame.tiers);
             answers_beats |= frame.heartbeat > 0;
+
             if frame.heartbeat > 0 {
                 self.history.observe_level(frame.level);
                 self.history.store_in_background();
@@ -381,6 +400,7 @@ impl ControlStream {
             }
             let Some(order) = frame.order else { continue };
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { continue };
+
             let control = self.clone();
             let frames = frames.clone();
             tokio::spawn(async move {
@@ -393,6 +413,7 @@ impl ControlStream {
                         work.await
                     }
                 };
+
                 // A master that is gone orders again when it is back; it should know what was done meanwhile.
                 if frames.send(v1::NodeFrame { done: Some(done), ..Default::default() }).await.is_err() {
                     control.store.note(chunk);
@@ -413,6 +434,7 @@ impl ControlStream {
             Some(v1::order::Op::Gather(rewrite)) => rewrite.chunk,
             Some(v1::order::Op::Encode(_) | v1::order::Op::Upload(_)) | None => 0,
         };
+
         let discards = matches!(&order.op, Some(v1::order::Op::Seal(seal)) if seal.length == 0);
         let done = match self.dispatch(order).await {
             Ok(done) => v1::OrderDone { id, ..done },
@@ -431,11 +453,13 @@ impl ControlStream {
 
     async fn dispatch(&self, order: v1::Order) -> FsResult<v1::OrderDone> {
         use v1::order::Op;
+
         // To verify needs no disk that can be written.
         match order.op {
             Some(Op::Verify(_)) => self.terms.observe(order.term)?,
             _ => self.terms.keep(order.term).await?,
         }
+
         let (chunk, order) = match order.op {
             Some(Op::Fence(fence)) => (fence.chunk, ChunkCommand::Fence(Epoch(fence.epoch))),
             Some(Op::Seal(seal)) => {

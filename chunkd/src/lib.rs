@@ -86,6 +86,7 @@ impl Daemon {
         let (access, env) = Access::open(env, &config)?;
         let cluster = access.cluster_id.clone();
         let access = Arc::new(access);
+
         // Before anything is claimed: a start on a port in use creates no data directory.
         let listener =
             env.net.listen(&config.listen).await.map_err(|error| {
@@ -96,6 +97,7 @@ impl Daemon {
             [only] => DiskProbe { good: vec![only.clone()], ..DiskProbe::default() },
             all => data_dir::identity::answering(&env, all, HUNG).await,
         };
+
         if !hung.is_empty() && !has_identity {
             // The others would get the number of another daemon.
             let text =
@@ -103,18 +105,21 @@ impl Daemon {
                     .to_owned();
             return Err(StartError::Failed(text));
         }
+
         let claiming = env.clone();
         let id = cluster.clone();
         let mut claim = env
             .blocking(move || Ok(data_dir::identity::claim(&claiming, &paths, &id)))
             .await
             .map_err(|error| StartError::Failed(error.to_string()))??;
+
         for path in hung {
             tracing::error!(dir = %path.display(), "the disk of this data directory does not respond; continuing without it");
             let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
             dir.set_unread(true);
             claim.dirs.push(dir);
         }
+
         let listening = listener
             .address()
             .map_err(|error| StartError::Failed(format!("cannot listen on {}: {error}", config.listen)))?;
@@ -125,6 +130,7 @@ impl Daemon {
                 .with_patience(Duration::from_millis(config.patience_ms));
         let store = Store::open(env.clone(), dirs, &cluster).await;
         let (stop, stopping) = watch::channel(false);
+
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), access.cluster_key.clone()));
         let context = Arc::new(Context::new(
             env.clone(),
@@ -135,6 +141,7 @@ impl Daemon {
             address.clone(),
             stopping.clone(),
         ));
+
         let awaiting_admission = Arc::clone(&context.awaiting_admission);
         awaiting_admission.store(!claim.terms.has_followed(), Ordering::Relaxed);
         let incoming = server::framed::divert(Arc::clone(&context), listener);
@@ -143,12 +150,14 @@ impl Daemon {
             .max_encoding_message_size(MESSAGE_MAX);
         let mut stopped = stopping.clone();
         let logs = dfs_telemetry::log_service::service(access.clone());
+
         let serving = rpc::server(Tuning::default())
             .add_service(service)
             .add_service(logs)
             .serve_with_incoming_shutdown(incoming, async move {
                 drop(stopped.wait_for(|stopping| *stopping).await);
             });
+
         let info = NodeInfo {
             node: claim.node,
             instance: env.random(),
@@ -156,12 +165,14 @@ impl Daemon {
             host: config.host.unwrap_or_else(hostname),
             rack: config.rack,
         };
+
         let masters = config.masters;
         let terms = Arc::new(claim.terms);
         let renewer = Renewer::new(&env, &masters);
         let learned_masters = Arc::default();
         let attached = Arc::default();
         let history = Arc::new(claim.history);
+
         let control = ControlStream {
             env,
             store: store.clone(),
@@ -175,6 +186,7 @@ impl Daemon {
             awaiting_admission: Arc::clone(&awaiting_admission),
             attached: Arc::clone(&attached),
         };
+
         let scrubbed = store.clone();
         let mut stopped = stopping.clone();
         let scrub = async move {
@@ -183,6 +195,7 @@ impl Daemon {
                 _ = stopped.wait_for(|stopping| *stopping) => {}
             }
         };
+
         let mut stopped = stopping.clone();
         let mut tasks = vec![
             tokio::spawn(async move {
@@ -194,6 +207,7 @@ impl Daemon {
             tokio::spawn(control.run(stopping)),
             tokio::spawn(scrub),
         ];
+
         if let Some(renewer) = renewer {
             tasks.push(tokio::spawn(async move {
                 tokio::select! {
@@ -202,6 +216,7 @@ impl Daemon {
                 }
             }));
         }
+
         tracing::info!(node = claim.node, address, cluster, "chunk daemon started");
         Ok(Self {
             address,

@@ -83,9 +83,11 @@ fn run(options: &Options) -> Result<(), StartError> {
         println!("chunk daemon {node:016x} was erased: {deleted} chunk files deleted");
         return Ok(());
     }
+
     let runtime = dfs_env::runtime::build("dfs-chunkd")
         .map_err(|error| StartError::Failed(format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(serve(env, config));
+
     // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not
     // waited for.
     runtime.shutdown_background();
@@ -99,6 +101,7 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
     let telemetry = config.telemetry.clone();
     let mut starting = Daemon::start(env, config);
     let mut progress_timer = tokio::time::interval(STARTING_EVERY);
+
     let daemon = loop {
         tokio::select! {
             started = &mut starting => break started?,
@@ -114,6 +117,7 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
     };
     dfs_telemetry::start(Program::Chunkd, daemon.address(), &telemetry, daemon.metrics());
     notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
+
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -31,6 +31,7 @@ impl Source for Metrics {
             "node",
             [(format!("{:016x}", self.node), true)],
         );
+
         scrape.gauge("chunkd_capacity_bytes", "The size of the usable disks", space.total_bytes);
         scrape.gauge("chunkd_used_bytes", "The size of all chunk files", space.used_bytes);
         scrape.gauge("chunkd_free_bytes", "Space for more chunks", space.free_bytes);
@@ -46,18 +47,21 @@ impl Source for Metrics {
             counters.read_bytes.get(),
         );
         scrape.counter("chunkd_written_bytes", "Data appended for clients", counters.written_bytes.get());
+
         scrape.counters(
             "chunkd_disk_calls",
             "Completed disk calls",
             "op",
             &[("read", reads.calls), ("write", writes.calls)],
         );
+
         scrape.times(
             "chunkd_disk_call_seconds",
             "Time spent in disk calls; its rate is the queue length",
             "op",
             &[("read", reads.time), ("write", writes.time)],
         );
+
         scrape.counter(
             "chunkd_scrub_bytes",
             "Data that the scrubber has verified",
@@ -78,12 +82,14 @@ impl Source for Metrics {
             "What is left of the current pass",
             counters.scrub_pending.load(Ordering::Relaxed),
         );
+
         scrape.times(
             "chunkd_erasure_cpu_seconds",
             "Processor time for computing parity and verifying it by a decode",
             "op",
             &[("encode", Duration::from_micros(counters.encode_micros.get()))],
         );
+
         scrape.counter(
             "chunkd_decoded_bytes",
             "Data reconstructed from fragments, for reads and repair",

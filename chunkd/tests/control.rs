@@ -182,6 +182,7 @@ async fn a_master_that_does_not_lead_sends_it_to_the_leader() {
     let (leader_address, mut leader) = master().await;
     let mut config = config(dir.path(), "d0");
     config.masters = vec![follower_address];
+
     let _daemon = start(config).await;
     for hint in ["", leader_address.as_str()] {
         let mut asked = next(&mut follower).await;
@@ -189,9 +190,11 @@ async fn a_master_that_does_not_lead_sends_it_to_the_leader() {
         let refusal = Some(v1::Failure { code: ErrorCode::ErrorNotLeader.into(), message: String::new() });
         asked.send(v1::OrderFrame { refusal, leader: hint.to_owned(), ..Default::default() }).await;
     }
+
     let mut attached = next(&mut leader).await;
     attached.hello(1).await;
     attached.report().await;
+
     // The leader goes; the daemon begins again with its list.
     drop(attached);
     next(&mut follower).await;
@@ -200,19 +203,23 @@ async fn a_master_that_does_not_lead_sends_it_to_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_daemon_whose_disks_take_nothing_follows_a_new_leader_and_is_read() {
     use v1::order::Op;
+
     let dir = tempfile::tempdir().expect("temporary directory");
     let (daemon, attached, mut attaching) = holder(dir.path(), "d0", 7).await;
     let term = dir.path().join("d0/TERM");
     std::fs::remove_file(&term).expect("removed");
     std::fs::create_dir(&term).expect("nothing can be written there");
     drop(attached);
+
     let mut attached = next(&mut attaching).await;
     attached.hello(2).await;
     let found = attached.report().await;
     assert!(found.len() == 1 && found[0].damaged, "it is to be made elsewhere: {found:?}");
+
     let mut client = Client::connect(&daemon).await;
     assert!(client.read(7, 0, 100).await.expect("reads go on") == payload(0, 100));
     assert_eq!(attached.order(2, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
+
     // After a restart it may not know that the first leader was replaced: nothing is done on the order of the
     // second.
     let deleted = attached.order(2, Op::Delete(v1::DeleteOrder { chunk: 7 })).await;
@@ -229,16 +236,19 @@ async fn holder(
     let (address, mut attaching) = master().await;
     let mut config = config(dir, name);
     config.masters = vec![address];
+
     let daemon = start(config).await;
     let mut attached = next(&mut attaching).await;
     attached.hello(1).await;
     attached.report().await;
+
     let mut client = Client::connect(&daemon).await;
     for record in 0..4 {
         let offset = record * 100_000;
         let reply = client.append(append(chunk, offset, payload(offset, 100_000), &[])).await;
         assert_eq!(reply.failure, None);
     }
+
     let seal = v1::order::Op::Seal(v1::SealOrder { chunk, epoch: 2, length: 400_000 });
     assert_eq!(attached.order(1, seal).await.failure, None);
     (daemon, attached, attaching)
@@ -255,6 +265,7 @@ fn damage(dir: &std::path::Path, name: &str, offset: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
     use v1::order::Op;
+
     let dir = tempfile::tempdir().expect("temporary directory");
     let (first, mut first_master, _keep) = holder(dir.path(), "d0", 7).await;
     let (second, _second_master, _keep_too) = holder(dir.path(), "d1", 7).await;
@@ -271,9 +282,11 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
             ..v1::CopyOrder::default()
         })
     };
+
     damage(dir.path(), "d0", 100_000);
     damage(dir.path(), "d0", 300_000);
     damage(dir.path(), "d1", 200_000);
+
     let done = third_master.order(1, copy(7, &[&first, &second], false)).await;
     assert_eq!((done.failure, done.length), (None, 400_000));
     let mut client = Client::connect(&third).await;
@@ -281,16 +294,19 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
         assert!(client.read(7, offset, 100_000).await.expect("whole") == payload(offset, 100_000));
     }
     assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
+
     // The daemons report corrupt replicas to their master.
     let damage_report = loop {
         if let Some(report) = first_master.frame().await.report {
             break report;
         }
     };
+
     assert!(
         damage_report.chunks.len() == 1 && damage_report.chunks[0].damaged && !damage_report.last,
         "{damage_report:?}"
     );
+
     let verified = first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await;
     assert_eq!(refused(verified), ErrorCode::ErrorCorrupt);
     // One replica is rebuilt in place from its own good records and those of the other.
@@ -299,10 +315,12 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
     assert_eq!(first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
     assert!(first.store().report().iter().all(|found| !found.damaged));
     assert_eq!(chunk_files(&dir.path().join("d0")).len(), 1, "nothing is left over");
+
     // What nobody has cannot be made.
     damage(dir.path(), "d0", 200_000);
     let done = third_master.order(1, copy(7, &[&first, &second], true)).await;
     assert_eq!(done.failure, None, "it has that record itself");
+
     let done = third_master.order(1, copy(9, &[&first, &second], false)).await;
     assert_eq!(refused(done), ErrorCode::ErrorNoChunk);
     let (_fourth, mut fourth_master, _keep_every) = holder(dir.path(), "d3", 8).await;
@@ -314,6 +332,7 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_results() {
     use v1::order::Op;
+
     let dir = tempfile::tempdir().expect("temporary directory");
     let (first, mut first_master, _keep) = holder(dir.path(), "d0", 7).await;
     let (second, _second_master, _keep_too) = holder(dir.path(), "d1", 7).await;
@@ -323,6 +342,7 @@ async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_res
     let addresses = |daemons: &[&dfs_chunkd::Daemon]| {
         daemons.iter().map(|daemon| daemon.address().to_owned()).collect::<Vec<_>>()
     };
+
     let order = v1::GatherOrder {
         is_conversion: false,
         chunk: 20,
@@ -346,38 +366,46 @@ async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_res
         ],
         bytes_per_second: 0,
     };
+
     // What is here is damaged: the other one has it.
     damage(dir.path(), "d0", 0);
     let here = first_master.order(1, Op::Gather(order.clone())).await;
     assert_eq!((here.failure.clone(), here.length, here.epoch), (None, 170_020, 2));
+
     let there = third_master.order(1, Op::Gather(order.clone())).await;
     assert_eq!((there.failure.clone(), there.length, there.checksum), (None, here.length, here.checksum));
     let again = third_master.order(1, Op::Gather(order.clone())).await;
     assert_eq!(again, there, "again");
+
     let old = |chunk_offset: u64, length: usize| {
         let all: Vec<u8> = (0..4).flat_map(|record| payload(record * 100_000, 100_000)).collect();
         let from = usize::try_from(chunk_offset).expect("small");
         all[from..from + length].to_vec()
     };
+
     let expected = [old(50_000, 120_000), old(350_000, 50_000), old(399_000, 20)].concat();
     for daemon in [&first, &third] {
         let mut client = Client::connect(daemon).await;
         assert!(client.read(20, 0, 170_020).await.expect("whole") == expected);
     }
     assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 20 })).await.failure, None);
+
     // The master hears of it also if it did not wait for it.
     while !third_master.reported.iter().any(|found| found.chunk == 20 && found.sealed) {
         let report = third_master.frame().await.report;
         third_master.reported.extend(report.into_iter().flat_map(|report| report.chunks));
     }
+
     // What nobody has is not made, and nothing of it stays.
     damage(dir.path(), "d1", 0);
     let lost = third_master.order(1, Op::Gather(v1::GatherOrder { chunk: 21, ..order.clone() })).await;
     assert_eq!(refused(lost), ErrorCode::ErrorCorrupt);
+
     let beyond =
         v1::GatherOrder { chunk: 22, length: 10, pieces: vec![piece(1, 399_995, 10)], ..order.clone() };
     let beyond = third_master.order(1, Op::Gather(beyond)).await;
     assert!(beyond.failure.is_some(), "{beyond:?}");
+
     let nonsense = third_master.order(1, Op::Gather(v1::GatherOrder { length: 5, ..order })).await;
     assert_eq!(refused(nonsense), ErrorCode::ErrorInvalid);
     assert_eq!(chunk_files(&dir.path().join("d2")).len(), 2, "chunks 8 and 20");
@@ -427,9 +455,11 @@ async fn a_new_daemon_takes_no_appends_until_it_is_admitted() {
     let daemon = try_start(config).await.expect("started");
     let mut client = Client::connect(&daemon).await;
     assert_eq!(code(client.append(append(1, 0, payload(0, 10), &[])).await), ErrorCode::ErrorUnavailable);
+
     let refused = next(&mut attaching).await;
     let refusal = Some(FsError::new(ErrorCode::ErrorNoChunk, "mount the disk").into());
     refused.send(v1::OrderFrame { refusal, ..Default::default() }).await;
+
     let mut attached = next(&mut attaching).await;
     assert_eq!(code(client.append(append(1, 0, payload(0, 10), &[])).await), ErrorCode::ErrorUnavailable);
     attached.hello(1).await;

@@ -9,12 +9,14 @@ fn systemd_hears_that_it_is_starting_before_it_is_ready() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = |name: &str| dir.path().join(name);
     std::fs::write(file("key"), "the secret of the test cluster").expect("written");
+
     let config = format!(
         "listen = \"127.0.0.1:0\"\nmasters = [\"127.0.0.1:1\"]\ndata = [{:?}]\ncluster_key_file = {:?}\n",
         file("data"),
         file("key")
     );
     std::fs::write(file("chunkd.toml"), config).expect("written");
+
     let systemd = UnixDatagram::bind(file("notify")).expect("bound");
     systemd.set_read_timeout(Some(Duration::from_secs(20))).expect("set");
     let mut daemon = Command::new(env!("CARGO_BIN_EXE_dfs-chunkd"))
@@ -23,6 +25,7 @@ fn systemd_hears_that_it_is_starting_before_it_is_ready() {
         .env("NOTIFY_SOCKET", file("notify"))
         .spawn()
         .expect("started");
+
     let mut notifications = Vec::new();
     let mut bytes = [0; 4096];
     while let Ok(length) = systemd.recv(&mut bytes) {
@@ -31,6 +34,7 @@ fn systemd_hears_that_it_is_starting_before_it_is_ready() {
             break;
         }
     }
+
     daemon.kill().expect("killed");
     daemon.wait().expect("ended");
     assert!(

@@ -196,6 +196,7 @@ impl FileHeader {
         if fields.take::<8>() != FILE_MAGIC {
             return Err(FormatError::Magic);
         }
+
         match fields.u32() {
             FORMAT_VERSION => {}
             version => return Err(FormatError::Version(version)),
@@ -237,9 +238,11 @@ impl Record {
         out.extend(self.synced.get().to_le_bytes());
         out.extend(self.ino.get().to_le_bytes());
         out.extend(self.file_offset.get().to_le_bytes());
+
         for sum in &self.checksums {
             out.extend(sum.to_le_bytes());
         }
+
         // The header's own checksum stands last but is part of the fixed length: it covers everything before
         // it.
         let sum = crc32c(&out);
@@ -258,21 +261,25 @@ impl Record {
         if bytes[..4] != RECORD_MAGIC {
             return Err(FormatError::Magic);
         }
+
         let units = usize::from(u16::from_le_bytes([bytes[6], bytes[7]]));
         if units > UNITS_MAX {
             return Err(FormatError::Field);
         }
+
         let bytes = bytes.get(..RECORD_HEADER + 4 * units).ok_or(FormatError::Short)?;
         let body = closing_checksum(bytes)?;
         if body[5] != 1 {
             return Err(FormatError::Version(u32::from(body[5])));
         }
+
         let kind = match body[4] {
             1 => RecordKind::Data,
             2 => RecordKind::Epoch,
             3 => RecordKind::Seal,
             _ => return Err(FormatError::Field),
         };
+
         let mut fields = Fields(&body[8..]);
         let record = Self {
             kind,
@@ -289,6 +296,7 @@ impl Record {
         if record.chunk != chunk || record.position != position {
             return Err(FormatError::Place);
         }
+
         let fits = record.length as usize <= RECORD_MAX
             && (record.length as usize).div_ceil(CHECKSUM_UNIT) == units
             && (kind == RecordKind::Data) == (record.length > 0)
@@ -333,6 +341,7 @@ pub fn encode_footer(
         out.extend(entry.position.to_le_bytes());
         out.extend(entry.length.to_le_bytes());
     }
+
     let index_checksum = crc32c(&out);
     let begin = out.len();
     out.extend(TRAILER_MAGIC);
@@ -345,6 +354,7 @@ pub fn encode_footer(
     out.extend(digest.to_le_bytes());
     out.extend(index_checksum.to_le_bytes());
     out.extend([0; 4]);
+
     let sum = crc32c(&out[begin..]);
     out.extend(sum.to_le_bytes());
     out
@@ -362,11 +372,13 @@ impl Trailer {
         if bytes[..8] != TRAILER_MAGIC {
             return Err(FormatError::Magic);
         }
+
         let mut fields = Fields(&closing_checksum(bytes)?[8..]);
         match fields.u32() {
             FORMAT_VERSION => {}
             version => return Err(FormatError::Version(version)),
         }
+
         let epoch = Epoch(fields.u32());
         let found = ChunkId(fields.u64());
         let trailer = Self {
@@ -378,6 +390,7 @@ impl Trailer {
             digest: fields.u32(),
             index_checksum: fields.u32(),
         };
+
         let end = trailer
             .entries
             .checked_mul(INDEX_ENTRY as u64)
@@ -400,6 +413,7 @@ impl Trailer {
         if crc32c(bytes) != self.index_checksum {
             return Err(FormatError::Checksum);
         }
+
         let mut next = 0;
         let mut index = Vec::with_capacity(bytes.len() / INDEX_ENTRY);
         for entry in bytes.chunks_exact(INDEX_ENTRY) {

@@ -171,6 +171,7 @@ impl ChunkFile<'_> {
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
             return Err(self.corrupt(offset, "the index has no record for it"));
         };
+
         let start = first.entry.offset + first.payload.start as u64;
         let mut units = Vec::new();
         let mut data = Vec::with_capacity(wanted.iter().map(|part| part.payload.len()).sum());
@@ -180,6 +181,7 @@ impl ChunkFile<'_> {
             let span = usize::try_from(span).map_err(|_| self.corrupt(offset, "its index"))?;
             let mut bytes = Vec::new();
             self.file.append_exact_at(&mut bytes, span, from).map_err(|error| failed(offset, &error))?;
+
             for part in &wanted {
                 let outside = || self.corrupt(part.entry.offset, "its place in the index");
                 let at = part.entry.position.checked_sub(from).and_then(|at| usize::try_from(at).ok());
@@ -199,6 +201,7 @@ impl ChunkFile<'_> {
                     .map_err(|error| failed(part.entry.offset, &error))?;
             }
         }
+
         Ok(Piece { start, units, data: Bytes::from(data) })
     }
 }
@@ -219,6 +222,7 @@ fn join(units: &[v1::Unit], data: &[u8]) -> Vec<v1::Unit> {
         }
         at = end;
     }
+
     joined
 }
 

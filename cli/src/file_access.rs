@@ -87,6 +87,7 @@ impl Remote {
             CliError::Failed(format!("cannot reach the cluster at {masters}: {}", reason(&error)))
         })?;
         let current_dir = CurrentDir::of(&client.cluster_id(), &identity.unwrap_or_default());
+
         Ok(Self {
             client,
             cred: process_cred(),
@@ -119,10 +120,12 @@ impl Remote {
         if typed.len() > limits::PATH_MAX {
             return Err(CliError::failed(shown(), reason(&ErrorCode::ErrorNameTooLong.into())));
         }
+
         // As in the kernel: a variable that is not set must not stand for everything.
         if path.is_empty() {
             return Err(CliError::failed("''", reason(&ErrorCode::ErrorNotFound.into())));
         }
+
         let root = self.client.getattr(InodeNo::ROOT).await.about(shown())?;
         let here = |attr: Attr| Place {
             parent: InodeNo::ROOT,
@@ -130,10 +133,12 @@ impl Remote {
             attr: Some(attr),
             path: typed.to_vec(),
         };
+
         let mut place = here(root);
         let mut todo: VecDeque<Vec<u8>> = components(path);
         // "name/" names a directory, as in the kernel.
         let directory = path.ends_with(b"/");
+
         let mut links = 0;
         while let Some(name) = todo.pop_front() {
             let Some(attr) = place.attr.as_ref() else { return Ok(None) };
@@ -143,12 +148,14 @@ impl Remote {
                 Err(error) if error.code == ErrorCode::ErrorNotFound => None,
                 Err(error) => return Err(CliError::failed(shown(), reason(&error))),
             };
+
             let follow = last == Last::Follow || directory || !todo.is_empty();
             if let Some(link) = found.as_ref().filter(|found| found.kind() == Kind::Symlink && follow) {
                 links += 1;
                 if links > SYMLINKS_MAX {
                     return Err(CliError::failed(shown(), reason(&ErrorCode::ErrorLoop.into())));
                 }
+
                 let target = self.client.readlink(InodeNo(link.ino)).await.about(shown())?;
                 if target.starts_with(b"/") {
                     place = here(root);
@@ -158,8 +165,10 @@ impl Remote {
                 }
                 continue;
             }
+
             place = Place { parent, name, attr: found, path: typed.to_vec() };
         }
+
         if directory && place.attr.as_ref().is_some_and(|attr| attr.kind() != Kind::Dir) {
             return Err(CliError::failed(shown(), reason(&ErrorCode::ErrorNotDir.into())));
         }
@@ -205,6 +214,7 @@ impl Remote {
                 .read_dir(&self.cred, ino, cookie, limits::DIR_PAGE_MAX, true)
                 .await
                 .about(format::name(path))?;
+
             // A page without entries that claims not to be the end must not become a loop without end.
             let Some(last) = page.entries.last() else { break };
             cookie = last.cookie;
@@ -213,6 +223,7 @@ impl Remote {
                 break;
             }
         }
+
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }

@@ -42,6 +42,7 @@ pub fn mode(attr: &Attr) -> String {
         Kind::Fifo => 'p',
         Kind::Socket => 's',
     };
+
     let mut text = String::from(letter);
     for (shift, special, set, unset) in [(6, 0o4000, 's', 'S'), (3, 0o2000, 's', 'S'), (0, 0o1000, 't', 'T')]
     {
@@ -55,15 +56,18 @@ pub fn mode(attr: &Attr) -> String {
             (false, false) => '-',
         });
     }
+
     text
 }
 
 /// `1.5G`: at most four characters, rounded up as ls -h and df -h do.
 pub fn size(bytes: u64) -> String {
     const UNITS: [char; 6] = ['K', 'M', 'G', 'T', 'P', 'E'];
+
     if bytes < 1024 {
         return bytes.to_string();
     }
+
     let mut unit = 0;
     let mut scale = 1024_u128;
     let bytes = u128::from(bytes);
@@ -71,6 +75,7 @@ pub fn size(bytes: u64) -> String {
         scale *= 1024;
         unit += 1;
     }
+
     let tenths = (bytes * 10).div_ceil(scale);
     if tenths < 100 {
         format!("{}.{}{}", tenths / 10, tenths % 10, UNITS[unit])
@@ -125,6 +130,7 @@ fn civil(seconds: i64) -> (String, String) {
     let day = day_of_year - (153 * shifted + 2) / 5 + 1;
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
+
     (
         format!("{year:04}-{month:02}-{day:02}"),
         format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60),
@@ -150,6 +156,7 @@ pub fn attr_json(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> Value {
         "atime": utc_time(attr.atime), "mtime": utc_time(attr.mtime), "ctime": utc_time(attr.ctime),
         "btime": utc_time(attr.btime), "version": attr.version,
     });
+
     if attr.replicas != 0 {
         value["replicas"] = json!(attr.replicas);
     }
@@ -159,6 +166,7 @@ pub fn attr_json(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> Value {
     if attr.versions != 0 {
         value["versions"] = json!(attr.versions);
     }
+
     if attr.chunk_size != 0 {
         value["chunk_size"] = json!(attr.chunk_size);
     }

@@ -99,6 +99,7 @@ impl MachineFiles {
             if role == Role::Master { address::MASTER_PORT } else { address::CHUNKD_PORT },
             "--advertise",
         )?;
+
         let everywhere = match advertise.rsplit_once(':').unwrap_or_default().0 {
             "0.0.0.0" | "[::]" => {
                 return Err(CliError::Usage(
@@ -109,11 +110,13 @@ impl MachineFiles {
             host if host.starts_with('[') => "[::]",
             _ => "0.0.0.0",
         };
+
         let listen = with_port(
             options.listen.as_deref().unwrap_or(everywhere),
             address::port(&advertise).unwrap_or(0),
             "--listen",
         )?;
+
         let absolute = |path: &PathBuf| {
             let absolute = std::path::absolute(path).ok().filter(|path| path.to_str().is_some());
             absolute.ok_or_else(|| CliError::Usage(format!("'{}' is not a path in UTF-8", path.display())))
@@ -129,6 +132,7 @@ impl MachineFiles {
                 ));
             }
         };
+
         let daemon = User::from_name("dfs").ok().flatten().filter(|_| geteuid().is_root());
         let dir = absolute(&options.dir)?;
         let files =
@@ -146,6 +150,7 @@ impl MachineFiles {
         if self.role == Role::Chunkd {
             self.private_dir(&self.dir.join("chunkd"))?;
         }
+
         for path in new.into_iter().chain([self.credential()]) {
             PrivateFile::create(&path).about(path.display())?;
         }
@@ -212,6 +217,7 @@ impl MachineFiles {
             self.addresses(),
             quoted(&self.data[0])
         );
+
         for (setting, name, key) in [
             ("cluster_key_file", CLUSTER_KEY, secrets.cluster_key),
             ("wrapping_key_file", WRAPPING_KEY, secrets.wrapping_key),
@@ -223,6 +229,7 @@ impl MachineFiles {
                 self.write(path, Reader::Daemon, key)?;
             }
         }
+
         if !geteuid().is_root() {
             settings += &format!("root_uid = {}\nroot_gid = {}\n", geteuid(), getegid());
         }
@@ -240,11 +247,13 @@ impl MachineFiles {
             if is_daemon { Reader::Daemon } else { Reader::Caller },
             credential.to_text(),
         )?;
+
         let settings = format!(
             "masters = {}\ncredential = {}\n",
             list(&credential.issued.masters),
             quoted(self.credential())
         );
+
         let client = self.dir.join("client.toml");
         if is_daemon {
             self.write(

@@ -33,10 +33,12 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let level = if cli.verbose { "dfs=debug,dfs_client=debug" } else { "off" };
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(level));
     let colours = std::io::stderr().is_terminal();
+
     // Reporting that standard error is closed would panic.
     tracing_subscriber::fmt()
         .log_internal_errors(false)
@@ -44,6 +46,7 @@ fn main() -> ExitCode {
         .with_writer(std::io::stderr)
         .with_ansi(colours)
         .init();
+
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -51,9 +54,11 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let result = runtime.block_on(commands::run(cli));
     // A read of standard input may still block a thread of the runtime; nobody waits for it.
     runtime.shutdown_background();
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

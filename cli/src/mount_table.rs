@@ -60,6 +60,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
             }
         }
     }
+
     bytes
 }
 

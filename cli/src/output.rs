@@ -62,6 +62,7 @@ impl Output {
         if !self.shows_progress() {
             return ProgressBar::hidden();
         }
+
         let (bar, template) = match total {
             Some(total) => (
                 ProgressBar::new(total),
@@ -69,6 +70,7 @@ impl Output {
             ),
             None => (ProgressBar::new_spinner(), "{msg:24!} {spinner} {bytes:>10} {bytes_per_sec:>12}"),
         };
+
         match ProgressStyle::with_template(template) {
             Ok(style) => bar.with_style(style),
             Err(_) => bar,
@@ -90,6 +92,7 @@ pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
             *width = (*width).max(cell.chars().count());
         }
     }
+
     let mut text = String::new();
     let mut line = |cells: &[&str]| {
         let mut shown = String::new();
@@ -106,9 +109,11 @@ pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
                 shown.push_str(&space);
             }
         }
+
         text.push_str(shown.trim_end());
         text.push('\n');
     };
+
     if titles.iter().any(|title| !title.is_empty()) {
         line(&titles);
     }

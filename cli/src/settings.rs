@@ -26,6 +26,7 @@ pub fn load(
         parse_masters(list, "--masters or DFS_MASTERS")
             .map_err(|error| CliError::Usage(error.to_string()))?;
     }
+
     let own =
         named_file.map(Path::to_owned).or_else(|| own_file(|name| std::env::var_os(name).map(PathBuf::from)));
     let file = own.as_deref().filter(|path| named_file.is_some() || path.exists());
@@ -45,6 +46,7 @@ pub fn load(
         )),
         error => CliError::Usage(error.to_string()),
     })?;
+
     // The machine's credential or TLS authority also applies to a user who has a personal settings file.
     let silent = config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
     if silent && inherits {
@@ -53,6 +55,7 @@ pub fn load(
             .map_err(|error| CliError::Usage(error.to_string()))?;
         config.authority_file = machine.authority_file;
     }
+
     if config.name.is_empty() {
         "dfs".clone_into(&mut config.name);
     }

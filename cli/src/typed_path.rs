@@ -44,6 +44,7 @@ impl Remote {
         if path.is_empty() || path.starts_with(b"/") {
             return Ok(self.translated(path, needs).await.unwrap_or_else(|| path.to_vec()));
         }
+
         // The first relative path decides for all, so that the two paths of a move start in the same
         // directory.
         let start = self.start.get_or_try_init(async || {
@@ -53,12 +54,14 @@ impl Remote {
 if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
                 return Ok(shell);
             }
+
             let here = format::name(&shell);
             let there = format::name(&current);
             let line = format!("relative paths start at {there}, but the shell is in {here}: give an absolute path, or run dfs cd \"$PWD\"");
             if self.refuses_ambiguity {
                 return Err(CliError::Usage(line));
             }
+
             print_error(&format!("warning: {line}"));
             Ok(current)
         });
@@ -77,6 +80,7 @@ if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
         if !self.is_absent(point.as_os_str().as_bytes()).await {
             return None;
         }
+
         let translated = self.through_mount(&point, local).await?;
         let could_be_created = needs == Needs::Nothing || (needs == Needs::Parent && local == point);
         // Here too, the first path decides.
@@ -112,10 +116,12 @@ if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
         .await
         .ok()?
         .ok()??;
+
         let attr = self.client.getattr(identity.ino()).await.ok()?;
         if InodeIdentity::new(&self.client.cluster_id(), &attr) != identity {
             return None;
         }
+
         let top = self.path_of(identity.ino()).await.ok()?;
         let rest = path.as_os_str().as_bytes().strip_prefix(point.as_os_str().as_bytes())?;
         Some(rest.strip_prefix(b"/").map_or_else(|| top.clone(), |rest| join(&top, rest)))

@@ -96,6 +96,7 @@ pub fn load_with_credential(
     if let Some(list) = masters.map(str::trim).filter(|list| !list.is_empty()) {
         config.masters = parse_masters(list, MASTERS_VARIABLE)?;
     }
+
     let credential_of = |config: &ClientConfig| Credential::load(env, config.authority_file.as_ref()?).ok();
     // The cluster's own CA certificate does not displace a credential, which includes it.
     let is_included = |path: &Path| {
@@ -105,6 +106,7 @@ pub fn load_with_credential(
     if let Some(path) = std::env::var_os(AUTHORITY_VARIABLE).filter(|path| !is_included(path.as_ref())) {
         config.authority_file = Some(path.into()).filter(|path: &PathBuf| !path.as_os_str().is_empty());
     }
+
     let variable = std::env::var_os(CREDENTIAL_VARIABLE).filter(|path| !path.is_empty());
     if let Some(file) = credential.or(variable.as_deref().map(Path::new)) {
         Credential::load(env, file).map_err(SettingsError::Authority)?;
@@ -115,15 +117,18 @@ pub fn load_with_credential(
     {
         config.masters = named.issued.masters;
     }
+
     if let Some(file) = &mut config.authority_file {
         // A mount changes its working directory before it connects.
         *file =
             std::path::absolute(&*file).map_err(|cause| SettingsError::Read { path: file.clone(), cause })?;
         config.secured(env.clone()).map_err(SettingsError::Authority)?;
     }
+
     if config.masters.is_empty() {
         return Err(SettingsError::NoMasters);
     }
+
     if config.host.is_empty() {
         config.host = host_name();
     }
@@ -206,6 +211,7 @@ fn checked(path: &Path, file: File) -> Result<ClientConfig, SettingsError> {
         flush_on_close: file.flush_on_close.unwrap_or(default.flush_on_close),
         ..default
     };
+
     let bad = |cause: &str| Err(SettingsError::Parse { path: path.to_owned(), cause: cause.to_owned() });
     if config.write_memory < 1 << 20 {
         return bad("write_memory must be at least 1MiB");
@@ -255,6 +261,7 @@ mod tests {
         assert_eq!(config.masters, ["a:1", "[::1]:2"]);
         assert_eq!((config.write_memory, config.read_cache, config.readahead), (64 << 20, 1 << 30, 1 << 20));
         assert_eq!((config.operation_timeout, config.connect_timeout), (None, Duration::from_secs(3)));
+
         assert!(
             config.noatime
                 && !config.local_reads

@@ -35,6 +35,7 @@ async fn asynchronous_results_match_what_the_masters_apply() {
     let other = cluster.client().await;
     let top = own_dir(&client, "d").await;
     let mut random = SmallRng::seed_from_u64(7);
+
     // Where, under which name, what; directories are never moved.
     let mut dirs = vec![top];
     let mut names: BTreeMap<(InodeNo, String), (InodeNo, bool)> = BTreeMap::new();
@@ -78,6 +79,7 @@ async fn asynchronous_results_match_what_the_masters_apply() {
                 } else {
                     client.unlink(&cred, from, old.as_bytes()).await
                 };
+
                 let full = is_dir && names.keys().any(|(dir, _)| *dir == what);
                 assert_eq!(
                     removed.map_err(|error| error.code),
@@ -138,6 +140,7 @@ async fn asynchronous_results_match_what_the_masters_apply() {
                 client.setattr(&cred, change).await.expect("set");
             }
         }
+
         // Now and then another client reads, and holds leases from then on. After a while this client gets
         // its own back.
         if round % 200 == 199 {
@@ -145,12 +148,14 @@ async fn asynchronous_results_match_what_the_masters_apply() {
             tokio::time::sleep(Duration::from_millis(110)).await;
         }
     }
+
     same_for_both(&client, &other, &dirs, &names, &xattrs).await;
     let early = client.told_early();
     assert!(
         refused > 0 && early > u64::try_from(rounds).expect("positive") / 3,
         "{refused} refused, {early} asynchronous"
     );
+
     client.shutdown().await.expect("clean end");
     other.shutdown().await.expect("clean end");
 }
@@ -171,6 +176,7 @@ async fn same_for_both(
             assert_eq!(other.getxattr(&root(), what, xattr.as_bytes()).await.expect("set"), value.as_str());
         }
     }
+
     for dir in dirs {
         let mut listed: Vec<(String, u64)> = Vec::new();
         let page = other.read_dir(&root(), *dir, 0, 1000, false).await.expect("a page");
@@ -178,15 +184,18 @@ async fn same_for_both(
             page.entries.iter().map(|entry| (String::from_utf8_lossy(&entry.name).into_owned(), entry.ino)),
         );
         listed.sort();
+
         let expected: Vec<(String, u64)> = names
             .iter()
             .filter(|((of, _), _)| of == dir)
             .map(|((_, name), (ino, _))| (name.clone(), ino.get()))
             .collect();
+
         let mut expected = expected;
         expected.sort();
         assert_eq!(listed, expected, "in {dir}");
     }
+
     for what in dirs.iter().copied().chain(names.values().map(|(ino, _)| *ino)) {
         let ours = client.getattr(what).await.expect("ours");
         let theirs = other.getattr(what).await.expect("theirs");
@@ -203,6 +212,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
     let dir = own_dir(&client, "d").await;
     let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
     let before = client.told_early();
+
     for number in 0..200 {
         let name = format!("f{number}");
         let (made, file) =
@@ -210,6 +220,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
         client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
         client.close(&file).await.expect("closed");
         client.release(file).await.expect("released");
+
         if number % 3 == 0 {
             client.unlink(&root(), dir, name.as_bytes()).await.expect("removed");
         } else if number % 3 == 1 {
@@ -221,6 +232,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
             assert_eq!(client.getattr(ino(&made.attr)).await.expect("there").size, name.len() as u64);
         }
     }
+
     assert!(client.told_early() >= before + 200, "{} asynchronous", client.told_early() - before);
     for number in 0..200 {
         let name = if number % 3 == 1 { format!("g{number}") } else { format!("f{number}") };
@@ -262,6 +274,7 @@ async fn the_rename_of_an_existing_file_waits_for_the_master() {
         let renamed = client.rename(&cred, dir, old.as_bytes(), dir, new.as_bytes(), false, false);
         renamed.await.expect("renamed");
     }
+
     assert_eq!(client.told_early(), 0, "another client could claim the same files");
     client.shutdown().await.expect("clean end");
 }
@@ -270,11 +283,13 @@ async fn the_rename_of_an_existing_file_waits_for_the_master() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
     const FILES: u64 = 200;
+
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
     let cred = root();
     let dir = own_dir(&client, "d").await;
     let write = OpenFlags { write: true, ..OpenFlags::default() };
+
     let mut early = 0;
     for number in 0..FILES {
         let old = format!("t{number}");
@@ -282,13 +297,16 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
         let made = client.create(&cred, new(dir, &old, v1::Kind::File)).await.expect("made");
         let file = client.open(&cred, ino(&made.attr), write).await.expect("opened");
         client.release(file).await.expect("closed");
+
         let before = client.told_early();
         // As the kernel does.
         client.lookup(&cred, dir, name.as_bytes()).await.expect_err("free");
+
         let renamed = client.rename(&cred, dir, old.as_bytes(), dir, name.as_bytes(), false, false);
         renamed.await.expect("renamed");
         early += client.told_early() - before;
     }
+
     assert!(early > FILES * 3 / 4, "{early} of {FILES} asynchronous");
     client.sync().await.expect("synced");
     // A client that lists the directory needs no query for each file. Its first response may carry no leases.
@@ -301,6 +319,7 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
         known = known.max(page.entries.iter().filter(is_known).count() as u64);
         other.shutdown().await.expect("clean end");
     }
+
     assert!(known > FILES * 3 / 4, "{known} of {FILES} known");
     client.shutdown().await.expect("clean end");
 }
@@ -313,6 +332,7 @@ async fn a_file_that_the_masters_moved_is_read_without_a_callback_to_its_creator
     let dir = own_dir(&client, "d").await;
     let elsewhere = own_dir(&client, "e").await;
     let made = client.create(&cred, new(dir, "t", v1::Kind::File)).await.expect("made");
+
     // For this the master is always asked.
     client.rename_with_whiteout(&cred, dir, b"t", elsewhere, b"f", false).await.expect("renamed");
     let other = cluster.client().await;
@@ -335,10 +355,12 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
     let cred = root();
     let client = cluster.client().await;
     let other = cluster.client().await;
+
     // The first response carries no lease: the leader must log a lease hint for the session first.
     while client.cached_attr(dir).is_none() {
         client.getattr(dir).await.expect("there");
     }
+
     let page = client.read_dir(&cred, dir, 0, 1000, true).await.expect("listed");
     assert_eq!(page.entries.len(), 600);
     for entry in &page.entries {
@@ -347,6 +369,7 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
         let xattr = client.setxattr(&cred, InodeNo(entry.ino), b"security.selinux", b"a label", false, false);
         xattr.await.expect("set");
     }
+
     let early = client.told_early();
     assert!(early > 1000, "{early} of 1200 asynchronous");
     for entry in page.entries.iter().rev() {
@@ -361,12 +384,14 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
     const ACCESS: &[u8] = b"system.posix_acl_access";
+
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let client = cluster.client().await;
     let other = cluster.client().await;
     let dir = own_dir(&client, "d").await;
     let cred = root();
     let flags = OpenFlags { write: true, ..OpenFlags::default() };
+
     // Version 2; tag, rights and id of the owner, the group and others.
     let acl = |tags: &[(u16, u16, u32)]| {
         let mut value = 2_u32.to_le_bytes().to_vec();
@@ -376,6 +401,7 @@ async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
         }
         value
     };
+
     let plain = acl(&[(1, 6, u32::MAX), (4, 4, u32::MAX), (32, 0, u32::MAX)]);
     let named = acl(&[(1, 6, u32::MAX), (2, 7, 5), (4, 4, u32::MAX), (16, 5, u32::MAX), (32, 0, u32::MAX)]);
     let copy = async |name: &str| {
@@ -387,6 +413,7 @@ async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
         client.release(file).await.expect("released");
         ino(&made.attr)
     };
+
     let first = copy("first").await;
     let requests = client.requests();
     for number in 0..100 {
@@ -394,6 +421,7 @@ async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
         assert_eq!(client.getattr(copied).await.expect("there").mode, 0o640);
         client.removexattr(&cred, copied, ACCESS).await.expect("it has none");
     }
+
     let requests = client.requests() - requests;
     assert!(requests < 250, "{requests} requests: more than a create and a commit for each");
     for (value, has_acl) in [(&named, true), (&plain, false)] {
@@ -401,6 +429,7 @@ async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
         let attr = other.getattr(first).await.expect("there");
         assert_eq!((attr.has_acl, attr.mode), (has_acl, if has_acl { 0o650 } else { 0o640 }));
     }
+
     let refused = client.setxattr(&user(7), first, ACCESS, &plain, false, false).await;
     assert_eq!(refused.expect_err("another one's").code, ErrorCode::ErrorNotPermitted);
     client.shutdown().await.expect("clean end");
@@ -426,11 +455,13 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
                 client.create_open(&cred, new(dir, &temporary, v1::Kind::File), flags).await.expect("made");
             client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
             client.close(&file).await.expect("closed");
+
             if releases {
                 client.release(file).await.expect("released");
             } else {
                 unreleased.push(file);
             }
+
             let linked = number % 2 == 0;
             if linked {
                 let attr = client.link(&cred, ino(&made.attr), dir, name.as_bytes()).await.expect("linked");
@@ -441,11 +472,13 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
                 let new = name.as_bytes();
                 client.rename(&cred, dir, old, dir, new, false, false).await.expect("renamed");
             }
+
             let of = ino(&made.attr);
             client.setxattr(&cred, of, b"trusted.of", name.as_bytes(), true, false).await.expect("set");
             let attr = client.getattr(ino(&made.attr)).await.expect("there");
             assert_eq!((attr.nlink, attr.size), (1, name.len() as u64));
         }
+
         unreleased
     };
     store(0, 20, true).await;
@@ -474,6 +507,7 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
         for client in [&client, &other] {
             assert_eq!(client.getxattr(&cred, ino(&found), b"trusted.of").await.expect("set"), name);
         }
+
         other.release(file).await.expect("released");
         let ours = client.getattr(ino(&found)).await.expect("ours");
         let theirs = other.getattr(ino(&found)).await.expect("theirs");
@@ -493,9 +527,11 @@ async fn permissions_are_enforced_and_a_sync_waits_for_durability() {
         let what = v1::Create { name: name.to_vec().into(), ..new(dir, "x", v1::Kind::Dir) };
         client.create(&root(), what).await.expect_err("no name");
     }
+
     let denied = client.create(&user(5), new(dir, "x", v1::Kind::File)).await.expect_err("denied");
     assert_eq!(denied.code, ErrorCode::ErrorAccess);
     assert_eq!(client.told_early(), before);
+
     let careful = cluster.client_with(|config| config.sync_names = true).await;
     for number in 0..5 {
         careful.create(&root(), new(ROOT, &format!("c{number}"), v1::Kind::Dir)).await.expect("made");
@@ -507,10 +543,12 @@ async fn permissions_are_enforced_and_a_sync_waits_for_durability() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_kind_of_change_waits_for_the_masters() {
     const KINDS: usize = 10;
+
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;
     let cred = root();
+
     let mut early = BTreeSet::new();
     // When a busy machine keeps the master silent for a moment, it is waited for.
     for round in 0..100 {
@@ -522,14 +560,17 @@ async fn no_kind_of_change_waits_for_the_masters() {
             }
             last_count = now;
         };
+
         let [file, moved, other, sub, link] = ["f", "m", "o", "s", "l"].map(|name| format!("{name}{round}"));
         let made = client.create(&cred, new(dir, &file, v1::Kind::File)).await.expect("made");
         did("create");
+
         let of = ino(&made.attr);
         client.setxattr(&cred, of, b"trusted.a", b"1", false, false).await.expect("set");
         did("setxattr");
         client.removexattr(&cred, of, b"trusted.a").await.expect("removed");
         did("removexattr");
+
         let change = v1::SetAttr { ino: of.get(), uid: Some(5), ..v1::SetAttr::default() };
         client.setattr(&cred, change).await.expect("set");
         did("setattr");
@@ -537,6 +578,7 @@ async fn no_kind_of_change_waits_for_the_masters() {
         did("link");
         client.unlink(&cred, dir, other.as_bytes()).await.expect("removed");
         did("unlink");
+
         let old = file.as_bytes();
         let name = moved.as_bytes();
         client.rename(&cred, dir, old, dir, name, false, false).await.expect("renamed");
@@ -545,6 +587,7 @@ async fn no_kind_of_change_waits_for_the_masters() {
         did("mkdir");
         client.rmdir(&cred, dir, sub.as_bytes()).await.expect("removed");
         did("rmdir");
+
         let what = v1::Create { target: "somewhere".into(), ..new(dir, &link, v1::Kind::Symlink) };
         client.create(&cred, what).await.expect("made");
         did("symlink");
@@ -552,16 +595,19 @@ async fn no_kind_of_change_waits_for_the_masters() {
             return;
         }
     }
+
     panic!("only these were asynchronous: {early:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_sync_sends_nothing_but_the_mutations() {
     const CHANGES: u64 = 10;
+
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;
     let mut asked = Vec::new();
+
     // Now and then the client asks for numbers of inodes meanwhile, or for names.
     for round in 0..20 {
         let before = client.requests();
@@ -574,6 +620,7 @@ async fn a_directory_sync_sends_nothing_but_the_mutations() {
         client.fsync(dir).await.expect("synced");
         asked.push((synced - before, client.requests() - synced));
     }
+
     assert!(asked.contains(&(CHANGES, 0)), "requests for {CHANGES} changes, and for none: {asked:?}");
 }
 
@@ -596,12 +643,14 @@ async fn what_need_not_wait_is_done_at_once_and_nothing_else() {
     let dir = own_dir(&client, "d").await;
     let [kept, gone, denied] = ["kept", "gone", "denied"].map(|name| new(dir, name, v1::Kind::Dir));
     let made = at_once(&client, || client.create_at_once(&cred, &kept)).await;
+
     at_once(&client, || client.create_at_once(&cred, &gone)).await;
     at_once(&client, || client.remove_at_once(&cred, dir, b"gone", true)).await;
     assert!(client.create_at_once(&cred, &kept).is_none(), "it is there");
     assert!(client.remove_at_once(&cred, dir, b"kept", false).is_none(), "a directory");
     assert!(client.remove_at_once(&cred, dir, b"gone", true).is_none(), "it is not there");
     assert!(client.create_at_once(&user(5), &denied).is_none());
+
     // Others come to a directory by its name, and wait for it then. This one knows its number.
     client.sync().await.expect("the masters have made it");
     assert_eq!(other.lookup(&cred, dir, b"kept").await.map(|attr| attr.ino), Ok(made.ino));
@@ -617,6 +666,7 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
     let other = cluster.client().await;
     let cred = root();
     let read = OpenFlags { read: true, ..OpenFlags::default() };
+
     for (name, remover) in [("theirs", &other), ("ours", &client)] {
         let what = new(ROOT, name, v1::Kind::File);
         let flags = OpenFlags { write: true, ..read };
@@ -624,6 +674,7 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
         client.write(&file, 0, b"here", &Privileges::Keep).await.expect("written");
         client.fsync(file.ino).await.expect("synced");
         client.release(file).await.expect("closed");
+
         // The first open may ask for what the second one knows, and so may one before which the master was
         // silent for a moment.
         let unasked = async {
@@ -637,11 +688,13 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
                 client.release(file).await.expect("closed");
             }
         };
+
         let file = tokio::time::timeout(Duration::from_secs(20), unasked).await.expect("nobody is asked");
         remover.unlink(&cred, ROOT, name.as_bytes()).await.expect("removed");
         // Orphans that no client has open are freed at once.
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(&client.read(&file, 0, 9).await.expect("read")[..], b"here");
+
         let attr = client.getattr(ino(&made.attr)).await.expect("still there");
         assert_eq!(attr.nlink, 0);
         client.release(file).await.expect("closed");
@@ -658,6 +711,7 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
     let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
     let mut opened = 0;
     let mut asked = 0;
+
     for number in 0..100 {
         let name = format!("f{number}");
         let (made, file) =
@@ -665,11 +719,13 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
         client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
         client.close(&file).await.expect("closed");
         client.release(file).await.expect("released");
+
         // When this is answered, the master has made it.
         client.getxattr(&cred, ino(&made.attr), b"user.none").await.expect_err("there is none");
         let mut opening = std::pin::pin!(client.open(&cred, ino(&made.attr), flags));
         let begun = futures::poll!(opening.as_mut());
         client.unlink(&cred, dir, name.as_bytes()).await.expect("removed");
+
         let file = match begun {
             // Its bytes were committed by now, so all that there is to know is known here.
             Poll::Ready(file) => file,
@@ -678,6 +734,7 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
                 opening.await
             }
         };
+
         // Else the name was gone first.
         if let Ok(file) = file {
             assert_eq!(client.read(&file, 0, 100).await.expect("read"), name);
@@ -685,6 +742,7 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
             opened += 1;
         }
     }
+
     assert!(opened > 0 && asked > 0, "{opened} opened, the master asked for {asked}");
 }
 

@@ -80,14 +80,17 @@ async fn bytes_come_back_before_and_after_the_commit() {
         "own writes show at once"
     );
     assert!(read(&client, &file).await == data, "before the flush");
+
     client.flush(&file).await.expect("flushed");
     let committed: Attr = client.getattr(file.ino).await.expect("attr");
     assert_eq!(committed.size, data.len() as u64);
     assert!(read(&client, &file).await == data, "after the flush");
     assert!(read_afresh(&cluster, "f").await == data, "for others");
+
     write(&client, &file, 1000, b"over").await;
     client.release(file).await.expect("closed");
     client.shutdown().await.expect("clean end");
+
     let mut expected = data;
     expected[1000..1004].copy_from_slice(b"over");
     assert!(
@@ -108,6 +111,7 @@ async fn chunks_of_eight_bytes_work() {
             client.fsync(file.ino).await.expect("flushed");
         }
     }
+
     client.flush(&file).await.expect("flushed");
     assert!(read_afresh(&cluster, "f").await == data);
     client.unlink(&root(), ROOT, b"f").await.expect("unlinked");
@@ -121,6 +125,7 @@ async fn appends_land_one_after_the_other() {
     let client = cluster.client().await;
     let first = create(&client, "log").await;
     client.write(&first, 0, b"head", &Privileges::Keep).await.expect("written");
+
     let writers: Vec<_> = (0..4)
         .map(|writer: u8| {
             let client = client.clone();
@@ -135,10 +140,12 @@ async fn appends_land_one_after_the_other() {
             })
         })
         .collect();
+
     for writer in writers {
         writer.await.expect("no panic");
     }
     client.flush(&first).await.expect("flushed");
+
     let data = read_afresh(&cluster, "log").await;
     assert_eq!(data.len(), 4 + 2000);
     assert!(data[4..].chunks(10).all(|part| part.iter().all(|byte| *byte == part[0])), "none is torn");
@@ -194,14 +201,17 @@ async fn allocation_and_copies_by_reference() {
     let to = create(&client, "to").await;
     let data = pattern(300_000);
     write(&client, &from, 0, &data).await;
+
     let copied = client.copy_range(&root(), &from, 0, &to, 5, data.len() as u64).await.expect("copied");
     assert_eq!(copied, data.len() as u64);
     let both = read(&client, &to).await;
     assert!(both.len() == data.len() + 5 && both[5..] == data[..] && both[..5] == [0; 5]);
+
     client.fallocate(&root(), &to, 0, 100, true, true, false).await.expect("punched");
     let punched = read(&client, &to).await;
     assert!(punched[..100].iter().all(|byte| *byte == 0) && punched[100..] == both[100..]);
     assert!(read(&client, &from).await == data, "the original is whole");
+
     client.fallocate(&root(), &to, 0, 400_000, false, false, false).await.expect("extended");
     assert_eq!(client.getattr(to.ino).await.expect("attr").size, 400_000);
 }
@@ -210,6 +220,7 @@ async fn allocation_and_copies_by_reference() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_was_allocated_and_then_filled_is_closed_without_waiting() {
     const LEN: usize = 100_000;
+
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
     // The first files wait, because the client does not know the free space yet.
@@ -226,8 +237,10 @@ async fn a_file_that_was_allocated_and_then_filled_is_closed_without_waiting() {
             }
             closing.await.expect("closed");
         }
+
         unreachable!()
     };
+
     let ino = tokio::time::timeout(Duration::from_secs(20), at_once).await.expect("it does not wait");
     let blocks = LEN.div_ceil(512) as u64;
     assert_eq!(client.getattr(ino).await.expect("attr").blocks, blocks, "before they are stored");
@@ -242,14 +255,17 @@ async fn more_than_is_free_is_not_allocated() {
     let file = create(&client, "f").await;
     write(&client, &file, 0, b"by now the masters know a daemon").await;
     client.flush(&file).await.expect("flushed");
+
     let free = client.statfs().await.expect("space").free_bytes;
     let cred = root();
     let allocate = |length, punch| client.fallocate(&cred, &file, 0, length, true, punch, false);
     allocate(free / 2, false).await.expect("there is room");
+
     // Other daemons may bring as much again meanwhile.
     let refused = allocate(free * 8, false).await.expect_err("there is no room");
     assert_eq!(refused.code, ErrorCode::ErrorNoSpace);
     allocate(free * 8, true).await.expect("a hole needs none");
+
     // By now all daemons are known.
     let free = client.statfs().await.expect("space").free_bytes;
     let single = v1::SetAttr { ino: file.ino.get(), replicas: Some(1), ..v1::SetAttr::default() };
@@ -260,6 +276,7 @@ async fn more_than_is_free_is_not_allocated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_space_of_a_removed_file_counts_as_available_before_it_is_freed() {
     const LEN: usize = 4 << 20;
+
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
     let file = create(&client, "f").await;
@@ -267,6 +284,7 @@ async fn the_space_of_a_removed_file_counts_as_available_before_it_is_freed() {
     client.flush(&file).await.expect("flushed");
     client.release(file).await.expect("closed");
     client.unlink(&root(), ROOT, b"f").await.expect("removed");
+
     let counts = async {
         while client.statfs().await.expect("space").given_up_bytes < LEN as u64 {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -327,6 +345,7 @@ async fn truncating_to_the_current_size_updates_the_times_without_waiting() {
     let old = Some(v1::Timestamp { seconds: 1_000_000_000, nanos: 5 });
     let age = v1::SetAttr { ino: file.ino.get(), mtime: old, ..v1::SetAttr::default() };
     let cut = v1::SetAttr { size: Some(4), ..by_handle(&file) };
+
     for stored in [false, true] {
         // When a busy machine keeps the master silent for a moment, it is waited for.
         let at_once = async {
@@ -343,12 +362,15 @@ async fn truncating_to_the_current_size_updates_the_times_without_waiting() {
                 cutting.await.expect("cut");
             }
         };
+
         let ours = tokio::time::timeout(Duration::from_secs(20), at_once).await.expect("nobody is asked");
         assert_eq!(ours.size, 4);
         assert_ne!(ours.mtime, old, "stored: {stored}");
+
         let theirs = other.getattr(file.ino).await.expect("attr");
         assert_eq!((theirs.size, theirs.mtime), (4, ours.mtime), "stored: {stored}");
     }
+
     // A user who has it open may truncate it, but only the owner may set its times.
     client.setattr(&cred, age).await.expect("set");
     assert_ne!(client.setattr(&user(1000), cut).await.expect("cut").mtime, old);
@@ -362,14 +384,17 @@ async fn an_access_time_that_is_set_outlives_earlier_reads_elsewhere() {
     let file = create(&client, "f").await;
     write(&client, &file, 0, b"x").await;
     client.flush(&file).await.expect("flushed");
+
     let theirs = other.open(&root(), file.ino, READ).await.expect("open");
     other.read(&theirs, 0, 1).await.expect("read");
     let old = Some(v1::Timestamp { seconds: 1_000_000_000, nanos: 5 });
     client.setattr(&root(), v1::SetAttr { atime: old, ..by_handle(&file) }).await.expect("set");
     assert_eq!(other.getattr(file.ino).await.expect("attr").atime, old, "the reader knows it, too");
+
     other.sync().await.expect("synced");
     assert_eq!(cluster.client().await.getattr(file.ino).await.expect("attr").atime, old);
     other.read(&theirs, 0, 1).await.expect("read");
+
     let read = other.getattr(file.ino).await.expect("attr").atime;
     assert_ne!(read, old, "a later read counts");
     other.sync().await.expect("synced");
@@ -384,10 +409,12 @@ async fn a_write_by_squashed_root_clears_privileges() {
     let (_, file) = client.create_open(&owner, new(ROOT, "f", v1::Kind::File), WRITE).await.expect("f");
     let (_, source) = client.create_open(&owner, new(ROOT, "g", v1::Kind::File), WRITE).await.expect("g");
     write(&client, &source, 0, &pattern(200_000)).await;
+
     let privileged = v1::SetAttr { mode: Some(0o6777), ..by_handle(&file) };
     client.setattr(&owner, privileged).await.expect("set");
     let nobodys = client.open(&root(), file.ino, WRITE).await.expect("open");
     assert!(client.try_write(&nobodys, 0, b"y", &Privileges::Keep).is_none());
+
     client.write(&nobodys, 0, b"y", &Privileges::Keep).await.expect("written");
     assert_eq!(client.getattr(file.ino).await.expect("attr").mode, 0o777, "after a write");
     client.setattr(&owner, privileged).await.expect("set again");
@@ -405,6 +432,7 @@ async fn attributes_set_just_after_the_last_close_persist() {
         write(&client, &file, 0, b"bytes").await;
         let ino = file.ino;
         client.release(file).await.expect("closed");
+
         // While its bytes are on their way, and, for some, just when they have arrived.
         tokio::time::sleep(Duration::from_millis(at * 3)).await;
         for mode in [0o640, 0o600] {
@@ -413,6 +441,7 @@ async fn attributes_set_just_after_the_last_close_persist() {
         }
         files.push(ino);
     }
+
     client.sync().await.expect("nothing was refused");
     let other = cluster.client().await;
     for ino in files {
@@ -471,9 +500,11 @@ async fn many_small_files_are_all_there() {
             })
         })
         .collect();
+
     for part in parts {
         part.await.expect("no panic");
     }
+
     let other = cluster.client().await;
     for part in 0..8 {
         for number in 0..50 {
@@ -492,14 +523,17 @@ async fn a_file_that_was_there_is_opened_with_the_right_to_it() {
     let client = cluster.client().await;
     let secret = v1::Create { mode: 0o600, ..new(ROOT, "f", v1::Kind::File) };
     client.create(&root(), secret).await.expect("made");
+
     let shared = v1::SetAttr { ino: ROOT.get(), mode: Some(0o777), ..v1::SetAttr::default() };
     client.setattr(&root(), shared).await.expect("set");
     let open = v1::Create { exclusive: false, ..new(ROOT, "f", v1::Kind::File) };
     let denied = client.create_open(&user(5), open.clone(), WRITE).await.err().expect("denied");
     assert_eq!(denied.code, ErrorCode::ErrorAccess);
+
     let (entry, file) = client.create_open(&root(), open, WRITE).await.expect("opened");
     assert!(!entry.created);
     client.release(file).await.expect("closed");
+
     let read_only = client.open(&root(), InodeNo(entry.attr.ino), READ).await.expect("open");
     assert!(client.write(&read_only, 0, b"x", &Privileges::Keep).await.is_err());
 }
@@ -514,6 +548,7 @@ async fn a_lost_chunk_daemon_is_a_pause() {
         let half = data.len() / 2;
         write(&client, &file, 0, &data[..half]).await;
         client.fsync(file.ino).await.expect("durable");
+
         let writing = {
             let client = client.clone();
             let file = Arc::clone(&file);
@@ -526,6 +561,7 @@ async fn a_lost_chunk_daemon_is_a_pause() {
                 client.flush(&file).await.expect("durable");
             })
         };
+
         tokio::time::sleep(Duration::from_millis(60)).await;
         cluster.chunkds[0].take().expect("it runs").shutdown().await;
         writing.await.expect("no error was seen");
@@ -537,6 +573,7 @@ async fn a_lost_chunk_daemon_is_a_pause() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_all_files_of_a_directory_takes_few_requests() {
     const FILES: u64 = 100;
+
     let cluster = cluster(1 << 20).await;
     let writer = cluster.client().await;
     let reader = cluster.client_with(|config| config.local_reads = false).await;
@@ -545,9 +582,11 @@ async fn reading_all_files_of_a_directory_takes_few_requests() {
         write(&writer, &file, 0, format!("old {number}").as_bytes()).await;
         writer.release(file).await.expect("closed");
     }
+
     writer.shutdown().await.expect("clean end");
     let listed = reader.read_dir(&root(), ROOT, 0, 1024, true).await.expect("listed");
     assert_eq!(listed.entries.len() as u64, FILES);
+
     let before = reader.requests();
     let mut changed = None;
     for entry in &listed.entries {
@@ -556,6 +595,7 @@ async fn reading_all_files_of_a_directory_takes_few_requests() {
         let file = reader.open(&root(), InodeNo(entry.ino), READ).await.expect("open");
         let now = if is_changed { "new" } else { "old" };
         assert_eq!(read(&reader, &file).await, format!("{now} {number}").as_bytes());
+
         reader.release(file).await.expect("closed");
         if changed.is_none() && reader.requests() > before + 1 {
             // The layouts that the reader prefetched can become stale.
@@ -569,9 +609,11 @@ async fn reading_all_files_of_a_directory_takes_few_requests() {
             changed = Some(number);
         }
     }
+
     assert!(changed.is_some());
     let asked = reader.requests() - before;
     assert!(asked < FILES / 5, "{asked} requests for {FILES} files");
+
     let reads = reader.reads_asked();
     assert!(reads < FILES / 5, "{reads} reads for {FILES} files that lie one after the other");
 }
@@ -587,9 +629,11 @@ async fn a_cold_random_read_in_an_open_file_is_one_message() {
     write(&writer, &file, 0, &data).await;
     writer.release(file).await.expect("closed");
     writer.shutdown().await.expect("clean end");
+
     // Access times would be sent to the master.
     let reader = cluster.client_with(|config| (config.local_reads, config.noatime) = (false, true)).await;
     let ino = InodeNo(reader.lookup(&root(), ROOT, b"f").await.expect("there").ino);
+
     // The first answers come without a lease.
     let leased = async {
         while reader.cached_attr(ino).is_none() {
@@ -597,6 +641,7 @@ async fn a_cold_random_read_in_an_open_file_is_one_message() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), leased).await.expect("a lease");
+
     let file = reader.open(&root(), ino, READ).await.expect("open");
     // Not in order, and far from each other.
     for at in [9_usize, 3, 7, 1, 5].map(|mib| (mib << 20) + 12_288) {
@@ -618,9 +663,11 @@ async fn a_file_written_and_removed_at_once_is_intact_for_other_clients_that_hav
         let file = create(&client, name).await;
         write(&client, &file, 0, b"first").await;
         client.fsync(file.ino).await.expect("synced");
+
         let reader = other.open(&root(), file.ino, READ).await.expect("open");
         assert_eq!(read(&other, &reader).await, b"first");
         write(&client, &file, 5, b" and last").await;
+
         if removed_open {
             client.unlink(&root(), ROOT, name.as_bytes()).await.expect("removed");
             client.release(file).await.expect("closed");
@@ -628,6 +675,7 @@ async fn a_file_written_and_removed_at_once_is_intact_for_other_clients_that_hav
             client.release(file).await.expect("closed");
             client.unlink(&root(), ROOT, name.as_bytes()).await.expect("removed");
         }
+
         assert_eq!(read(&other, &reader).await, b"first and last", "{name}");
         other.release(reader).await.expect("closed");
     }
@@ -665,9 +713,11 @@ async fn the_next_writer_waits_for_the_last_page_of_a_mapping() {
     let file = create(&client, "f").await;
     write(&client, &file, 0, &[0; 4096]).await;
     client.fsync(file.ino).await.expect("synced");
+
     let theirs = other.open(&root(), file.ino, WRITE).await.expect("open");
     // Brings the write lease back.
     write(&client, &file, 0, &[0; 4096]).await;
+
     let done = Arc::new(AtomicBool::new(false));
     let kernel = SlowKernel { client: client.clone(), ino: file.ino, done: Arc::clone(&done) };
     client.serve_kernel(Arc::new(kernel));

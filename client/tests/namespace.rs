@@ -73,12 +73,14 @@ async fn rename_exchanges_and_refuses_to_replace() {
     let b = make(&client, ROOT, "b", v1::Kind::Dir).await;
     let error = client.rename(&root(), ROOT, b"a", ROOT, b"b", true, false).await.expect_err("there");
     assert_eq!(error.code, ErrorCode::ErrorExists);
+
     client.rename(&root(), ROOT, b"a", ROOT, b"b", false, true).await.expect("exchanged");
     for (name, attr) in [(b"a", b), (b"b", a)] {
         let cached = client.cached_lookup(ROOT, name).expect("known").expect("there").0;
         assert_eq!(cached.ino, attr.ino);
         assert_eq!(client.lookup(&root(), ROOT, name).await.map(|found| found.ino), Ok(attr.ino));
     }
+
     let c = make(&client, ROOT, "c", v1::Kind::File).await;
     client.rename(&root(), ROOT, b"c", ROOT, b"b", false, false).await.expect("replaced");
     assert_eq!(client.lookup(&root(), ROOT, b"b").await.map(|found| found.ino), Ok(c.ino));
@@ -112,6 +114,7 @@ async fn what_is_known_of_a_directory_is_what_the_master_knows() {
     let client = cluster.client().await;
     let other = cluster.client().await;
     client.getattr(ROOT).await.expect("root");
+
     let calls: Vec<_> = (0..50)
         .map(|number| {
             let client = client.clone();
@@ -129,13 +132,16 @@ async fn what_is_known_of_a_directory_is_what_the_master_knows() {
             })
         })
         .collect();
+
     for call in calls {
         call.await.expect("no panic");
     }
+
     let ours = client.getattr(ROOT).await.expect("root");
     let theirs = other.getattr(ROOT).await.expect("root");
     assert_eq!((ours.size, ours.nlink, ours.mtime), (theirs.size, theirs.nlink, theirs.mtime));
     assert_eq!(ours.version, theirs.version);
+
     // One after the other, nothing is asked in between, and it is right all the same.
     for number in 0..5 {
         make(&client, ROOT, &format!("m{number}"), v1::Kind::Dir).await;
@@ -168,6 +174,7 @@ async fn permissions_are_the_masters_to_check() {
     let somebody: Cred = user(1000);
     let denied = client.lookup(&somebody, ino(&secret), b"x").await.expect_err("denied");
     assert_eq!(denied.code, ErrorCode::ErrorAccess);
+
     let denied = client.create(&somebody, new(ROOT, "x", v1::Kind::File)).await.expect_err("denied");
     assert_eq!(denied.code, ErrorCode::ErrorAccess);
     assert_eq!(
@@ -175,11 +182,13 @@ async fn permissions_are_the_masters_to_check() {
         ErrorCode::ErrorAccess
     );
     assert!(client.access(&root(), ino(&secret), 7).await.is_ok());
+
     let chown = v1::SetAttr { ino: secret.ino, uid: Some(1000), ..v1::SetAttr::default() };
     assert_eq!(
         client.setattr(&somebody, chown).await.expect_err("denied").code,
         ErrorCode::ErrorNotPermitted
     );
+
     client.setattr(&root(), chown).await.expect("given away");
     client.create(&somebody, new(ino(&secret), "mine", v1::Kind::File)).await.expect("his now");
 }
@@ -231,6 +240,7 @@ async fn a_large_directory_is_listed_whole() {
             })
         })
         .collect();
+
     for call in calls {
         call.await.expect("no panic");
     }
@@ -348,6 +358,7 @@ async fn a_restarted_master_is_a_pause() {
     let file = ino(&make(&client, ROOT, "held", v1::Kind::File).await);
     let lock = v1::Lock { ino: file.get(), owner: 9, end: 99, r#type: 1, ..v1::Lock::default() };
     client.setlk(file, lock).await.expect("locked");
+
     let session = client.session();
     let making = {
         let client = client.clone();
@@ -357,6 +368,7 @@ async fn a_restarted_master_is_a_pause() {
             }
         })
     };
+
     tokio::time::sleep(Duration::from_millis(50)).await;
     cluster.stop_master(1).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -364,6 +376,7 @@ async fn a_restarted_master_is_a_pause() {
     making.await.expect("no error was seen");
     assert_eq!(names(&client, ROOT).await.len(), 201);
     assert_eq!(client.session(), session);
+
     let other = cluster.client().await;
     assert!(
         other.getlk(file, v1::Lock { owner: 1, ..lock }).await.expect("asked").held,
@@ -385,6 +398,7 @@ async fn losing_the_leader_of_three_is_a_pause() {
             })
         })
         .collect();
+
     tokio::time::sleep(Duration::from_millis(100)).await;
     let leader = cluster.leader(&client);
     cluster.stop_master(leader).await;
@@ -417,11 +431,13 @@ async fn statahead_results_are_current_when_the_traversal_reaches_them() {
         let dir = make(&writer, ROOT, &format!("d{number}"), v1::Kind::Dir).await;
         make(&writer, ino(&dir), "old", v1::Kind::Dir).await;
     }
+
     // A client keeps its write lease when another client looks at the file.
     writer.shutdown().await.expect("all is stored");
     let writer = cluster.client().await;
     let list = async |dir| reader.read_dir(&root(), dir, 0, 1024, true).await.expect("listed").entries;
     let dirs: Vec<_> = list(ROOT).await.iter().map(|entry| InodeNo(entry.ino)).collect();
+
     // A lease is given only once it is noted that there may be some.
     let deadline = std::time::Instant::now() + Duration::from_secs(20);
     for dir in dirs.iter().chain([&ROOT]) {
@@ -434,6 +450,7 @@ async fn statahead_results_are_current_when_the_traversal_reaches_them() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
+
     list(ROOT).await;
     let mut requests = Vec::new();
     for (at, dir) in dirs.iter().enumerate() {
@@ -446,6 +463,7 @@ async fn statahead_results_are_current_when_the_traversal_reaches_them() {
         assert_eq!(list(*dir).await.len(), if at < 3 { 1 } else { 2 });
         requests.push(reader.requests() - before);
     }
+
     assert!(requests[1] > 4, "{requests:?}: those that follow are asked for with the second");
 }
 
@@ -456,6 +474,7 @@ async fn a_buffered_chown_counts_when_a_rename_replaces_the_file_in_a_sticky_dir
     let sticky = v1::Create { mode: 0o1777, ..new(ROOT, "sticky", v1::Kind::Dir) };
     let dir = ino(&client.create(&root(), sticky).await.expect("created").attr);
     client.create(&user(1000), new(dir, "new", v1::Kind::File)).await.expect("created");
+
     let flags = OpenFlags { write: true, ..OpenFlags::default() };
     let (old, file) =
         client.create_open(&root(), new(dir, "old", v1::Kind::File), flags).await.expect("created");

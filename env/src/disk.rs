@@ -254,6 +254,7 @@ impl RealFile {
         if !self.waits && !self.is_cached(offset, target.len() as u64)? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         let flags = if self.waits { 0 } else { libc::RWF_NOWAIT };
         loop {
             // SAFETY: the kernel writes at most `target.len()` bytes to `target`.
@@ -311,6 +312,7 @@ impl RealFile {
                 error => return Err(error),
             },
         };
+
         // A short write: the rest goes part by part.
         let mut at = offset + written as u64;
         for part in parts {
@@ -352,9 +354,11 @@ impl DiskFile for RealFile {
                 }
                 Err(error) => error,
             };
+
             buffer.truncate(before);
             return Err(error);
         }
+
         Ok(())
     }
 
@@ -429,14 +433,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("a");
         assert!(RealDisk.open(&path, OpenMode::ReadCached).is_err());
+
         let file = RealDisk.open(&path, OpenMode::CreateNew).expect("new");
         file.write_all_at(b"0123456789", 0).expect("written");
         file.prefetch(0..1 << 20).expect("also beyond the end");
+
         let mut buffer = [0; 3];
         let mut read =
             |offset| RealDisk.open(&path, OpenMode::ReadCached)?.read_exact_at(&mut buffer, offset);
         file.set_len(64 << 20).expect("longer");
         assert!(read(32 << 20).is_err(), "nobody has read this hole");
+
         match read(4) {
             Ok(()) => assert_eq!(&buffer, b"456"),
             // Not every kernel and file system can tell: tmpfs and overlayfs, say.

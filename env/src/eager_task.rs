@@ -117,6 +117,7 @@ impl Wake for EagerTask {
                     }
                     None => Some(work),
                 });
+
                 if let Some(work) = elsewhere {
                     WokenWork::spawn(&self.runtime, work);
                 }
@@ -160,6 +161,7 @@ fn step(runtime: &Handle, mut work: Work, waits: impl FnOnce(Work) -> Work) {
         *begun.lock() = TaskState::Gone;
         return;
     }
+
     let rest = waits(work);
     let mut state = begun.lock();
     match *state {
@@ -200,10 +202,12 @@ mod tests {
                 sender.send(std::thread::current().id()).expect("the test listens");
             }
         };
+
         let waits = || waited.fetch_add(1, Ordering::Relaxed);
         begin(runtime.handle(), work(None), waits);
         assert_eq!(ended.try_recv(), Ok(std::thread::current().id()));
         assert_eq!(waited.load(Ordering::Relaxed), 0);
+
         let (open, gate) = oneshot::channel();
         begin(runtime.handle(), work(Some(gate)), waits);
         assert!(ended.try_recv().is_err());
@@ -219,6 +223,7 @@ mod tests {
         let (result, first) = oneshot::channel();
         let (passed_on, second) = oneshot::channel();
         let on = sender.clone();
+
         let last = async move {
             second.await.expect("passed on");
             on.send(std::thread::current().id()).expect("the test listens");
@@ -226,15 +231,18 @@ mod tests {
             on.send(std::thread::current().id()).expect("the test listens");
         };
         begin(runtime.handle(), last, || ());
+
         let between = async move {
             first.await.expect("handed over");
             passed_on.send(()).expect("it waits");
             sender.send(std::thread::current().id()).expect("the test listens");
         };
         begin(runtime.handle(), between, || ());
+
         let thread = std::thread::spawn(move || hand_over(|| result.send(()).expect("it waits")));
         let id = thread.thread().id();
         thread.join().expect("it ends");
+
         let ids: Vec<_> = (0..3).map(|_| ended.recv_timeout(SOON).expect("all end")).collect();
         assert_eq!(ids[..2], [id, id]);
         assert_ne!(ids[2], id, "what waits again is the runtime's");
@@ -256,6 +264,7 @@ mod tests {
             };
             begin(runtime.handle(), work, || ());
         }
+
         for _ in 0..1000 {
             ended.recv_timeout(SOON).expect("all end");
         }

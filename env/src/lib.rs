@@ -82,6 +82,7 @@ impl Env {
             }
             return call();
         }
+
         let (sender, result) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let result = call();

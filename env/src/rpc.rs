@@ -97,6 +97,7 @@ async fn open(
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5) + queued)
         .keep_alive_while_idle(true);
+
     let net = Arc::clone(&env.net);
     let target = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
@@ -107,6 +108,7 @@ async fn open(
             dial.await.map(TokioIo::new)
         }
     });
+
     match tokio::time::timeout(tuning.connect, endpoint.connect_with_connector(connector)).await {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => {
@@ -142,6 +144,7 @@ pub fn server(tuning: Tuning) -> Server {
 #[must_use]
 pub fn root_cause(status: &tonic::Status) -> String {
     use std::error::Error;
+
     let text = match status.source() {
         Some(source) => innermost(source).to_string(),
         None => status.message().to_owned(),
@@ -336,12 +339,14 @@ mod tests {
     async fn a_client_without_tls_is_told_that_the_cluster_may_want_it() {
         const HEADERS: u8 = 1;
         const ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 50];
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listens");
         let address = listener.local_addr().expect("an address").to_string();
         let serving = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.expect("somebody");
             let mut preface = [0; 24];
             stream.read_exact(&mut preface).await.expect("a preface");
+
             // The call has to be under way: else the client would merely connect again.
             loop {
                 let mut head = [0; 9];
@@ -353,9 +358,11 @@ mod tests {
                 let mut payload = vec![0; length as usize];
                 stream.read_exact(&mut payload).await.expect("a payload");
             }
+
             stream.write_all(&ALERT).await.expect("written");
             stream
         });
+
         let channel = connect(&Env::real(), &address, Tuning::default()).await.expect("connected");
         let answer = AdminClient::new(channel).status(StatusRequest::default()).await;
         let cause = root_cause(&answer.expect_err("that was no HTTP/2"));

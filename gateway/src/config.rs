@@ -78,19 +78,23 @@ impl Config {
         let text = overrides.read(&env, path, Self::DEFAULT_PATH).map_err(|error| error.to_string())?;
         let mut config: Self = overrides.parse(&text).map_err(|error| error.to_string())?;
         config.telemetry = config.telemetry.with_environment()?;
+
         let credential = Credential::load(&env, &config.credential).map_err(|error| error.to_string())?;
         if credential.subject.role != Role::Admin {
             return Err("the credential needs the admin role: see `dfs access create --admin`".to_owned());
         }
+
         config.cluster = credential.issued.cluster_id;
         if config.masters.is_empty() {
             config.masters = credential.issued.masters;
         }
+
         let listeners = [
             ("console", &mut config.console, 7300),
             ("s3", &mut config.s3, 7301),
             ("webdav", &mut config.webdav, 7302),
         ];
+
         for (name, text, port) in listeners
             .into_iter()
             .filter(|(_, text, _)| *text != OFF)
@@ -99,15 +103,18 @@ impl Config {
             *text = address::with_default_port(text, port);
             address::port(text).ok_or_else(|| format!("{name}: {text:?} is not host:port"))?;
         }
+
         if !(1..=YEAR_S).contains(&config.upload_expiry_s) {
             return Err("upload_expiry_s must be between a second and a year".to_owned());
         }
+
         if config.write_memory.get() < 1 << 20 || config.connections.min(config.connections_per_address) == 0
         {
             return Err(
                 "write_memory must be at least 1MiB, and the limits on connections at least 1".to_owned()
             );
         }
+
         config.tls = match (&config.tls_certificate, &config.tls_key) {
             (Some(certificate), Some(key)) => Some(acceptor(certificate, key)?),
             (None, None) => None,

@@ -127,6 +127,7 @@ pub fn explain(error: &FsError) -> String {
 /// Also logs an error that is not the caller's.
 pub fn status_of(error: &FsError) -> StatusCode {
     use ErrorCode as Code;
+
     match error.code {
         Code::ErrorNotFound | Code::ErrorStale | Code::ErrorNotDir => StatusCode::NOT_FOUND,
         Code::ErrorAccess | Code::ErrorNotPermitted | Code::ErrorReadOnly => StatusCode::FORBIDDEN,

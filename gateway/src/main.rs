@@ -107,6 +107,7 @@ async fn serve(config: Config) -> std::io::Result<()> {
         sign_ins: console::SignIns::new(),
         metrics: metrics::Metrics::default(),
     });
+
     let server = server::Server::start(&gateway).await?;
     dfs_telemetry::start(
         Program::Gateway,
@@ -114,6 +115,7 @@ async fn serve(config: Config) -> std::io::Result<()> {
         &gateway.config.telemetry,
         gateway.clone(),
     );
+
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
@@ -123,6 +125,7 @@ async fn serve(config: Config) -> std::io::Result<()> {
         () = gateway.tenants.maintain() => {}
         () = s3::expire_uploads(&gateway) => {}
     }
+
     tracing::info!("stopping");
     server.stop().await;
     gateway.tenants.close().await;

@@ -36,6 +36,7 @@ pub fn watched(body: Incoming, gateway: &Arc<Gateway>, awaits_continue: bool) ->
     if body.is_end_stream() {
         return Body::empty();
     }
+
     let receiver =
         Receiver { pieces: Some(body.into_data_stream()), gateway: Arc::clone(gateway), awaits_continue };
     http::stream(futures::stream::try_unfold(receiver, async |mut receiver| {

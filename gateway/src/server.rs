@@ -69,12 +69,14 @@ impl Server {
             connections: Mutex::default(),
             stopping: watch::Sender::new(false),
         });
+
         let config = &gateway.config;
         let listeners = [
             (Protocol::Console, &config.console),
             (Protocol::S3, &config.s3),
             (Protocol::WebDav, &config.webdav),
         ];
+
         for (protocol, address) in listeners.into_iter().filter(|(_, address)| *address != OFF) {
             let listener = TcpListener::bind(address)
                 .await
@@ -86,6 +88,7 @@ impl Server {
             }
             tokio::spawn(Arc::clone(&server).listen(listener, protocol));
         }
+
         Ok(server)
     }
 
@@ -108,6 +111,7 @@ impl Server {
                 sleep(ACCEPT_RETRY).await;
                 continue;
             };
+
             if let Some(connection) = self.admit(peer.ip(), protocol) {
                 tokio::spawn(connection.run(stream));
             } else {
@@ -130,6 +134,7 @@ impl Server {
         {
             return None;
         }
+
         *open.entry(address).or_default() += 1;
         Some(Arc::new(Connection { server: Arc::clone(self), address, protocol }))
     }
@@ -147,6 +152,7 @@ impl Connection {
             Some(tls) => Box::new(timeout(HEADER_TIMEOUT, tls.accept(stream)).await??),
             None => Box::new(stream),
         };
+
         // As a task, a request is not cancelled between two of its changes when the client disconnects.
         let service =
             hyper::service::service_fn(move |request| tokio::spawn(Arc::clone(&self).respond(request)));
@@ -154,6 +160,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
             .serve_connection(TokioIo::new(stream), service);
+
         let mut serving = std::pin::pin!(serving);
         tokio::select! {
             ended = serving.as_mut() => return ended.map_err(io::Error::other),
@@ -171,10 +178,12 @@ impl Connection {
         let request = request.map(|body| request_body::watched(body, gateway, expects));
         let (mut head, body) = self.dispatch(&caller, request).await.into_parts();
         gateway.metrics.responses[usize::from(head.status.as_u16() / 100).clamp(2, 5) - 2].add(1);
+
         // Without a 100 Continue, the two sides may disagree on whether a body follows.
         if expects && (is_empty || !head.status.is_success()) {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+
         // Browsers send cookies to all ports of a host, so no listener may let a user's file run scripts.
         head.headers
             .entry(header::CONTENT_SECURITY_POLICY)
@@ -184,6 +193,7 @@ impl Connection {
             gateway.metrics.sent_bytes.add(if is_head { 0 } else { length });
             return Response::from_parts(head, body);
         }
+
         let counted = body.map_frame(move |frame| {
             // The whole caller moves here, and keeps its tenant's session open.
             let caller = &caller;
@@ -205,6 +215,7 @@ impl Connection {
             )
             .into();
         }
+
         let reads = request.method().is_safe() || request.method() == "PROPFIND";
         match self.protocol {
             // Its live charts wait on purpose, and would fill the log of slow operations.

@@ -45,6 +45,7 @@ impl SortedDirs {
         {
             return Ok(Arc::clone(&cached.names));
         }
+
         let mut names = Vec::<Box<[u8]>>::new();
         let mut bytes = OVERHEAD;
         let mut cookie = Some(0);
@@ -61,6 +62,7 @@ impl SortedDirs {
                 }
                 bytes += entry.name.len() + OVERHEAD;
             }
+
             if bytes > BYTES_MAX {
                 return Err(FsError::new(
                     ErrorCode::ErrorTooBig,
@@ -68,6 +70,7 @@ impl SortedDirs {
                 ));
             }
         }
+
         names.sort_unstable();
         names.dedup();
         let names = Names::from(names);
@@ -77,6 +80,7 @@ impl SortedDirs {
             - cache
                 .put(attr.ino, Listing { attr, names: Arc::clone(&names), bytes })
                 .map_or(0, |old| old.bytes);
+
         while (*total > BYTES_MAX || cache.len() > DIRS_MAX)
             && let Some((_, old)) = cache.pop_lru()
         {

@@ -89,13 +89,16 @@ impl Tenants {
             }
             return Ok(tenant);
         }
+
         if !may_look_up {
             return Err(ErrorCode::ErrorNotFound.into());
         }
+
         let delegation = self.admin.delegate(identity).await?;
         if self.count() >= TENANTS_MAX {
             self.evict(CONFIRMED);
         }
+
         let mut all = lock(&self.by_identity);
         if all.len() >= TENANTS_MAX {
             return Err(FsError::new(
@@ -103,6 +106,7 @@ impl Tenants {
                 format!("{TENANTS_MAX} identities are using this gateway"),
             ));
         }
+
         let new = Tenant {
             delegation,
             dirs: SortedDirs::new(),

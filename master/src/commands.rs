@@ -120,10 +120,12 @@ impl Packer {
             self.stamps.last = row.and_then(|row| row.now).unwrap_or_default();
             self.stamps.term = term;
         }
+
         let clock = Timestamp::from_system(clock.system());
         if self.applied_level < FeatureLevel::NEWEST {
             self.applied_level = feature_level::current(kv)?;
         }
+
         let applied = self.applied_level;
         let level = first.map_or(applied, |first| level_for(applied, first));
         Ok(Packing { stamps: &mut self.stamps, clock, applied, level, batch: Packed::new(level) })
@@ -162,18 +164,21 @@ impl Packing<'_> {
             // It raises the level, so it begins a batch of the newer version.
             return Added::NextEntry;
         }
+
         // The audit log begins with the first batch of level 5.
         command.actor.take_if(|_| self.level < FeatureLevel::V5);
         // A master of an older release must never find a command in the log that it would apply differently.
         if let Err(error) = feature_level::check(self.level, command) {
             return Added::Refused(fail(command, error));
         }
+
         // A session frame can be larger than a Raft message, and an entry that cannot be replicated would
         // block the log.
         if command.session != 0 && command.encoded_len() > limits::BATCH_BYTES_MAX {
             let text = format!("the request is larger than {} bytes", limits::BATCH_BYTES_MAX);
             return Added::Refused(fail(command, dfs_proto::FsError::new(v1::ErrorCode::ErrorTooBig, text)));
         }
+
         // A command that has to wait for the next entry gets a later stamp there.
         command.now = Some(self.stamps.next(self.clock));
         if self.batch.add(command) { Added::Yes } else { Added::NextEntry }
@@ -194,16 +199,19 @@ pub fn full_disk_refusal(kv: &dyn Kv, command: &Command, everything: bool) -> Op
     let answered = mutates && is_answered(kv, sessions, command.seq).unwrap_or(true);
     let allowed = command.execution().full_disk == FullDisk::Allowed;
     let ends = mutates && (command.begun || allowed);
+
     // A retry of a completed command gets its stored outcome, and a partly applied command must be able to
     // finish.
     if !everything && (answered || ends || allowed) {
         return None;
     }
+
     // Do not report a definite refusal if the command was applied, an earlier session of the client may still
     // apply it, or its outcome is unknown.
     let undecided = answered || ends || is_undecided(kv, command).unwrap_or(true);
     let code = if undecided { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoSpace };
     let failure: v1::Failure = FsError::new(code, "the masters are out of disk space").into();
+
     Some(match command.body {
         Some(v1::command::Body::System(_)) => {
             let body = Some(v1::system_answer::Body::Failure(failure));
@@ -259,6 +267,7 @@ mod tests {
                 ..v1::Command::default()
             }
         };
+
         for (bytes, taken) in [
             (0, limits::BATCH_COMMANDS_MAX),
             (limits::BATCH_BYTES_MAX / 2 - 99, 2),

@@ -300,6 +300,7 @@ impl Config {
         if self.data.as_os_str().is_empty() {
             return fail("data names no directory".to_owned());
         }
+
         check_address("listen", &self.listen)?;
         if !self.advertise.is_empty() {
             check_address("advertise", &self.advertise)?;
@@ -310,10 +311,12 @@ impl Config {
                 self.listen
             ));
         }
+
         let Self { replicas, chunk_size, .. } = *self;
         if !(1..=limits::REPLICAS_MAX).contains(&replicas) {
             return fail(format!("replicas = {replicas} is not between 1 and {}", limits::REPLICAS_MAX));
         }
+
         if !(limits::CHUNK_SIZE_MIN..=limits::CHUNK_SIZE_MAX).contains(&chunk_size) {
             return fail(format!(
                 "chunk_size = {chunk_size} is not between {} and {}",
@@ -321,17 +324,21 @@ impl Config {
                 format_bytes(limits::CHUNK_SIZE_MAX)
             ));
         }
+
         if self.encryption.encrypt && self.initial_level < FeatureLevel::V3 {
             return fail("encrypt = true needs an initial_level of 3 or more".to_owned());
         }
+
         if self.reserve_bytes > 0 {
             within("reserve", self.reserve_bytes, 4 << 20, 1 << 40)?;
         }
         within("state_cache", self.state_cache_bytes, 1 << 20, 1 << 40)?;
         within("snapshot_every", self.snapshot_every_entries, 100, 100_000_000)?;
+
         let lifetime_ms = self.certificate_lifetime.as_secs().saturating_mul(1000);
         within("certificate_lifetime_s", lifetime_ms, 10_000, 100 * CERTIFICATE_LIFETIME_S * 1000)?;
         within("session_ttl_s", self.session_ttl_ms, 1000, 3_600_000)?;
+
         let dead_after_ms = self.dead_after.as_secs().saturating_mul(1000);
         within("dead_after_s", dead_after_ms, limits::NODE_DEAD_MS, 86_400_000)?;
         within("dormant_s", self.dormant.as_secs().saturating_mul(1000), 0, YEAR_MS)?;
@@ -342,6 +349,7 @@ impl Config {
             0,
             dfs_proto::tree::TRASH_SECONDS_MAX * 1000,
         )?;
+
         within("compact_after_s", self.compact_after_ms, 0, 86_400_000)?;
         within("raft_heartbeat_ms", self.raft_heartbeat_ms, 10, 10_000)?;
         within("raft_election_ms", self.raft_election_ms, self.raft_heartbeat_ms * 2, 60_000)?;
@@ -360,24 +368,28 @@ impl Config {
                     .to_owned(),
             );
         }
+
         for (id, address) in &self.peers {
             if *id == 0 {
                 return fail("a peer's id must be 1 or more".to_owned());
             }
             check_address("a peer's address", address)?;
         }
+
         let Some(own) = self.peers.get(&self.id) else {
             if self.peers.is_empty() {
                 return Ok(());
             }
             return fail(format!("[[peers]] must list this master too (id = {})", self.id));
         };
+
         let advertise = self.advertised();
         if own != advertise {
             return fail(format!(
                 "[[peers]] has the address {own} for this master, but it is known by {advertise}"
             ));
         }
+
         if self.peers.len().is_multiple_of(2) {
             return fail(format!(
                 "{} masters survive no more failures than {}: use 1, 3, 5 or 7",
@@ -385,6 +397,7 @@ impl Config {
                 self.peers.len() - 1
             ));
         }
+
         if self.peers.len() > 7 {
             return fail(format!("{} masters are too many: use 1, 3, 5 or 7", self.peers.len()));
         }
@@ -400,6 +413,7 @@ impl File {
                 return Err(ConfigError(format!("[[peers]] lists id {} twice", peer.id)));
             }
         }
+
         if let Some(copies) = self.min_replicas.filter(|copies| !(1..=limits::REPLICAS_MAX).contains(copies))
         {
             return Err(ConfigError(format!(
@@ -407,6 +421,7 @@ impl File {
                 limits::REPLICAS_MAX
             )));
         }
+
         let newest = FeatureLevel::NEWEST;
         let level = self.initial_level.unwrap_or(newest.get());
         let initial_level = FeatureLevel::supported(level)
@@ -414,6 +429,7 @@ impl File {
         let ttl = self.session_ttl_s.checked_mul(1000);
         let compact_after = self.compact_after_s.checked_mul(1000);
         let listen = with_default_port(&self.listen, MASTER_PORT);
+
         let config = Config {
             id: self.id,
             advertise: with_default_port(&self.advertise, address::port(&listen).unwrap_or(MASTER_PORT)),
@@ -562,6 +578,7 @@ mod tests {
             assert!(error.contains(expected), "{extra:?}: {error}");
             assert_eq!(error.lines().count(), 1, "{error}");
         }
+
         let error = check("id = 1\n").map(|_| ()).expect_err("incomplete");
         assert!(error.contains("missing field `listen`"), "{error}");
         let error = check(&LEAST.replace("127.0.0.1", "0.0.0.0")).map(|_| ()).expect_err("unreachable");

@@ -91,6 +91,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         node.shutdown().await;
         return Err(error.into());
     }
+
     let settings = Settings {
         replicas: config.replicas,
         chunk_size: config.chunk_size,
@@ -112,9 +113,11 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         audit: config.audit,
         data: config.data,
     };
+
     let master =
         MasterContext::new(env, Arc::clone(&node), config.key, keys, authority, address.clone(), settings);
     access::authority::follow(&master).await;
+
     let supervisor = Supervisor::new(Arc::clone(&master));
     let (stop, stopped) = oneshot::channel();
     let router = grpc_server(Tuning::default())
@@ -126,11 +129,13 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         .add_service(rpc::monitor_service(&supervisor))
         .add_service(dfs_telemetry::log_service::service(Arc::clone(&master) as _))
         .add_service(rpc::admin_service(&supervisor));
+
     let server = tokio::spawn(async move {
         // The sender is dropped or used: either way it is time to stop.
         let stopped = async move { drop(stopped.await) };
         router.serve_with_incoming_shutdown(incoming_identified(listener), stopped).await
     });
+
     tokio::spawn(rpc::monitor::forward_refusals(Arc::clone(&supervisor)));
     let leader = tokio::spawn(supervisor::run(Arc::clone(&supervisor)));
     Ok(Master { master, metrics: supervisor, address, leader, server, stop: Some(stop) })
@@ -161,6 +166,7 @@ fn raft_config(config: &Config, address: &str) -> RaftConfig {
     if peers.is_empty() {
         peers.insert(config.id, address.to_owned());
     }
+
     let election = Duration::from_millis(config.raft_election_ms);
     RaftConfig {
         id: config.id,
@@ -214,6 +220,7 @@ impl Master {
             tracing::info!(%reason, "stopping without a leadership transfer");
         }
         self.master.stop();
+
         let stop = async {
             if let Err(error) = (&mut self.leader).await {
                 tracing::error!(%error, "the leader's task ended");
@@ -225,6 +232,7 @@ impl Master {
             }
             self.master.node.shutdown().await;
         };
+
         if tokio::time::timeout(STOP, stop).await.is_err() {
             tracing::warn!("stopped before all tasks had ended");
             self.leader.abort();

@@ -200,6 +200,7 @@ async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String
                 )
                 .await;
             }
+
             commands::restore(&env, config, &file, discard_newer).await
         }
         Command::Recover { others_are_lost } => commands::recover(&env, config, others_are_lost).await,
@@ -220,6 +221,7 @@ async fn serve(env: Env, config: Config) -> ExitCode {
     };
     let telemetry = config.telemetry.clone();
     let start = dfs_master::start(env, config);
+
     let master: Master = tokio::select! {
         started = start => match started {
             Ok(master) => master,
@@ -231,12 +233,14 @@ async fn serve(env: Env, config: Config) -> ExitCode {
     dfs_telemetry::start(Program::Master, master.address(), &telemetry, master.metrics());
     tracing::info!(address = master.address(), "serving");
     notify_systemd(&[NotifyState::Ready]);
+
     let failure = tokio::select! {
         () = signals.any() => None,
         reason = master.failed() => Some(reason),
     };
     notify_systemd(&[NotifyState::Stopping]);
     tracing::info!("stopping");
+
     tokio::select! {
         () = master.shutdown() => {}
         () = signals.any() => return fail(FAILED, "stopped at once by a second signal"),

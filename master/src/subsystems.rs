@@ -67,6 +67,7 @@ impl Term for Subsystems {
         if let Err(error) = compact::release_all(master).await? {
             return Ok(Err(error.during("abandoning the compactions of the previous leader")));
         }
+
         // Commands that this master proposed earlier and abandoned may still be in flight. Flush them with an
         // empty command, so that none removes a lease hint after the hints are read below.
         let settle = system::Op::NoteLeases(v1::NoteLeases::default());
@@ -74,6 +75,7 @@ impl Term for Subsystems {
             // If there is no disk space for this command, there was none for those either.
             tracing::debug!(%error, "the first command of a term was refused");
         }
+
         let rows = || {
             Ok((
                 state::sessions(&*kv)?,
@@ -83,6 +85,7 @@ impl Term for Subsystems {
                 state::unsealed_chunks(&*kv)?,
             ))
         };
+
         let (sessions, leased, dormant, nodes, unsealed) = match rows() {
             Ok(rows) => rows,
             Err(error) => return Ok(Err(read("reading sessions, daemons and chunks", error))),
@@ -96,20 +99,24 @@ impl Term for Subsystems {
             Ok(access) => access,
             Err(error) => return Ok(Err(read("reading the identities", error))),
         };
+
         let gone = |session: &SessionId| !namespace.tables().sessions.contains_key(session);
         let left: Vec<ChunkId> =
             unsealed.iter().filter(|(session, _)| gone(session)).map(|(_, chunk)| *chunk).collect();
         if let Err(error) = namespace.hide_undecided(&left) {
             return Ok(Err(read("looking for prepared commits", error)));
         }
+
         for (session, chunk) in unsealed {
             chunks.resume_seal(session, chunk);
         }
+
         let monitor = match Monitor::load(Arc::clone(&namespace)) {
             Ok(monitor) => monitor,
             Err(error) => return Ok(Err(read("reading the alerts", error))),
         };
         let backups = Arc::new(Backups::new(Arc::clone(&leader), Arc::clone(&chunks)));
+
         Ok(Ok(Arc::new(Self {
             leader,
             namespace,

@@ -14,6 +14,7 @@ const CMD_CREATE: libc::c_long = 6;
 /// The process lacks CAP_SYS_ADMIN.
 pub fn mount(kind: &'static CStr) -> io::Result<OwnedFd> {
     const NONE: libc::c_long = 0;
+
     let checked =
         |result| RawFd::try_from(result).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error);
     // SAFETY: the only pointer is to a static C string. fsopen and fsmount return new descriptors.

@@ -66,6 +66,7 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
         }
         return Ok(0);
     }
+
     let filter = logging::filter(request)?;
     let place = namespace.run(|| mountpoint::check(&request.place))?;
     // A process with a file of its own mount open deadlocks when it is killed: the close waits for the
@@ -73,11 +74,13 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
     if let Some(log) = request.log_file.as_ref().filter(|log| mountpoint::covers(&place, log)) {
         return Err(Failure::usage(format!("log file {} is in the mount itself", log.display())));
     }
+
     let config = lifecycle::settings(&Env::real(), &request.options, &place)?;
     let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
     if request.fake {
         return Ok(0);
     }
+
     let startup = if request.foreground {
         StartupNotifier::Foreground
     } else {
@@ -87,6 +90,7 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
             Role::Child(startup) => startup,
         }
     };
+
     let _drain_log = match logging::start(request, &place, &telemetry, filter) {
         Ok(guard) => guard,
         Err(failure) => {
@@ -94,6 +98,7 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
             return Ok(failure.status);
         }
     };
+
     for option in &request.options.unsupported {
         tracing::warn!(option, "ignoring an unsupported mount option");
     }

@@ -281,6 +281,7 @@ impl mutation::Op {
 impl v1::TreeChange {
     fn describe(&self) -> Description<'_> {
         use tree_change::Op;
+
         let ino = InodeNo(self.ino);
         let op = self.op.as_ref();
         let deletes = matches!(op, Some(Op::DeleteSnapshot(_) | Op::PurgeTrash(_)));

@@ -152,12 +152,14 @@ impl ClusterKey {
         if token.is_empty() {
             return Err(TokenError::Missing);
         }
+
         if token.len() != BODY + MAC
             || token[0] != VERSION
             || !self.verify("token", &token[..BODY], &token[BODY..])
         {
             return Err(TokenError::Forged);
         }
+
         let number = |at: usize| u64::from_le_bytes(token[at..at + 8].try_into().expect("eight bytes"));
         if number(10) != chunk.get() {
             return Err(TokenError::WrongChunk);

@@ -46,6 +46,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, SizeError> {
     if whole.is_empty() || (number.contains('.') && fraction.is_empty()) || fraction.len() > 9 {
         return Err(error());
     }
+
     let whole: u64 = whole.parse().map_err(|_| error())?;
     let mut bytes = u128::from(whole) * u128::from(factor);
     if !fraction.is_empty() {
@@ -133,6 +134,7 @@ impl<'de> serde::Deserialize<'de> for ByteSize {
                 u64::try_from(bytes).map(ByteSize).map_err(|_| E::custom("a size is not negative"))
             }
         }
+
         deserializer.deserialize_any(Visitor)
     }
 }

@@ -27,12 +27,14 @@ pub async fn serve(address: SocketAddr, program: Program, source: Arc<dyn Source
             sleep(RETRY).await;
             continue;
         };
+
         connections.retain(|connection| !connection.is_finished());
         if connections.len() == CONNECTIONS_MAX
             && let Some(oldest) = connections.pop_front()
         {
             oldest.abort();
         }
+
         let source = Arc::clone(&source);
         let service = hyper::service::service_fn(move |request| {
             let (status, body) = respond(&request, program, &*source);
@@ -43,6 +45,7 @@ pub async fn serve(address: SocketAddr, program: Program, source: Arc<dyn Source
                     .body(body),
             )
         });
+
         let connection = http1::Builder::new()
             .keep_alive(false)
             .max_buf_size(REQUEST_BYTES_MAX)
@@ -65,6 +68,7 @@ async fn listen(address: SocketAddr) -> TcpListener {
             }
             Err(_) => {}
         }
+
         failures += 1;
         sleep(RETRY).await;
     }
@@ -93,12 +97,14 @@ fn exposition(program: Program, source: &dyn Source) -> String {
         "version",
         [(env!("CARGO_PKG_VERSION"), true)],
     );
+
     scrape.gauges(
         "ready",
         "Whether this process can serve requests",
         "program",
         [(program.name(), source.ready().is_ok())],
     );
+
     scrape.counter("dropped_spans", "Spans that did not reach the collector", otlp::DROPPED.get());
     trace::scrape(&mut scrape);
     source.scrape(&mut scrape);

@@ -58,6 +58,7 @@ pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<
     if address.is_some() || queue.is_some() || settings.slow_ms > 0 {
         trace::enable(program, settings, queue);
     }
+
     let thread = tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
         if let Some(address) = address {
             runtime.spawn(endpoint::serve(address, program, source));
@@ -65,6 +66,7 @@ pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<
         if let Some(export) = export {
             runtime.spawn(export);
         }
+
         let signal = {
             let _context = runtime.enter();
             signal(SignalKind::user_defined2())?
@@ -73,6 +75,7 @@ pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<
             .name("telemetry".to_owned())
             .spawn(move || runtime.block_on(logging::toggle_debug(signal)))
     });
+
     if let Err(error) = thread {
         tracing::error!(%error, "cannot start the telemetry thread");
     }

@@ -76,10 +76,12 @@ impl Logs for LogService {
                 "the request signature is invalid: check the cluster key and the clocks",
             ));
         }
+
         if !filter.is_empty() {
             logging::set_filter(&filter, &peer.address).map_err(Status::invalid_argument)?;
             self.0.changed(&peer, &filter);
         }
+
         let filter = logging::filter();
         let (lines, first) = &*lock(&BUFFER);
         let from = if process == *PROCESS { from } else { *first };

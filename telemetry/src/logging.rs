@@ -82,6 +82,7 @@ pub fn start(program: Program, settings: &Settings, filter: Filter, destination:
         }
         Destination::Syslog(sink) => sink,
     };
+
     let is_server = program != Program::Mount;
     let output = fmt::layer().with_ansi(false).with_writer(Lines { sink, format });
     let output = match format {
@@ -89,6 +90,7 @@ pub fn start(program: Program, settings: &Settings, filter: Filter, destination:
         LogFormat::Text if has_time => output.with_target(is_server).boxed(),
         LogFormat::Text => output.with_target(is_server).without_time().boxed(),
     };
+
     let buffer = Lines { sink: Box::new(log_service::keep), format: LogFormat::Text };
     let buffer = fmt::layer()
         .with_ansi(false)
@@ -97,6 +99,7 @@ pub fn start(program: Program, settings: &Settings, filter: Filter, destination:
         .with_target(false)
         .with_writer(buffer)
         .boxed();
+
     let (reloadable, handle) = reload::Layer::new(filter.parsed);
     tracing_subscriber::registry()
         .with(reloadable)

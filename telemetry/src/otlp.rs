@@ -73,6 +73,7 @@ pub fn exporter(url: Uri, program: Program, instance: String) -> (Queue, impl Fu
 
 async fn export(url: Uri, resource: Resource, mut queue: mpsc::Receiver<Span>) {
     static FAILED: LogRateLimit = LogRateLimit::new();
+
     let mut spans = Vec::new();
     while let count @ 1.. = queue.recv_many(&mut spans, QUEUE_MAX).await {
         let scope_spans = vec![ScopeSpans { spans: std::mem::take(&mut spans), ..ScopeSpans::default() }];
@@ -99,6 +100,7 @@ async fn post(url: &Uri, body: Bytes) -> Result<(), Box<dyn Error + Send + Sync>
         .header(header::HOST, address)
         .header(header::CONTENT_TYPE, "application/x-protobuf")
         .body(Full::new(body))?;
+
     // The connection ends when the sender is dropped.
     let (status, _) = tokio::join!(
         async move { sender.send_request(request).await.map(|response| response.status()) },

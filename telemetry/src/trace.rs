@@ -110,12 +110,14 @@ impl Timing {
         self.recorder.slow.add(1);
         let mut lines = lock(&self.recorder.slow_lines);
         *lines = if lines.0.elapsed().as_secs() > 0 { (Instant::now(), 1) } else { (lines.0, lines.1 + 1) };
+
         if lines.1 <= SLOW_LINES_PER_SECOND {
             drop(lines);
             let waited: Vec<_> =
                 lock(&self.phases).iter().map(|(phase, time)| format!("{phase} {time:.1?}")).collect();
             let trace =
                 self.context.map(|context| format!("{:016x}{:016x}", context.trace_high, context.trace_low));
+
             tracing::info!(
                 op = self.name,
                 took = format_args!("{took:.1?}"),
@@ -287,6 +289,7 @@ impl Drop for Phase {
             Some((_, sum)) => *sum += took,
             None => phases.push((name, took)),
         }
+
         if let (Some(queue), Some(parent)) = (&timing.recorder.queue, timing.context) {
             queue.push(Ended {
                 name,

@@ -269,6 +269,7 @@ async fn a_chunk_daemon_without_the_key_is_not_let_in() {
         proof: Bytes::from_static(&[7; 16]),
         ..v1::NodeHello::default()
     };
+
     let other_version = v1::NodeHello { version: PROTOCOL_VERSION + 1, ..honest.clone() };
     let other_cluster = v1::NodeHello { cluster_id: "ffffffffffffffff".to_owned(), ..honest.clone() };
     for hello in [honest, other_version, other_cluster] {
@@ -281,6 +282,7 @@ async fn a_chunk_daemon_without_the_key_is_not_let_in() {
         let first = first.expect("no broken stream").expect("not just the end");
         assert!(first.welcome.is_none() && first.refusal.is_some(), "{first:?}");
     }
+
     cluster.stop().await;
 }
 
@@ -375,6 +377,7 @@ async fn an_admin_request_without_a_fresh_signature_is_refused() {
     };
     let challenge = status(&mut admin).await.challenge;
     let proof = |what: &str, at_ms| Bytes::from(key.proof(what, 0, at_ms, challenge).to_vec());
+
     let stranger = ClusterKey::new(b"fedcba9876543210fedcba9876543210").expect("long enough");
     let cases = [
         ("no proof", now_ms, Bytes::new()),
@@ -389,16 +392,19 @@ async fn an_admin_request_without_a_fresh_signature_is_refused() {
             Bytes::from(key.proof("backup", 0, now_ms, challenge ^ 1).to_vec()),
         ),
     ];
+
     for (what, now_ms, proof) in cases {
         let mut admin = AdminClient::new(channel.clone());
         let status = admin.backup(v1::BackupRequest { now_ms, proof }).await.expect_err(what);
         assert_eq!(status.code(), tonic::Code::Unauthenticated, "{what}: {status}");
         assert!(!status.message().is_empty() && !status.message().contains('\n'), "{status}");
     }
+
     let request = v1::BackupRequest { now_ms, proof: proof("backup", now_ms) };
     assert!(admin.backup(request.clone()).await.is_ok(), "with the proof it is carried out");
     let again = admin.backup(request).await.expect_err("a replay");
     assert_eq!(again.code(), tonic::Code::Aborted, "{again}");
+
     // Any number of orders, each with its own; none of them twice.
     let order = |at_ms| v1::GcRequest { dry_run: false, now_ms: at_ms, proof: proof("gc", at_ms) };
     for at_ms in [now_ms, now_ms + 1, now_ms - 1] {
@@ -416,15 +422,18 @@ impl Cluster {
         let address = master.address().to_owned();
         let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
         master.shutdown().await;
+
         let mut config = dfs_master::Config::new(1, &address, &dir.path().join("master"), key.clone());
         config.replicas = 1;
         let master = dfs_master::start(Env::real(), config).await.expect("the master starts again");
         let cluster = Self { master, chunkd, dir };
         cluster.wait_until_usable().await;
+
         let channel = connect(&Env::real(), &address, Tuning::default()).await.expect("connected");
         let mut admin = AdminClient::new(channel);
         let refused = admin.gc(order.clone()).await.expect_err("of an earlier term");
         assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused}");
+
         let status = admin.status(v1::StatusRequest { sessions: false }).await.expect("status").into_inner();
         let proof = Bytes::from(key.proof("gc", 0, order.now_ms, status.challenge).to_vec());
         assert!(admin.gc(v1::GcRequest { proof, ..order }).await.is_ok());

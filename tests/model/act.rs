@@ -140,6 +140,7 @@ impl Side {
         if unsafe { libc::fchdir(self.root) } != 0 {
             return Outcome { errno: errno(), value: -2, data: Vec::new(), files: Vec::new() };
         }
+
         let before: Vec<_> = op.slots().into_iter().map(|slot| fstat(self.fd(slot))).collect();
         let mut data = Vec::new();
         // What goes through a FIFO is the kernel's business, times included.
@@ -399,6 +400,7 @@ impl Side {
             if dir.is_null() {
                 return -1;
             }
+
             loop {
                 let entry = libc::readdir(dir);
                 if entry.is_null() {
@@ -407,6 +409,7 @@ impl Side {
                 let name = std::ffi::CStr::from_ptr((*entry).d_name.as_ptr());
                 data.push(format!("{} {:?}", (*entry).d_type, name));
             }
+
             data.sort();
             i64::from(libc::closedir(dir))
         }
@@ -418,10 +421,12 @@ impl Side {
         let Some(stat) = fstat(fd) else { return -1 };
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let start = offset / 4096 * 4096;
+
         // Beyond the last page of the file is a SIGBUS.
         let end = (offset + length as u64).min(size.next_multiple_of(4096));
         let protection = if seed.is_some() { libc::PROT_READ | libc::PROT_WRITE } else { libc::PROT_READ };
         let length = usize::try_from(end.saturating_sub(start).max(1)).expect("small");
+
         // SAFETY: a new mapping, of which only pages that the file has are touched, unmapped before the
         // return.
         unsafe {
@@ -436,6 +441,7 @@ impl Side {
             if at == libc::MAP_FAILED {
                 return -1;
             }
+
             let from = usize::try_from(offset - start).expect("in a page");
             // What is beyond the end of the file within its last page is nobody's.
             let to = usize::try_from(end.min(size).saturating_sub(start)).expect("small");
@@ -446,6 +452,7 @@ impl Side {
                     None => data.push(digest(bytes)),
                 }
             }
+
             let synced = libc::msync(at, length, libc::MS_SYNC);
             libc::munmap(at, length);
             i64::from(synced)

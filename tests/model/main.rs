@@ -45,6 +45,7 @@ fn arguments() -> Result<Arguments, String> {
         let value = all.next().ok_or_else(|| format!("{name} needs a value"))?;
         found.insert(name, value);
     }
+
     let number = |found: &mut BTreeMap<String, String>, name: &str, default| match found.remove(name) {
         None => Ok(default),
         Some(text) => text.parse::<u64>().map_err(|error| format!("{name}: {error}")),
@@ -55,6 +56,7 @@ fn arguments() -> Result<Arguments, String> {
         mount: found.remove("--mount").ok_or("--mount is missing")?,
         reference: found.remove("--reference").ok_or("--reference is missing")?,
     };
+
     match found.pop_first() {
         None => Ok(arguments),
         Some((name, _)) => Err(format!("{name} is unknown")),
@@ -73,6 +75,7 @@ impl Actor {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("actor").args(roots.iter().map(|root| root.as_raw_fd().to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
+
         let kept = roots.each_ref().map(AsRawFd::as_raw_fd);
         // SAFETY: only system calls that are allowed between fork and exec, and no memory is taken.
         unsafe {
@@ -88,6 +91,7 @@ impl Actor {
                 if all { Ok(()) } else { Err(std::io::Error::last_os_error()) }
             });
         }
+
         let mut process = command.spawn()?;
         let steps = process.stdin.take().expect("piped");
         let outcomes = BufReader::new(process.stdout.take().expect("piped"));
@@ -147,6 +151,7 @@ fn walk(root: RawFd, path: &str, all: &mut BTreeMap<String, String>) {
         all.insert(path.to_owned(), "missing".to_owned());
         return;
     };
+
     let object = look(root, path, None);
     let proc_path = format!("/proc/self/fd/{root}/{path}");
     let mut xattrs = Vec::new();
@@ -165,6 +170,7 @@ fn walk(root: RawFd, path: &str, all: &mut BTreeMap<String, String>) {
             }
         }
     }
+
     all.insert(path.to_owned(), format!("{object:?} {xattrs:?}"));
     if kind == libc::S_IFDIR {
         let names = std::fs::read_dir(&proc_path).map(|names| {
@@ -178,6 +184,7 @@ fn walk(root: RawFd, path: &str, all: &mut BTreeMap<String, String>) {
                 })
                 .collect::<Vec<_>>()
         });
+
         for name in names.unwrap_or_default() {
             walk(root, &format!("{path}/{name}"), all);
         }
@@ -191,6 +198,7 @@ fn compare_trees(roots: &[File; 2]) -> Result<(), String> {
         walk(root.as_raw_fd(), ".", &mut all);
         all
     });
+
     for path in ours.keys().chain(theirs.keys()) {
         if ours.get(path) != theirs.get(path) {
             return Err(format!(
@@ -209,6 +217,7 @@ fn step(roots: &[File; 2], actor: &mut Actor, op: &Op) -> Result<(), String> {
     for path in op.paths() {
         paths.extend([path.as_str(), parent(path)]);
     }
+
     let before = roots
         .each_ref()
         .map(|root| paths.iter().map(|path| lstat_at(root.as_raw_fd(), path).ok()).collect::<Vec<_>>());
@@ -219,9 +228,11 @@ fn step(roots: &[File; 2], actor: &mut Actor, op: &Op) -> Result<(), String> {
             (file.mtime_changed, file.ctime_changed) = (false, false);
         }
     }
+
     if ours != theirs {
         return Err(format!("the outcomes differ\n  dfs       {ours:?}\n  reference {theirs:?}"));
     }
+
     let compares_times = ours.errno == 0 || !op.takes_back();
     for (at, path) in paths.iter().enumerate() {
         let [ours, theirs] = [0, 1].map(|side: usize| {
@@ -244,10 +255,12 @@ fn run(arguments: &Arguments) -> Result<(), String> {
             return Err(format!("chmod of a root: {}", std::io::Error::last_os_error()));
         }
     }
+
     let mut actors = Vec::new();
     for user in USERS {
         actors.push(Actor::start(&roots, user).map_err(|error| format!("starting a process: {error}"))?);
     }
+
     let mut rng = StdRng::seed_from_u64(arguments.seed);
     let mut last: VecDeque<String> = VecDeque::new();
     let mut worked = 0_u64;
@@ -258,6 +271,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         if last.len() > 30 {
             last.pop_front();
         }
+
         let mut result = step(&roots, &mut actors[who], &op);
         if result.is_ok() && (number % WHOLE == WHOLE - 1 || number + 1 == arguments.operations) {
             result = compare_trees(&roots).map_err(|difference| format!("the trees differ: {difference}"));
@@ -272,6 +286,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         }
         worked += 1;
     }
+
     for mut actor in actors {
         drop(actor.steps);
         actor.process.wait().map_err(|error| error.to_string())?;

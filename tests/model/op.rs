@@ -223,12 +223,14 @@ fn open_flags(rng: &mut StdRng) -> i32 {
             flags |= flag;
         }
     }
+
     // Undefined without O_CREAT, and together with O_DIRECTORY.
     if flags & libc::O_CREAT == 0 {
         flags &= !libc::O_EXCL;
     } else {
         flags &= !libc::O_DIRECTORY;
     }
+
     // A FIFO without a reader must not stop the test.
     flags | libc::O_NONBLOCK | libc::O_CLOEXEC
 }
@@ -316,6 +318,7 @@ pub fn draw(rng: &mut StdRng) -> Op {
                 libc::FALLOC_FL_ZERO_RANGE,
                 keep | libc::FALLOC_FL_ZERO_RANGE,
             ];
+
             Op::Fallocate {
                 slot,
                 mode: modes[rng.random_range(0..modes.len())],

@@ -47,12 +47,14 @@ pub fn wipes(seed: u64) -> Result<Report, Violation> {
     let size = if seed % 2 == 1 { 3 } else { 5 };
     let mut run = Run::start(seed, size)?;
     run.wipe_beside_former_leader(None)?;
+
     let grows = size == 3 || seed.is_multiple_of(4);
     let change =
         if grows { Change::Add(size + 1) } else { Change::Remove(run.random.random_range(1..=size)) };
     run.wipe_beside_former_leader(Some(change))?;
     run.wipe_beside_former_leader(None)?;
     run.wipe_one()?;
+
     let members = run.group.settle()?.members.len() as u64;
     if members != size {
         run.group.count(if members > size { GREW } else { SHRANK });
@@ -106,6 +108,7 @@ impl Run<'_> {
             let most = if matches!(change, Some(Change::Add(_))) { 500 } else { 80 };
             self.group.run_for(Duration::from_millis(self.random.random_range(0..most)))?;
         }
+
         self.group.split(&minority);
         let restarted = self.random.random_bool(0.5);
         if restarted {
@@ -118,6 +121,7 @@ impl Run<'_> {
         } else {
             self.must_write(10)?;
         }
+
         let two = change.is_none() && minority.len() == 2 && self.random.random_bool(0.5);
         let wiped = &majority[..if two { 2 } else { 1 }];
         self.group.count(if two { TWO_WIPED } else { WIPED });
@@ -125,6 +129,7 @@ impl Run<'_> {
             self.group.replace(*id, &SimStorage::new())?;
             minority.push(*id);
         }
+
         self.group.split(&minority);
         wiped.iter().chain(restarted.then_some(&minority[0])).for_each(|id| self.group.restart(*id));
         self.group.run_for(PHASE)?;
@@ -155,6 +160,7 @@ impl Run<'_> {
         self.group.split(&minority);
         self.must_write(20)?;
         self.group.load.borrow_mut().row_bytes = 0;
+
         let leader = self.group.leader().map(|leader| leader.id);
         let mut followers = majority.iter().copied().zip(copies).filter(|(id, _)| Some(*id) != leader);
         let (id, copy) = followers.next().expect("a majority has two masters");

@@ -113,6 +113,7 @@ impl AsyncRead for Connection {
             ready!(pause.as_mut().poll(cx));
         }
         self.pause = None;
+
         let before = buf.filled().len();
         if self.link.is_limited() {
             let mut burst = ReadBuf::new(buf.initialize_unfilled_to(buf.remaining().min(BURST)));
@@ -122,6 +123,7 @@ impl AsyncRead for Connection {
         } else {
             ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
         }
+
         let pause = self.link.charge(buf.filled().len() - before);
         self.pause = pause.map(|pause| Box::pin(tokio::time::sleep(pause)));
         Poll::Ready(Ok(()))

@@ -48,6 +48,7 @@ impl Replica {
         let mut theirs = other.pieces(common);
         let mut one: &[u8] = &[];
         let mut two: &[u8] = &[];
+
         loop {
             if one.is_empty() {
                 one = ours.next().unwrap_or_default();
@@ -55,6 +56,7 @@ impl Replica {
             if two.is_empty() {
                 two = theirs.next().unwrap_or_default();
             }
+
             let length = one.len().min(two.len());
             if length == 0 {
                 return one.len() == two.len();
@@ -112,6 +114,7 @@ pub fn on_disks(disks: &[(String, SimDisk)]) -> Replicas {
 /// Reads a chunk file.
 pub fn parse(chunk: ChunkId, file: &Pages) -> Replica {
     static READINGS: AtomicU64 = AtomicU64::new(0);
+
     let bytes = file.to_vec();
     let mut records = Vec::new();
     let mut length = 0;
@@ -130,6 +133,7 @@ pub fn parse(chunk: ChunkId, file: &Pages) -> Replica {
         position = start + record.length as usize;
         records.push(record);
     }
+
     let reading = READINGS.fetch_add(1, Ordering::Relaxed);
     Replica { reading, length, records, bytes: file.clone() }
 }

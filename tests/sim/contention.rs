@@ -52,6 +52,7 @@ async fn race(what: &str, operation: impl AsyncFn(usize, u64) -> Outcome<()>) ->
         }
         Ok(done)
     };
+
     let (first, second) = tokio::try_join!(repeat(0), repeat(1))?;
     assert!(3 * first.min(second) > first.max(second), "{what} is unfair: {first} against {second}");
     Ok(first + second)

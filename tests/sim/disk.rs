@@ -91,6 +91,7 @@ impl Medium {
             self.raise(chunk, header.epoch);
             return;
         }
+
         let mut position = offset as u64;
         while let Ok(record) = Record::decode(bytes, chunk, position) {
             let epoch = self.epochs.get(&chunk).copied().unwrap_or(Epoch(0));
@@ -100,6 +101,7 @@ impl Medium {
                     record.epoch
                 ));
             }
+
             self.raise(chunk, record.epoch);
             let length = usize::try_from(record.end_position() - position).unwrap_or(usize::MAX);
             position = record.end_position();
@@ -129,6 +131,7 @@ impl SimDisk {
         losses.names_lost +=
             names.live.keys().filter(|name| !names.durable.contains_key(*name)).count() as u64;
         names.live = names.durable.clone();
+
         // An epoch that was not synced may be lost.
         lock(&self.medium).epochs.clear();
         for content in names.live.values() {
@@ -139,6 +142,7 @@ impl SimDisk {
             for change in &pending[..kept] {
                 apply(&mut survivor, change);
             }
+
             losses.writes_lost += (pending.len() - kept) as u64;
             if let Some(Change::Write { offset, bytes }) = pending.get(kept)
                 && random.next_u32().is_multiple_of(2)
@@ -147,10 +151,12 @@ impl SimDisk {
                 apply(&mut survivor, &Change::Write { offset: *offset, bytes: bytes[..torn].to_vec() });
                 losses.writes_torn += 1;
             }
+
             content.live = survivor.clone();
             content.durable = survivor;
             content.replica = None;
         }
+
         losses
     }
 
@@ -328,6 +334,7 @@ impl SimFile {
             medium.refused += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         if let (Some(chunk), Change::Write { offset, bytes }) = (self.chunk, &mut change) {
             medium.written(chunk, bytes, *offset);
             let is_data = |record: Record| record.kind == RecordKind::Data;
@@ -340,6 +347,7 @@ impl SimFile {
                 *count += 1;
             }
         }
+
         apply(&mut content.live, &change);
         content.pending.push(change);
         content.replica = None;

@@ -216,9 +216,11 @@ impl Plan {
         let clients = clients.to_vec();
         let next = Duration::from_secs(3);
         let mut random = SmallRng::seed_from_u64(seed);
+
         // Each kind takes its time: a seed has some of them.
         let mut kinds = EVERYTHING.to_vec();
         kinds.shuffle(&mut random);
+
         let first = random.random_range(0..chunkds.len());
         let wiped = Some(chunkds[first].clone());
         let rotting = chunkds[(first + 1) % chunkds.len()].clone();
@@ -250,6 +252,7 @@ impl Plan {
             Kind::Failover,
             Kind::Stall,
         ];
+
         let gap_ms = (1_000, 5_000);
         Self {
             longest: 9_000,
@@ -289,14 +292,17 @@ impl Plan {
         if now < self.next {
             return None;
         }
+
         let pause = Duration::from_millis(self.random.random_range(200..self.longest));
         self.next =
             now + pause + Duration::from_millis(self.random.random_range(self.gap_ms.0..self.gap_ms.1));
+
         // Kinds take turns from a random start, so that a short run has them all.
         if self.turn == 0 {
             self.turn = self.random.random_range(0..self.kinds.len());
         }
         self.turn += 1;
+
         let fault = self.make(self.kinds[self.turn % self.kinds.len()], pause);
         *self.fired.entry(fault.kind()).or_default() += 1;
         Some(fault)
@@ -338,6 +344,7 @@ impl Plan {
                 let host = Self::one(&mut self.random, &self.chunkds);
                 let mut others: Vec<String> = self.chunkds.clone();
                 others.retain(|other| *other != host);
+
                 let deaf = Self::one(&mut self.random, &others);
                 let peers = others.into_iter().chain(self.clients.iter().cloned()).collect();
                 Fault::LateAppends {
@@ -386,6 +393,7 @@ impl Plan {
             let one = Self::one(&mut self.random, &self.clients);
             return (Self::one(&mut self.random, &self.masters), one);
         }
+
         let servers = if self.random.next_u32().is_multiple_of(2) { &self.masters } else { &self.chunkds };
         let a = Self::one(&mut self.random, servers);
         let everybody: Vec<String> = self
@@ -396,6 +404,7 @@ impl Plan {
             .filter(|host| **host != a)
             .cloned()
             .collect();
+
         let b = Self::one(&mut self.random, &everybody);
         (a, b)
     }

@@ -51,6 +51,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     let masters = cluster.storages();
     let disks: Vec<_> = cluster.disks().collect();
     bucket::state().random = SmallRng::seed_from_u64(seed);
+
     // Only encoding and re-encryption append to a reserved chunk, and the latter reads nothing back.
     for (number, (_, disk)) in (0..).zip(&disks).filter(|_| seed < crate::encryption::FIRST_SEED) {
         let master = Arc::clone(&masters[0]);
@@ -60,9 +61,11 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
                 && random.random_ratio(1, 20)
         }));
     }
+
     let (mut env, clocks) = world::client_env(1, seed);
     let name = world::client_name(1);
     let operations = Rc::new(Cell::new(0));
+
     // It is on the machine of a chunk daemon.
     env.disk = Arc::new(disks[0].1.clone());
     let done = Rc::clone(&operations);
@@ -72,11 +75,13 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
         done.set(workload.done);
         Ok(settle(&env, workload.name_changes().0, workload.model(), &masters, &disks).await?)
     });
+
     cluster.clients.push((name.clone(), clocks));
     let mut plan = Plan::new(seed, &world::masters(), &cluster.chunkds(), &[name]);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
     watch.at_end(&BTreeMap::new())?;
+
     let mut report = world::report(operations.get(), &plan, &sim.elapsed());
     report.append(&mut bucket::state().fired);
     report.insert(CORRUPTED.to_owned(), cluster.disks().map(|(_, disk)| disk.corrupted_fragments()).sum());
@@ -112,6 +117,7 @@ async fn add_tier(env: &Env) {
             backups_kept: 1,
         }),
     };
+
     let request = async |address: &str| -> turmoil::Result {
         let mut master = AdminClient::new(connect(env, address, Tuning::default()).await?);
         let v1::StatusReply { now_ms, challenge, .. } =
@@ -122,6 +128,7 @@ async fn add_tier(env: &Env) {
             .await
             .map(drop)?)
     };
+
     for address in world::addresses().iter().cycle() {
         if matches!(timeout(Duration::from_secs(3), request(address)).await, Ok(Ok(()))) {
             return;
@@ -143,6 +150,7 @@ async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload
         if !(has_daemons && workload.done.is_multiple_of(6)) {
             continue;
         }
+
         let after_s = random.random_range(0..5_u32).saturating_sub(2);
         let has_tier = dfs_master::state::forms::tiers::read(master.kv()).is_ok_and(|row| row.last_tier > 0);
         let (data, parity) = [(0, 0), (2, 2), (3, 2)][random.random_range(0..3)];
@@ -152,11 +160,13 @@ async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload
             keep_local: random.random(),
             warm_until_s: 0,
         };
+
         let policy = SetAttr {
             erasure: Some(ErasurePolicy { data, parity, after_s }),
             tier: Some(tier),
             ..SetAttr::default()
         };
+
         for ino in workload
             .model()
             .values()
@@ -168,6 +178,7 @@ async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload
             during("hurry", client.query_tree(&cred, ino, Topic::Conversion, &[]).await)?;
         }
     }
+
     verify_dir(&client, DIR, workload.model()).await?;
     during("shutdown", client.shutdown().await).map(|()| workload)
 }
@@ -206,11 +217,13 @@ async fn settle(
         })
         .await?;
     }
+
     world::healed(masters, disks).await?;
     verify_dir(&client, DIR, model).await?;
     if let Some(first) = dfs_master::state::check_invariants(masters[0].kv()).first() {
         return Err(format!("I10: {first}"));
     }
+
     for name in model.keys() {
         during("unlink", client.unlink(&cred, dir, name.as_bytes()).await)?;
     }

@@ -40,6 +40,7 @@ impl Control for OldLeader {
         if turmoil::sim_elapsed().unwrap_or_default() < AWAKE {
             return Err(Status::unavailable("asleep"));
         }
+
         self.greeted.fetch_add(1, Ordering::Relaxed);
         let mut inbound = request.into_inner();
         let orders = for_a_while(move |orders: Sender| async move {
@@ -52,6 +53,7 @@ impl Control for OldLeader {
                 .send(Ok(OrderFrame { welcome: Some(welcome), history, level, ..OrderFrame::default() }))
                 .await
                 .ok()?;
+
             let mut id = 0;
             while let Some(frame) = inbound.message().await.ok()? {
                 for found in frame.report.unwrap_or_default().chunks {

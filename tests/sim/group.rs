@@ -97,6 +97,7 @@ impl Group<'_> {
             states: i7::States::default(),
             events: Report::new(),
         };
+
         // turmoil ends a run when no client is left.
         group.sim.client("scenario", std::future::pending());
         for id in 1..=size + spares {
@@ -118,11 +119,13 @@ impl Group<'_> {
                 election: (Duration::from_millis(500), Duration::from_millis(1_000)),
                 storage: Storage::Sim(Arc::clone(&storage)),
             };
+
             let mut env = env(&SimDisk::default(), &Clocks::new(seed ^ (id << 8)), seed ^ (id << 8));
             group.masters.insert(id, Master { storage, downlink: Downlink::of(&mut env) });
             let load = Rc::clone(&group.load);
             group.sim.host(host(id), move || run_master(env.clone(), config.clone(), Rc::clone(&load)));
         }
+
         group.load.borrow_mut().queued.push_back(0);
         let uncopied = |group: &Self| {
             let due = |id: &u64| group.masters[id].storage.is_founding() && !group.founding.contains_key(id);
@@ -133,6 +136,7 @@ impl Group<'_> {
         {
             group.founding.insert(id, group.copy(id)?);
         }
+
         group.settle()?;
         Ok(group)
     }
@@ -240,6 +244,7 @@ impl Group<'_> {
             let before = self.leader().filter(|_| self.is_settled());
             // A leader that was replaced may not know yet.
             self.run_for(PATIENCE)?;
+
             match before {
                 Some(leader) if self.leader().as_ref() == Some(&leader) => break leader,
                 _ if self.sim.elapsed() < end => {}
@@ -251,6 +256,7 @@ impl Group<'_> {
                 }
             }
         };
+
         for member in &leader.members {
             has_rows(member.id, self.masters[&member.id].storage.kv(), &self.load.borrow().acknowledged)?;
         }
@@ -325,6 +331,7 @@ async fn write(node: &Node, load: &RefCell<Load>) {
             load.borrow_mut().initialized |= done;
             continue;
         }
+
         let (row, bytes) = {
             let mut load = load.borrow_mut();
             let Some(bytes) = load.queued.front().copied().or(load.writing.then_some(load.row_bytes)) else {
@@ -333,6 +340,7 @@ async fn write(node: &Node, load: &RefCell<Load>) {
             load.next_row += 1;
             (load.next_row, bytes)
         };
+
         let address = format!("row-{row}:1");
         let rack = "r".repeat(bytes);
         let op =

@@ -78,11 +78,13 @@ impl Historian {
         if !is_on(seed) {
             return Ok(None);
         }
+
         let relay = tokio::spawn(relay(
             FileSystem::from_client(client.clone(), Cred::default()),
             id,
             Arc::clone(&shared),
         ));
+
         let historian = Self { client: client.clone(), id, shared, relay, snapshots: Vec::new() };
         match (seed + id) % 3 {
             0 => drop(historian.change(dir, Op::SetVersions(2)).await?),
@@ -104,6 +106,7 @@ impl Historian {
         if !workload.done.is_multiple_of(OPERATIONS_PER_SNAPSHOT) {
             return Ok(());
         }
+
         let name = format!("{}-{}", self.id, workload.done);
         let called = self.shared.relayed.load(Relaxed);
         let create =
@@ -115,12 +118,14 @@ impl Historian {
             self.client.lookup(&Cred::default(), root, name).await.map_or(0, |attr| attr.size)
         };
         let first = size(b"relay-1").await;
+
         let second = size(b"relay-2").await;
         if !(called..=returned).contains(&(first + second)) || !(second..=second + 1).contains(&first) {
             return Err(format!(
                 "I14: snapshot {name} has {first} + {second} relayed bytes, taken between {called} and {returned}"
             ));
         }
+
         self.snapshots.push((name, root, workload.model().clone()));
         // The first one stays to the end.
         if self.snapshots.len() > KEPT { self.verify_and_delete(1).await } else { Ok(()) }
@@ -136,15 +141,18 @@ impl Historian {
             )?
             .ino,
         );
+
         let names = list(&self.client, dir).await?;
         if !names.iter().eq(model.keys()) {
             return Err(format!("I14: snapshot {name} lists {names:?}, expected {:?}", model.keys()));
         }
+
         for (file, (_, bytes)) in &model {
             if read_whole(&self.client, &cred, dir, file).await? != *bytes {
                 return Err(format!("I14: {file} differs in snapshot {name}"));
             }
         }
+
         self.shared.verified.fetch_add(1, Relaxed);
         self.change(InodeNo::ROOT, Op::DeleteSnapshot(name.into())).await.map(drop)
     }
@@ -158,12 +166,14 @@ impl Historian {
             self.verify_and_delete(0).await?;
         }
         self.shared.finished.fetch_add(1, Relaxed);
+
         while self.shared.finished.load(Relaxed) < 2 {
             sleep(RELAY_PAUSE).await;
         }
         if let Some(first) = dfs_master::state::check_invariants(master.kv()).first() {
             return Err(format!("I15: {first}"));
         }
+
         let client = &self.client;
         let cred = &Cred::default();
         let relay = format!("relay-{}", self.id);
@@ -172,9 +182,11 @@ impl Historian {
         {
             during("unlink", client.unlink(cred, dir, name.as_bytes()).await)?;
         }
+
         if during("trash", History { client, cred }.trash(format!("/{relay}").as_bytes()).await)?.len() != 1 {
             return Err(format!("I14: {relay} is not in the trash"));
         }
+
         during("shutdown", client.shutdown().await)?;
         let row = || cluster_row(master.kv()).ok().flatten().unwrap_or_default();
         for _ in 0..RELEASE_WAIT_S {

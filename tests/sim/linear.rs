@@ -47,11 +47,13 @@ pub fn check<O: Object>(mut events: Vec<Event<O>>) -> Result<(), String> {
     let mut state = O::initial();
     let mut from = 0;
     let mut deepest: (Vec<usize>, Vec<usize>, O::State) = (Vec::new(), Vec::new(), state.clone());
+
     loop {
         let open = candidates(&events, &done);
         if open.iter().all(|at| events[*at].returned.is_none()) && rest_is_unknown(&events, &done) {
             return Ok(());
         }
+
         let step = open.iter().copied().filter(|at| *at >= from).find_map(|at| {
             let (next, result) = O::apply(&state, &events[at].op);
             let fits = events[at].returned.as_ref().is_none_or(|(_, seen)| *seen == result);
@@ -62,6 +64,7 @@ pub fn check<O: Object>(mut events: Vec<Event<O>>) -> Result<(), String> {
             with[at / 64] |= 1 << (at % 64);
             tried.insert((with, next.clone())).then_some((at, next))
         });
+
         match step {
             Some((at, next)) => {
                 done[at / 64] |= 1 << (at % 64);
@@ -82,6 +85,7 @@ pub fn check<O: Object>(mut events: Vec<Event<O>>) -> Result<(), String> {
                     let last: String =
                         order.iter().skip(order.len().saturating_sub(LAST)).map(|at| show(*at)).collect();
                     let open: String = open.into_iter().map(show).collect();
+
                     return Err(format!(
                         "no order: after{last}\n({} operations) the object is {state:?}, and none of these fits:{open}",
                         order.len()
@@ -108,6 +112,7 @@ fn candidates<O: Object>(events: &[Event<O>], done: &[u64]) -> Vec<usize> {
         }
         open.push(at);
     }
+
     open.retain(|at| events[*at].called <= first_return);
     open
 }

@@ -215,6 +215,7 @@ fn no_seed_breaks_an_invariant() {
         world::SENT_AGAIN,
         world::READ_HERE,
     ]);
+
     // A few seeds hit these only by chance. In the gate, the power cuts cover them.
     let is_rare = |what| [LOST_NAME, "crash lost a log entry"].contains(&what);
     seeds::covering(
@@ -396,6 +397,7 @@ fn defects_are_noticed() {
         let (seed, why) =
             noticed.unwrap_or_else(|| panic!("{defect:?} was not noticed by {DEFECT_SEEDS} seeds"));
         assert!(why.contains(words), "{defect:?}, seed {seed}: {why}");
+
         println!("{defect:?} was noticed by seed {seed}: {}", why.lines().next().unwrap_or_default());
         if seed != recorded {
             println!("NOTE: record seed {seed} for {defect:?} in tests/sim/main.rs to shorten this test");

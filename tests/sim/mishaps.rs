@@ -164,6 +164,7 @@ pub fn empty_master(seed: u64) -> Result<Report, Violation> {
     let mut site = Site::start(seed)?;
     let model = site.write("old")?;
     site.wait_up_to(5)?;
+
     let real = site.restart_master_on(&SimStorage::new())?;
     site.wait_up_to(5)?;
     let acknowledged = site.write("new").is_ok();
@@ -171,6 +172,7 @@ pub fn empty_master(seed: u64) -> Result<Report, Violation> {
     site.restart_master_on(&real)?;
     site.wait(SESSION_TTL * 2)?;
     site.verify("old", model).map_err(|why| format!("I11: after a start on an empty disk: {why}"))?;
+
     if acknowledged {
         return Err("I11: the chunk daemons took writes for a master of another history".to_owned());
     }
@@ -184,13 +186,16 @@ pub fn lost_quorum(seed: u64) -> Result<Report, Violation> {
     let victims = [first, (first + 1) % 3].map(|index| site.disks[index].0.clone());
     site.sim.crash(victims[0].as_str());
     site.wait_up_to(12)?;
+
     let model = site.write("two")?;
     site.sim.crash(victims[1].as_str());
     site.wait_up_to(12)?;
+
     let refused = site.write("one").is_err();
     if site.copies(&site.live_chunks()?).iter().any(|copies| *copies < 2) {
         return Err("I12: bytes were committed with one replica of three".to_owned());
     }
+
     for victim in victims {
         site.sim.bounce(victim);
     }
@@ -198,6 +203,7 @@ pub fn lost_quorum(seed: u64) -> Result<Report, Violation> {
     if site.copies(&site.live_chunks()?).iter().any(|copies| *copies < 3) {
         return Err("what was written with two replicas was not repaired".to_owned());
     }
+
     site.verify("two", model)?;
     Ok(site.report(Some((WRITE_REFUSED, refused.into()))))
 }
@@ -212,12 +218,14 @@ pub fn strict_quorum(seed: u64) -> Result<Report, Violation> {
         client.setattr(&Cred::default(), strict).await?;
         Ok(client.shutdown().await?)
     })?;
+
     let model = site.write("three")?;
     let victim = site.disks[site.random.random_range(0..3)].0.clone();
     site.sim.crash(victim);
     site.wait(COLLECTION / 2)?;
     site.remove_all_but_one("three", model)?;
     site.wait(COLLECTION)?;
+
     if site.copies(&site.live_chunks()?).iter().any(|copies| *copies < 3) {
         return Err("I12: data was moved to fewer replicas than its file's min_replicas".to_owned());
     }
@@ -230,6 +238,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
     let model = site.write("files")?;
     // Compaction must have come to rest: else the backup refers to other chunks than these.
     site.wait(COLLECTION / 2)?;
+
     let needed = site.live_chunks()?;
     let hold = site.run(async |env| {
         let (mut master, now_ms, proof) = admin(&env, "backup", 0).await?;
@@ -240,6 +249,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
         }
         Ok(hold.map_or(0, |hold| hold.id))
     })?;
+
     site.remove_all_but_one("files", model)?;
     site.wait_up_to(10)?;
     site.sim.bounce(site.master.host.as_str());
@@ -247,6 +257,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
     if site.copies(&needed).contains(&0) {
         return Err("I14: a chunk that a backup refers to was deleted".to_owned());
     }
+
     let idle =
         |site: &Site<'_>| Ok::<_, Violation>((site.chunks()?.len() - site.live_chunks()?.len()) as u64);
     let held = idle(&site)?;
@@ -255,6 +266,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
         Ok(master.release_backup(ReleaseBackupRequest { id: hold, now_ms, proof }).await.map(drop)?)
     })?;
     site.wait(SESSION_TTL * 2)?;
+
     if idle(&site)? > 0 {
         return Err("chunks stay after their backup was released".to_owned());
     }

@@ -61,6 +61,7 @@ impl Pages {
         if bytes.is_empty() {
             return;
         }
+
         let end = offset + bytes.len();
         self.set_len(self.length.max(end));
         for (page, within, length) in parts(offset, end) {

@@ -75,6 +75,7 @@ impl File {
         if seen.len() < self.base.len() || seen.len() > self.end() {
             return Err(format!("{} bytes, {} to {} expected", seen.len(), self.base.len(), self.end()));
         }
+
         let may = |at: usize, byte: u8| {
             let later = |(offset, bytes): &(usize, Vec<u8>)| {
                 at.checked_sub(*offset).and_then(|at| bytes.get(at)) == Some(&byte)
@@ -82,6 +83,7 @@ impl File {
             // Beyond the end that was synced, a hole that a later write left.
             self.base.get(at).copied().unwrap_or(0) == byte || self.later.iter().any(later)
         };
+
         match (0..seen.len()).find(|at| !may(*at, seen[*at])) {
             Some(at) => Err(format!("byte {at} of {} is none that was ever written there", seen.len())),
             None => Ok(()),
@@ -188,6 +190,7 @@ impl Dir {
                 return Ok(());
             }
         }
+
         Err(format!("lists {names:?}, expected {:?} and the first of {:?}", self.durable, self.changes))
     }
 
@@ -224,10 +227,12 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
         let clocks = start_client(&mut sim, id, seed, Arc::clone(&state), &cluster);
         cluster.clients.push((world::client_name(id), clocks));
     }
+
     start_auditor(&mut sim, seed, Arc::clone(&state), &cluster);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     let (damage, cuts) = drive(&mut sim, &cluster, &mut watch, &state, seed)?;
     watch.at_end(&BTreeMap::new())?;
+
     let state = state.lock().expect("one thread");
     let sum = |what: fn(&Dir) -> u64| state.dirs.iter().map(what).sum::<u64>();
     let operations = sum(|dir| dir.operations);
@@ -235,6 +240,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     if syncs < 20 {
         return Err(format!("only {syncs} files were synced"));
     }
+
     let mut report: Report = damage.0.into_iter().map(|(what, count)| (what.to_owned(), count)).collect();
     report.insert("operations".to_owned(), operations);
     report.insert("files synced".to_owned(), syncs);
@@ -259,17 +265,20 @@ fn drive(
     for master in &cluster.masters {
         master.storage.set_sync_time(Duration::from_millis(random.random_range(0..=LAG_MS)));
     }
+
     let mut damage = Damage::default();
     let mut cuts = 0;
     let mut next_cut: Option<Duration> = None;
     let mut up_again: Option<Duration> = None;
     let hosts: Vec<&str> = cluster.clients.iter().map(|(host, _)| host.as_str()).collect();
+
     loop {
         let now = sim.elapsed();
         if up_again.take_if(|up| now >= *up).is_some() {
             strikes::restore_power(sim, cluster);
             hosts.iter().for_each(|host| sim.bounce(*host));
         }
+
         let verified = state.lock().expect("one thread").dirs.iter().all(|dir| dir.verified);
         if verified && next_cut.is_none() {
             if cuts == CUTS {
@@ -278,6 +287,7 @@ fn drive(
             next_cut =
                 Some(now + Duration::from_micros(random.random_range(UP_MS.start * 1000..UP_MS.end * 1000)));
         }
+
         // Half of the time it waits for the moment when there is something to lose.
         let ready = |cut: Duration| {
             let waits = cut.subsec_micros().is_multiple_of(2) && now < cut + AMBUSH;
@@ -291,6 +301,7 @@ fn drive(
             state.lock().expect("one thread").dirs.iter_mut().for_each(|dir| dir.verified = false);
             up_again = Some(now + Duration::from_millis(random.random_range(DARK_MS)));
         }
+
         if sim.step().map_err(|error| format!("after {now:?}, {cuts} power cuts: {error}"))? {
             return Ok((damage, cuts));
         }
@@ -323,6 +334,7 @@ fn start_client(
             let client = Client::connect(env.clone(), config(&name)).await?;
             let mut worker = Worker::new(client, &master, &name, id, env.random(), state).await?;
             worker.verify().await.map_err(|what| format!("{name}: {what}"))?;
+
             let mut sent_again = 0;
             let mut noted = 0;
             while !worker.state.lock().expect("one thread").over {
@@ -334,6 +346,7 @@ fn start_client(
                 });
                 tokio::time::sleep(THINK).await;
             }
+
             worker.client.shutdown().await?;
             worker.with(|dir| {
                 dir.files.values_mut().for_each(File::synced);
@@ -343,6 +356,7 @@ fn start_client(
             Ok(())
         }
     });
+
     clocks
 }
 
@@ -355,6 +369,7 @@ fn start_auditor(sim: &mut turmoil::Sim<'_>, seed: u64, state: State, cluster: &
         while !state.lock().expect("one thread").dirs.iter().all(|dir| dir.left) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+
         let client = Client::connect(env, config("auditor")).await?;
         for id in 1..=CLIENTS {
             let name = world::client_name(id);
@@ -362,6 +377,7 @@ fn start_auditor(sim: &mut turmoil::Sim<'_>, seed: u64, state: State, cluster: &
                 Worker::new(client.clone(), &masters[0], &name, id, seed, Arc::clone(&state)).await?;
             worker.verify().await.map_err(|what| format!("the auditor in {name}: {what}"))?;
         }
+
         client.shutdown().await?;
         world::healed(&masters, &disks).await?;
         world::rest(&masters).await?;
@@ -447,12 +463,14 @@ impl Worker {
         let mut names = list(&self.client, self.dir).await?;
         names.retain(|name| name != SUB);
         names.extend(list(&self.client, self.sub).await?.iter().map(|name| format!("{SUB}/{name}")));
+
         let mut looks = Vec::new();
         for name in names {
             let attr = self.lookup(&name).await?;
             looks.push((name, Look { kind: attr.kind(), mode: attr.mode }));
         }
         self.with(|dir| dir.found(&looks)).map_err(|what| format!("I8: {what}"))?;
+
         for (name, _) in looks.into_iter().filter(|(_, look)| look.kind == Kind::File) {
             let (dir, short) = self.place(&name);
             let seen = read_whole(&self.client, &self.cred, dir, short).await?;
@@ -463,6 +481,7 @@ impl Worker {
                 Ok::<_, Violation>(())
             })?;
         }
+
         self.with(|dir| dir.verified = true);
         Ok(())
     }
@@ -494,6 +513,7 @@ impl Worker {
                 self.write_perhaps_synced(&name).await?;
             }
         }
+
         self.with(|dir| dir.operations += 1);
         Ok(())
     }
@@ -559,6 +579,7 @@ impl Worker {
             1..5 => self.random.random_range(1..40 << 10),
             _ => self.random.random_range(1..600),
         };
+
         let mut bytes = vec![0; length];
         self.random.fill_bytes(&mut bytes);
         let attr = self.lookup(name).await?;
@@ -568,6 +589,7 @@ impl Worker {
             dir.file(name).later.push((offset, bytes.clone()));
         });
         during("write", self.client.write(&file, offset as u64, &bytes, &Privileges::Keep).await)?;
+
         if sync {
             during("fsync", self.client.fsync(file.ino).await)?;
             self.with(|dir| {
@@ -621,12 +643,14 @@ mod tests {
             Change::Chmod(name("b"), 0o600),
             Change::Rename(name("b"), name("c"), 1),
         ];
+
         for wrong in [seen(&[]), seen(&["c", "d"]), seen(&["a", "c"]), seen(&["c"])] {
             assert!(dir.found(&wrong).is_err(), "{wrong:?}");
         }
         assert_eq!(dir.found(&seen(&["b"])), Ok(()));
         assert_eq!((dir.names.clone(), dir.changes.len()), (Names::from([(name("b"), (2, look))]), 0));
         assert!(dir.found(&seen(&["a", "b"])).is_err(), "that is over");
+
         let later = vec![(0, b"x".to_vec()), (1, b"y".to_vec())];
         dir.files.insert(2, File { base: Vec::new(), later });
         dir.changes = vec![Change::Rename(name("b"), name("c"), 1)];

@@ -54,8 +54,10 @@ async fn follow_model(writer: &Client, reader: &Client, seed: u64) -> Outcome<()
                 model.splice(at..size.min(at + more), bytes);
             }
         }
+
         assert_eq!(writer.getattr(file.ino).await?.size, model.len() as u64, "step {step}");
     }
+
     assert!(writer.told_early() > STEPS / 8, "only {} resizes were asynchronous", writer.told_early());
     Ok(writer.fsync(file.ino).await?)
 }
@@ -91,6 +93,7 @@ fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
         }
         sleep(Duration::from_millis(150)).await;
         turmoil::partition(host.as_str(), master.as_str());
+
         let before = client.told_early();
         client.open(ROOT, files[0].ino, TRUNCATE).await?;
         client.fallocate(ROOT, &files[1], 0, 9000, false, false, false).await?;
@@ -98,6 +101,7 @@ fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
         for file in &files {
             client.write(file, 0, b"late", &Privileges::Keep).await?;
         }
+
         sleep(Duration::from_secs(15)).await;
         turmoil::repair(host.as_str(), master.as_str());
         for file in &files {
@@ -106,6 +110,7 @@ fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
         }
         Ok(())
     });
+
     site.run(async |env| {
         sleep(Duration::from_secs(3)).await;
         let client = connect(env).await?;

@@ -36,6 +36,7 @@ impl Seals {
         if Instant::now() < self.next {
             return;
         }
+
         self.next = Instant::now() + CARE;
         let delay = Duration::from_micros(self.random.random_range(DELAY_US));
         let client = self.client.clone();

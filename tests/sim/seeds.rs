@@ -109,6 +109,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
             if seed >= seeds.end || failed.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
                 return;
             }
+
             match once(scenario, seed) {
                 Ok(report) => {
                     println!("seed {seed}: {} operations", report["operations"]);
@@ -122,6 +123,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
             }
         }
     };
+
     // The tests of this binary run side by side, but a long one outlasts the others and would leave half the
     // cores idle.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -130,6 +132,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     if let Some((seed, why)) = failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
         panic!("{why}\nrepeat: DFS_SIM_SEED={seed} cargo test -p dfs-tests --test sim {}", scenario.test());
     }
+
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     assert_eq!(sum.get(SEEDS), Some(&(seeds.end - seeds.start)), "{scenario:?}: not every seed ran");
     sum
@@ -163,15 +166,18 @@ pub fn one(scenario: Scenario, defect: Option<Defect>, seed: u64) -> Result<Repo
         .stderr(Stdio::inherit())
         .spawn()
         .map_err(|error| format!("a process for seed {seed} was not to be had: {error}"))?;
+
     let said = wait(&mut child, seed)?;
     if let Some((_, why)) = said.split_once("violated: ") {
         return Err(why.to_owned());
     }
+
     let report: Report = said
         .lines()
         .filter_map(|line| line.split_once(MARK)?.1.rsplit_once('\t'))
         .filter_map(|(what, count)| Some((what.to_owned(), count.parse().ok()?)))
         .collect();
+
     if report.contains_key("operations") {
         Ok(report)
     } else {
@@ -188,6 +194,7 @@ fn wait(child: &mut Child, seed: u64) -> Result<String, String> {
         let _ended = pipe.read_to_end(&mut said);
         String::from_utf8_lossy(&said).into_owned()
     });
+
     let began = Instant::now();
     let ended = loop {
         match child.try_wait() {
@@ -201,11 +208,13 @@ fn wait(child: &mut Child, seed: u64) -> Result<String, String> {
             Err(error) => break Err(format!("seed {seed} cannot be waited for: {error}")),
         }
     };
+
     if ended.is_err() {
         // It may have ended this very moment.
         let _gone = child.kill();
         let _reaped = child.wait();
     }
+
     let said = reader.join().unwrap_or_default();
     ended.map(|()| said)
 }
@@ -233,6 +242,7 @@ pub fn run_here() {
     let defect = Defect::ALL.into_iter().find(|known| defect == Some(format!("{:?}", Some(known)).as_str()));
     let seed =
         seed.and_then(|seed| seed.parse().ok()).unwrap_or_else(|| panic!("{WHAT} names no seed: {what}"));
+
     random::isolated(seed, |seed| {
         defect::set(defect);
         match scenario.run(seed) {

@@ -345,6 +345,7 @@ impl Worker {
         if off && self.random.random_range(0..RARELY) > 0 {
             return;
         }
+
         let one = self.random.random_range(0..NAMES);
         let other = self.random.random_range(0..NAMES - 1);
         let other = if other >= one { other + 1 } else { other };
@@ -355,12 +356,14 @@ impl Worker {
             5..9 => DirOp::Look(one),
             _ => DirOp::List,
         };
+
         let called = now();
         let reads = matches!(op, DirOp::Look(_) | DirOp::List);
         let patience = if reads { READ_PATIENCE } else { PATIENCE };
         let ended = tokio::time::timeout(patience, self.dir_op(&op)).await;
         let result = seen(ended).map(|result| result.unwrap_or(DirResult::Refused));
         tracing::trace!(?op, ?called, ?result, "ended");
+
         let mut histories = self.histories.lock().expect("one thread");
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
@@ -433,6 +436,7 @@ impl Worker {
             10 => FileOp::Stat,
             _ => FileOp::Xattr,
         };
+
         let called = now();
         self.histories.lock().expect("one thread").observe_sessions(called);
         let reads = op.reads();
@@ -440,6 +444,7 @@ impl Worker {
         let ended = tokio::time::timeout(patience, self.file_op(which, &op)).await;
         let result = seen(ended).and_then(Result::ok);
         tracing::trace!(which, ?op, ?called, ?result, "ended");
+
         let mut histories = self.histories.lock().expect("one thread");
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
@@ -461,16 +466,19 @@ impl Worker {
                 (4..7, who) => LockOp::Give(who),
                 (_, who) => LockOp::Look(who),
             };
+
             let session = self.session_now();
             let called = now();
             let op = of(session);
             // It is not given up: a lock that nobody waits for any more is given back some time later.
             let result = self.lock_op(which, &op).await;
             tracing::trace!(which, ?op, ?called, ?result, "ended");
+
             let next = self.session_now();
             if result.is_ok() && next == session {
                 self.session.1 = called;
             }
+
             let mut histories = self.histories.lock().expect("one thread");
             histories.done += u64::from(result.is_ok());
             let returned = result.ok().map(|result| (now(), result)).filter(|_| next == session);
@@ -507,6 +515,7 @@ impl Worker {
             r#type: kind.into(),
             ..Lock::default()
         };
+
         let wanted = match *op {
             LockOp::Take(who, exclusive) => {
                 lock(who, if exclusive { lock::Type::Write } else { lock::Type::Read })
@@ -518,6 +527,7 @@ impl Worker {
                 return Ok(LockResult::Free(!found.held));
             }
         };
+
         match self.client.setlk(ino, wanted).await {
             Ok(()) => Ok(LockResult::Done),
             Err(error) if error.code == ErrorCode::ErrorWouldBlock => Ok(LockResult::Refused),
@@ -532,6 +542,7 @@ impl Worker {
             self.fsync(which).await?;
         }
         *left = !op.reads();
+
         let result = self.file_op_now(which, op).await?;
         if !op.reads() {
             let unsynced = &mut self.histories.lock().expect("one thread").unsynced[which];
@@ -611,9 +622,11 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
         let clocks = start_client(&mut sim, id, host, clients.len() as u64, seed, Arc::clone(&histories));
         cluster.clients.push((host.clone(), clocks));
     }
+
     let mut plan = faults(seed, &world::masters(), &cluster.chunkds(), &clients);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
+
     let mut histories = histories.lock().expect("one thread");
     histories.observe_sessions(sim.elapsed());
     linear::check(histories.dir.clone()).map_err(|why| format!("the directory's history: {why}"))?;
@@ -621,6 +634,7 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
         linear::check(histories.unsynced[which].annotate(history.clone()))
             .map_err(|why| format!("the history of file {which}: {why}"))?;
     }
+
     for (which, history) in histories.locks.iter().enumerate() {
         linear::check(history.clone())
             .map_err(|why| format!("the history of file {which}'s locks: {why}"))?;
@@ -628,6 +642,7 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     if histories.done < 100 {
         return Err(format!("only {} operations ended", histories.done));
     }
+
     let mut report = world::report(
         histories.done,
         &plan,
@@ -660,6 +675,7 @@ fn start_client(
             operation_timeout: Some(Duration::from_secs(60)),
             ..ClientConfig::new(world::addresses())
         };
+
         let client = Client::connect(env, config).await?;
         let cred = Cred::default();
         let dir = shared(&client, &cred, InodeNo::ROOT, b"shared", Kind::Dir).await?;
@@ -670,6 +686,7 @@ fn start_client(
             let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
             files.push(client.open(&cred, ino, flags).await?);
         }
+
         let flush = loses_sessions(seed).then(|| Arc::new([const { Mutex::const_new(false) }; FILES + 1]));
         let worker = |only_reads: bool| Worker {
             number: id,
@@ -685,6 +702,7 @@ fn start_client(
             session: (client.session().get(), now()),
         };
         tokio::join!(work(worker(false)), work(worker(true)));
+
         {
             let mut histories = histories.lock().expect("one thread");
             histories.finished += 1;
@@ -692,6 +710,7 @@ fn start_client(
             histories.noted += client.noted();
             histories.locked_alone += client.locked_alone();
         }
+
         // Nobody leaves while others work: a session that ends says nothing about leases.
         while histories.lock().expect("one thread").finished < clients {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -699,6 +718,7 @@ fn start_client(
         tokio::time::sleep(Duration::from_secs(3)).await;
         Ok(())
     });
+
     clocks
 }
 
@@ -720,6 +740,7 @@ async fn shared(client: &Client, cred: &Cred, dir: InodeNo, name: &[u8], kind: K
         exclusive: true,
         ..Create::default()
     };
+
     let number = |attr: Attr| InodeNo(attr.ino);
     match client.create(cred, make).await {
         Err(error) if error.code == ErrorCode::ErrorExists => {

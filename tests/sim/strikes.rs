@@ -136,6 +136,7 @@ pub fn drive(
                 striker.prepare(fault);
             }
         }
+
         // A crash waits for writes that it can lose, and then for a moment.
         if let Some((fault, latest, at)) = &mut armed
             && *at == Duration::MAX
@@ -143,6 +144,7 @@ pub fn drive(
         {
             *at = now + striker.surprise(fault);
         }
+
         if let Some((fault, ..)) = armed.take_if(|(_, _, at)| now >= *at) {
             striker.strike(sim, &fault, watch)?;
             let end = now + fault.pause();
@@ -150,6 +152,7 @@ pub fn drive(
             // What is on the disks now is all there is.
             watch.observe()?;
         }
+
         if now >= next_check {
             watch.observe()?;
             next_check = now + OBSERVED_EVERY;
@@ -276,6 +279,7 @@ impl Striker<'_> {
                     disk.wipe(Path::new("/data"));
                     self.damage.count("a disk was emptied", 1);
                 }
+
                 // Three masters survive the loss of one disk at a time.
                 if let Some(storage) = self.cluster.storage(host)
                     && self
@@ -317,6 +321,7 @@ impl Striker<'_> {
             | Fault::Freeze { .. }
             | Fault::LateAppends { .. } => self.strike_links(sim, fault),
         }
+
         Ok(())
     }
 
@@ -337,6 +342,7 @@ impl Striker<'_> {
                 }
             }
         }
+
         Ok(false)
     }
 

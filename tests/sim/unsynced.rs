@@ -70,6 +70,7 @@ impl Unsynced {
 #[test]
 fn only_a_lost_session_explains_a_size_that_goes_back() {
     use crate::shared::FileResult;
+
     let at = Duration::from_secs;
     let query =
         |time, op, result| Event { client: 1, called: at(time), returned: Some((at(time), result)), op };
@@ -81,6 +82,7 @@ fn only_a_lost_session_explains_a_size_that_goes_back() {
         let empty = query(9, FileOp::Read, FileResult::Bytes(Vec::new()));
         crate::linear::check(unsynced.annotate(vec![write, query(time, op, result), empty])).is_ok()
     };
+
     let size = |slots| FileResult::Shown(slots, 0o644);
     assert!(fits(true, 3, FileOp::Stat, size(1)));
     assert!(fits(true, 3, FileOp::Stat, size(0)));

@@ -70,6 +70,7 @@ impl Workload {
             exclusive: true,
             ..Create::default()
         };
+
         let dir = during("mkdir", client.create(&cred, create).await)?;
         let dir = ino(&dir.attr);
         let random = SmallRng::seed_from_u64(seed);
@@ -103,6 +104,7 @@ impl Workload {
             (10, Some(_)) => self.scatter().await?,
             (_, Some(name)) => self.verify(&name).await?,
         }
+
         self.done += 1;
         Ok(())
     }
@@ -172,6 +174,7 @@ impl Workload {
             open: true,
             ..Create::default()
         };
+
         let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
         let (entry, file) = during("create", self.client.create_open(&self.cred, create, flags).await)?;
         if (1..=WRITE_MAX).contains(&bytes.len()) && bytes.len().is_multiple_of(4) {
@@ -180,6 +183,7 @@ impl Workload {
             let allocated = self.client.fallocate(&self.cred, &file, 0, length, false, false, false);
             during("fallocate", allocated.await)?;
         }
+
         during("write", self.client.write(&file, 0, &bytes, &Privileges::Keep).await)?;
         if bytes.len() >= STREAM {
             // Records are sent and nobody asks for a sync yet: a crash now has something to lose.
@@ -188,6 +192,7 @@ impl Workload {
         if sync {
             during("fsync", self.client.fsync(file.ino).await)?;
         }
+
         if self.random.random_range(0..2) == 0 {
             during("close", self.client.close(&file).await)?;
         }
@@ -227,6 +232,7 @@ impl Workload {
             content[offset..offset + bytes.len()].copy_from_slice(&bytes);
             during("fsync", self.client.fsync(file_ino).await)?;
         }
+
         during("release", self.client.release(file).await)
     }
 
@@ -237,6 +243,7 @@ impl Workload {
         let file_ino = self.model[&name].0;
         let mut bytes = vec![0; PIECES * self.random.random_range(1..=PIECE_MAX)];
         self.random.fill_bytes(&mut bytes);
+
         let piece = bytes.len() / PIECES;
         let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
         let file = during("open", self.client.open(&self.cred, file_ino, flags).await)?;
@@ -247,6 +254,7 @@ impl Workload {
             }
             during("fsync", self.client.fsync(file_ino).await)?;
         }
+
         during("release", self.client.release(file).await)?;
         self.model.insert(name, (file_ino, bytes.clone()));
         self.scattered.push((file_ino, bytes));
@@ -331,10 +339,12 @@ async fn verify_file(
             content.len()
         ));
     }
+
     let seen = read_inode(client, cred, *number).await?;
     if seen == *content {
         return Ok(());
     }
+
     match seen.iter().zip(content).position(|(a, b)| a != b) {
         None => Err(format!("{name}: {} bytes read, {} expected", seen.len(), content.len())),
         Some(at) => Err(format!("{name}: byte {at} of {} differs", content.len())),

@@ -102,15 +102,18 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
         let clocks = start_client(&mut sim, id, seed, Arc::clone(&progress), &cluster);
         cluster.clients.push((client_name(id), clocks));
     }
+
     let clients: Vec<String> = (1..=CLIENTS).map(client_name).collect();
     let mut plan = faults(seed, &masters(), &cluster.chunkds(), &clients);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     let damage = strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
     let progress = progress.lock().expect("one thread");
     watch.at_end(&progress.acknowledged)?;
+
     if progress.operations < 50 {
         return Err(format!("only {} operations were done", progress.operations));
     }
+
     let mut report = report(progress.operations, &plan, &(&progress.models, sim.elapsed()));
     report.extend(damage.0.into_iter().map(|(what, count)| (what.to_owned(), count)));
     report.insert(OLD_LEADER.to_owned(), cluster.greeted.load(Ordering::Relaxed));
@@ -118,12 +121,14 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     report.insert(COMPACTED.to_owned(), watch.compacted());
     report.insert(DEFRAGMENTED.to_owned(), progress.defragmented);
     report.insert(ASYNC_OPERATIONS.to_owned(), progress.told_early);
+
     let identities = dfs_master::state::access::identities(cluster.storages()[0].kv());
     report.insert(authentication::REGISTERED.to_owned(), identities.map_or(0, |all| all.len() as u64));
     report.insert(history::VERIFIED.to_owned(), progress.history.verified.load(Ordering::Relaxed));
     report.insert(NOTED.to_owned(), progress.noted);
     report.insert(SENT_AGAIN.to_owned(), progress.sent_again);
     report.insert(READ_HERE.to_owned(), progress.reads_here);
+
     let row =
         dfs_master::state::cluster_row(cluster.storages()[0].kv()).map_err(|error| error.to_string())?;
     report.insert(encryption::ROTATED.to_owned(), row.map_or(0, |row| row.data_key.saturating_sub(1).into()));
@@ -216,6 +221,7 @@ pub fn start_master(
     let downlink = Downlink::of(&mut env);
     let host = format!("master-{id}");
     let kept = Arc::clone(&storage);
+
     sim.host(host.as_str(), move || {
         let env = env.clone();
         let storage = Arc::clone(&kept);
@@ -227,6 +233,7 @@ pub fn start_master(
             Ok(())
         }
     });
+
     Master { host, storage, downlink, clocks }
 }
 
@@ -244,6 +251,7 @@ pub fn master_config(
     config.encryption = encryption::configure(env, seed);
     config.chunk_size = CHUNK_SIZE;
     config.trash = history::trash(seed);
+
     // Snapshots and purges must happen within a short run.
     config.snapshot_every_entries = 200;
     config.compact_after_ms = COMPACT_AFTER_MS;
@@ -260,6 +268,7 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
     let host = format!("chunkd-{id}");
     let disk = SimDisk::default();
     disk.replace(Path::new("/etc/key"), KEY).expect("an empty disk takes a file");
+
     let clocks = Clocks::new(seed ^ (id << 16));
     let env = env(&disk, &clocks, seed ^ (id << 16));
     let credential = authentication::install(&env, seed);
@@ -287,11 +296,13 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
                 telemetry: dfs_chunkd::config::Telemetry::default(),
                 patience_ms: 1_500,
             };
+
             let _daemon = dfs_chunkd::Daemon::start(env, config).await?;
             std::future::pending::<()>().await;
             Ok(())
         }
     });
+
     Machine { host, disk, clocks }
 }
 
@@ -338,17 +349,20 @@ fn start_client(
         // It is on the machine of a chunk daemon.
         env.disk = Arc::new(disks[0].1.clone());
     }
+
     sim.client(client_name(id), async move {
         let config = ClientConfig {
             name: client_name(id),
             connect_timeout: Duration::from_secs(60),
             ..ClientConfig::new(addresses())
         };
+
         let client = Client::connect(env.clone(), config.clone()).await?;
         let name = format!("dir-{id}");
         let mut workload = Workload::new(client.clone(), &masters[0], &name, seed ^ id).await?;
         let shared = Arc::clone(&progress.lock().expect("one thread").history);
         let dir = workload.name_changes().0;
+
         let mut historian = history::Historian::start(&client, id, seed, shared, dir).await?;
         while turmoil::sim_elapsed().expect("in the simulation") < FAULTS_END + Duration::from_secs(5) {
             workload.step().await.map_err(|violation| format!("{name}: {violation}"))?;
@@ -359,6 +373,7 @@ fn start_client(
             // minutes.
             tokio::time::sleep(THINK).await;
         }
+
         let scattered = workload.scattered();
         {
             let mut progress = progress.lock().expect("one thread");
@@ -372,16 +387,19 @@ fn start_client(
             progress.models.push((name, workload.into_model()));
             progress.finished += 1;
         }
+
         // Both clients are done: each must see what the other did.
         while progress.lock().expect("one thread").finished < CLIENTS {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+
         let models = progress.lock().expect("one thread").models.clone();
         for (name, model) in &models {
             verify_dir(&client, name, model)
                 .await
                 .map_err(|violation| format!("client-{id} in {name}: {violation}"))?;
         }
+
         client.shutdown().await?;
         healed(&masters, &disks).await?;
         rest(&masters).await?;
@@ -389,11 +407,13 @@ fn start_client(
             let pieces = dfs_master::state::slices(masters[0].kv(), ino, ByteOffset(0), 2)?;
             progress.lock().expect("one thread").defragmented += u64::from(pieces.len() == 1);
         }
+
         if let Some(historian) = historian {
             historian.finish(Client::connect(env, config).await?, dir, &masters[0]).await?;
             rest(&masters).await?;
         }
         Ok(())
     });
+
     clocks
 }

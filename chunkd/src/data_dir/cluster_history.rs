@@ -76,10 +76,12 @@ impl History {
                 (_, Some(record)) => current = Some((record.clone(), &dir.path)),
                 (_, None) => {}
             }
+
             let stored = Mutex::new((stored, Duration::ZERO));
             let writing = Arc::new(Semaphore::new(1));
             files.push(Arc::new(HistoryFile { dir: Arc::clone(dir), stored, writing }));
         }
+
         Ok(Self { env, current: Mutex::new(current.map(|(record, _)| record)), files })
     }
 
@@ -97,6 +99,7 @@ impl History {
         if defect::has(Defect::HistoryUnchecked) {
             return Ok(());
         }
+
         let mut current = lock(&self.current);
         let refuse = |text| Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
         match current.as_ref() {
@@ -152,6 +155,7 @@ impl History {
             if stored.as_ref() == Some(&record) || now < not_before || file.dir.failure().is_some() {
                 return None;
             }
+
             let writing = Arc::clone(&file.writing).try_acquire_owned().ok()?;
             let env = self.env.clone();
             let file = Arc::clone(file);

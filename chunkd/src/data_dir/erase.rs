@@ -28,6 +28,7 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
                 return Err(StartError::Usage(text));
             }
         }
+
         let lock = disk.lock(&path.join("LOCK")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
                 StartError::Failed(format!("{} is in use: stop the daemon first", path.display()))
@@ -36,9 +37,11 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
         })?;
         owned.push((path, lock));
     }
+
     if owned.is_empty() {
         return Err(StartError::Usage(format!("no data directory belongs to chunk daemon {node:016x}")));
     }
+
     // The chunks of all directories go first: after an interruption no chunk is left without the history that
     // it belongs to.
     let mut deleted = 0;

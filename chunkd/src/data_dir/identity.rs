@@ -82,6 +82,7 @@ pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> Disk
             tokio::time::timeout(patience, answer).await.ok()
         }
     });
+
     let answered = futures::future::join_all(asked).await;
     let mut found = DiskProbe::default();
     for (path, answer) in paths.iter().zip(answered) {
@@ -104,11 +105,13 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     for path in paths {
         seen.push(look(disk, path, cluster, &mut locks)?);
     }
+
     let node = agree_on_node(env, paths, &seen)?;
     let mut siblings = DirectoryList::default();
     for (path, _) in paths.iter().zip(&seen).filter(|(_, seen)| matches!(seen, Seen::Ours(_))) {
         siblings.read(disk, path);
     }
+
     let mut dirs = Vec::new();
     for (path, seen) in paths.iter().zip(seen) {
         let seen = match seen {
@@ -121,11 +124,13 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
             Seen::Ours(_) => durable::make_chunk_dirs(disk, path).err().map(|error| error.to_string()),
             Seen::New => begin(disk, path, cluster, node).err().map(|error| error.to_string()),
         };
+
         let dir = DataDir::new(path.clone(), failed);
         // Nobody looks at its files, and they may come back with it.
         dir.set_unread(dir.has_failed() && !is_new);
         dirs.push(dir);
     }
+
     if dirs.iter().all(|dir| dir.failure().is_some()) {
         let causes: Vec<String> = dirs
             .iter()
@@ -133,12 +138,14 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
             .collect();
         return Err(StartError::Failed(format!("no data directory can be used: {}", causes.join("; "))));
     }
+
     // If no directory is usable, the startup error reports the causes instead.
     for dir in &dirs {
         if let Some(cause) = dir.failure() {
             tracing::error!(dir = %dir.path.display(), cause, "this data directory is out of use");
         }
     }
+
     let history = History::open(env.clone(), &dirs)?;
     siblings.store(disk, &dirs);
     let terms = TermFence::open(env.clone(), &dirs);
@@ -189,6 +196,7 @@ fn agree_on_node(env: &Env, paths: &[PathBuf], seen: &[Seen]) -> Result<u64, Sta
             _ => node = Some((*number, path)),
         }
     }
+
     // 48 bits: also a number in JSON and TOML, and never by chance the same in one cluster.
     Ok(node.map_or_else(|| (env.random() >> 16).max(1), |(node, _)| node))
 }
@@ -202,6 +210,7 @@ fn look(
     if let Err(error) = disk.create_dir_all(path) {
         return Ok(Seen::Failed(error.to_string()));
     }
+
     match disk.lock(&path.join("LOCK")) {
         Ok(held) => locks.push(held),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -209,12 +218,14 @@ fn look(
         }
         Err(error) => return Ok(Seen::Failed(error.to_string())),
     }
+
     let file = path.join("IDENTITY");
     let text = match disk.read(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return look_new(disk, path),
         Err(error) => return Ok(Seen::Failed(format!("IDENTITY: {error}"))),
     };
+
     let identity = parse(&file, &text)?;
     if identity.cluster != cluster {
         let is_empty = matches!(look_new(disk, path), Ok(Seen::New));
@@ -226,6 +237,7 @@ fn look(
             identity.cluster
         )));
     }
+
     Ok(Seen::Ours(identity.node))
 }
 
@@ -290,6 +302,7 @@ mod tests {
         let all = dirs(root.path(), &["a", "b", "m", "n", "o"]);
         claim(&env, &all[..1], "c1").expect("new");
         claim(&env, &all[1..2], "c1").expect("new");
+
         for (path, text) in [
             (&all[2], "format = 1\ncluster = \"c1\"\nnode = 1\nrole = \"master\"\n"),
             (&all[3], "format = 2\ncluster = \"c1\"\nnode = 1\nrole = \"chunkd\"\n"),
@@ -298,6 +311,7 @@ mod tests {
             env.disk.create_dir_all(path).expect("made");
             env.disk.replace(&path.join("IDENTITY"), text.as_bytes()).expect("written");
         }
+
         for (paths, cluster, word) in [
             (&all[..1], "c2", "cluster c1"),
             (&all[..2], "c1", "belongs to node"),
@@ -308,6 +322,7 @@ mod tests {
             let (usage, text) = refusal(&env, paths, cluster);
             assert!(usage && text.contains(word) && !text.contains('\n'), "{text}");
         }
+
         std::fs::write(all[0].join("chunks/07/0000000000000007.chunk"), b"x").expect("written");
         std::fs::remove_file(all[0].join("IDENTITY")).expect("removed");
         assert!(refusal(&env, &all[..1], "c1").1.contains("IDENTITY is missing"));

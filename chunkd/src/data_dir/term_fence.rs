@@ -110,6 +110,7 @@ impl TermFence {
             file.kept() < term && file.dir.failure().is_none() && is_awaited
         };
         let lacking: Vec<_> = self.files.iter().filter(lacks).cloned().collect();
+
         if !lacking.is_empty() {
             let writes = lacking.into_iter().map(|file| file.raise(self.env.clone(), term));
             let written = tokio::time::timeout(PATIENCE, futures::future::join_all(writes)).await;
@@ -121,10 +122,12 @@ impl TermFence {
                 return Err(failed.unwrap_or_else(late));
             }
         }
+
         if !is_kept() {
             let text = format!("term {term} cannot be persisted: every data directory has failed");
             return Err(FsError::new(ErrorCode::ErrorIo, text));
         }
+
         // A higher one may have been seen meanwhile.
         self.observe(term)
     }
@@ -170,6 +173,7 @@ impl TermFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
+
         let term = match slots(&bytes).into_iter().flatten().max() {
             Some(term) => return Ok(term),
             None if bytes.is_empty() => 0,
@@ -269,6 +273,7 @@ mod tests {
             terms.keep(7).await.expect("the same");
             assert_eq!(terms.keep(6).await.expect_err("lower").code, ErrorCode::ErrorNotLeader);
         }
+
         let terms = TermFence::open(Env::real(), &both[1..]);
         assert_eq!(terms.keep(6).await.expect_err("lower").code, ErrorCode::ErrorNotLeader);
         terms.keep(8).await.expect("higher");

@@ -109,6 +109,7 @@ impl Copier {
             capacity: ByteLen(order.capacity),
             length: order.length,
         };
+
         let draft = match self.begin(&what, order.anew).await? {
             CopyStart::Here(settled) => return Ok(settled),
             CopyStart::Staged(draft) => draft,
@@ -173,6 +174,7 @@ impl Copier {
                     }
                 }
             }
+
             match self.take_own(draft, order).await {
                 Ok(()) => return Ok(()),
                 Err(Failed::Here(error)) => return Err(error),
@@ -181,6 +183,7 @@ impl Copier {
                     tracing::debug!(%chunk, %error, "the local replica has no further records for the copy");
                 }
             }
+
             if let Some(cause) = cause.filter(|_| draft.length() == before) {
                 let text = format!("chunk {chunk}: no source has the record at offset {before}");
                 return Err(cause.during(text));
@@ -224,6 +227,7 @@ impl Copier {
                 format!("no data received within {bound:?}"),
             ))
         };
+
         let opening = self.open(draft.length(), order, source);
         let mut replies = tokio::time::timeout(bound, opening).await.map_err(late)?.map_err(Failed::There)?;
         while draft.length() < order.length {
@@ -236,10 +240,12 @@ impl Copier {
             if let Some(failure) = reply.failure {
                 return Err(Failed::There(failure.into()));
             }
+
             let bytes = reply.records.iter().map(|record| record.payload.len() as u64).sum();
             self.add(draft, reply.records).await?;
             self.throttle.pass(bytes, order.bytes_per_second).await;
         }
+
         Ok(())
     }
 

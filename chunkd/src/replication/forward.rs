@@ -105,6 +105,7 @@ impl Link {
             tracing::warn!(%error, "forwarding to another replica failed");
             self.fail_waiting(&error);
         }
+
         // Accept no new calls, and fail those that are already queued.
         self.calls.close();
         let error = self.error("the stream ended");
@@ -140,6 +141,7 @@ impl Link {
         let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
         let idle = Duration::from_millis(FORWARD_IDLE_MS);
         let mut progress = Instant::now();
+
         let error = loop {
             let deadline = progress + if waiting.is_empty() { idle } else { bound };
             tokio::select! {

@@ -64,6 +64,7 @@ impl ReadStream {
             files: false,
             ..Default::default()
         };
+
         let ended = || FsError::new(ErrorCode::ErrorUnavailable, "the peer ended the stream");
         self.requests.send(request).await.map_err(|_| ended())?;
         let reply = self.replies.message().await.map_err(|status| unavailable(&status))?.ok_or_else(ended)?;

@@ -95,6 +95,7 @@ impl Records {
             [one] => std::mem::take(one),
             several => several.concat().into(),
         };
+
         self.done.push(v1::FetchedRecord {
             offset: self.offset,
             ino: self.ino,
@@ -102,6 +103,7 @@ impl Records {
             checksums: unit_checksums(&payload),
             payload,
         });
+
         self.offset += self.length as u64;
         self.length = 0;
         self.last.clear();
@@ -115,12 +117,14 @@ fn check(order: &v1::GatherOrder) -> FsResult<()> {
     if order.sources.len() > GATHER_SOURCES_MAX || order.pieces.len() > GATHER_PIECES_MAX {
         return bad("too many sources or pieces in one rewrite command");
     }
+
     let named = |piece: &v1::GatherPiece| (piece.source as usize) < order.sources.len();
     let whole =
         |piece: &v1::GatherPiece| piece.length > 0 && piece.offset.checked_add(piece.length).is_some();
     if !order.pieces.iter().all(|piece| named(piece) && whole(piece)) {
         return bad("a piece is empty");
     }
+
     let sum = order.pieces.iter().try_fold(0_u64, |sum, piece| sum.checked_add(piece.length));
     if order.length == 0 || sum != Some(order.length) {
         return bad("the pieces do not add up to its length");
@@ -162,6 +166,7 @@ impl Copier {
             capacity: ByteLen(order.length),
             length: order.length,
         };
+
         let settled = match self.begin(&what, false).await? {
             CopyStart::Here(settled) => settled,
             CopyStart::Staged(draft) => {
@@ -169,6 +174,7 @@ impl Copier {
                 self.install(what.chunk, draft).await?
             }
         };
+
         // Report the chunk: the leader may have stopped waiting for the response.
         self.store.note(what.chunk);
         tracing::debug!(chunk = %what.chunk, length = settled.length, "gathered");
@@ -181,10 +187,12 @@ impl Copier {
         let mut readers = Readers::default();
         let mut records = Records::new(draft.length());
         let own_throttle = Throttle::default();
+
         while !left.is_empty() {
             let (count, length) = run(left);
             let (now, later) = left.split_at(count);
             left = later;
+
             let source = &order.sources[now[0].source];
             let bytes = self.take(source, &mut readers, now[0].offset, length).await?;
             let mut at = 0;
@@ -192,6 +200,7 @@ impl Copier {
                 records.push(part, bytes.slice(at..at + part.length));
                 at += part.length;
             }
+
             if left.is_empty() {
                 records.end();
             }
@@ -201,15 +210,18 @@ impl Copier {
                     Failed::Here(error) | Failed::There(error) => error,
                 })?;
             }
+
             let limit = match order.bytes_per_second {
                 limit if order.is_conversion || !self.store.should_throttle() => limit,
                 // No limit.
                 0 => COMPACTION_BESIDE,
                 limit => limit.min(COMPACTION_BESIDE),
             };
+
             let throttle = if order.is_conversion { &own_throttle } else { &self.rewrite_throttle };
             throttle.pass(length as u64, limit).await;
         }
+
         Ok(())
     }
 
@@ -230,6 +242,7 @@ impl Copier {
                 Err(error) => cause = Some(error),
             }
         }
+
         if let Some(locator) =
             v1::Locator::from_leader(&source.locator).filter(|locator| locator.form().is_coded())
         {
@@ -238,10 +251,12 @@ impl Copier {
                 return read;
             }
         }
+
         // Each failure may cost seconds, and there may be very many pieces: those that failed before are
         // asked last.
         let mut addresses: Vec<&String> = source.addresses.iter().collect();
         addresses.sort_by_key(|address| readers.failed.contains(&(source.chunk, (*address).clone())));
+
         for address in addresses {
             let key = (source.chunk, address.clone());
             let was_open = readers.open.contains_key(&key);
@@ -251,6 +266,7 @@ impl Copier {
                 readers.open.remove(&key);
                 taken = self.take_from(address, source, &mut readers.open, offset, length).await;
             }
+
             match taken {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
@@ -261,6 +277,7 @@ impl Copier {
                 }
             }
         }
+
         // It says nothing about the disk here.
         let cause = cause.unwrap_or_else(|| ErrorCode::ErrorNoChunk.into());
         let code = match cause.code {
@@ -293,6 +310,7 @@ impl Copier {
                 locator::wrap(read_stream::token(&self.env, self.key.as_ref(), chunk), &source.locator);
             reader.read(chunk, token, offset, length).await
         };
+
         let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("no data received within {bound:?}"));
         tokio::time::timeout(bound, taking).await.map_err(late)?
     }
@@ -330,6 +348,7 @@ mod tests {
             let part = Part { source: 0, offset: 0, length: bytes.len(), ino, file_offset };
             records.push(&part, Bytes::copy_from_slice(bytes));
         }
+
         records.end();
         let shown = |record: &v1::FetchedRecord| {
             (record.offset, record.ino, record.file_offset, record.payload.len())
@@ -349,6 +368,7 @@ mod tests {
             ..v1::GatherOrder::default()
         };
         assert_eq!(check(&order(vec![piece(0, 0, 5), piece(0, 9, 5)], 10)), Ok(()));
+
         for bad in [
             order(vec![], 0),
             order(vec![piece(0, 0, 5)], 6),

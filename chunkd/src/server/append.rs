@@ -69,6 +69,7 @@ pub(super) async fn serve(
         else {
             return;
         };
+
         let id = request.id;
         let chunk = request.chunk;
         let mut operation =
@@ -101,6 +102,7 @@ async fn take(
         );
         return Err(FsError::new(ErrorCode::ErrorUnavailable, text));
     }
+
     context.store.serves_client();
     let forward = std::mem::take(&mut request.forward);
     if request.payload.len() > RECORD_MAX
@@ -110,6 +112,7 @@ async fn take(
         let text = format!("chunk {chunk}: {} bytes, {} replicas", request.payload.len(), forward.len());
         return Err(FsError::new(ErrorCode::ErrorInvalid, text));
     }
+
     let memory = if forward.is_empty() { &context.forwarded_memory } else { &context.append_memory };
     let permits = (
         permit(slots, 1).await?,
@@ -118,17 +121,20 @@ async fn take(
     let operation = std::mem::take(operation);
     request.trace = operation.span().context();
     context.store.0.counters.written_bytes.add(request.payload.len() as u64);
+
     let mut answers = Vec::with_capacity(forward.len());
     for address in forward {
         let answer = context.replicas.forward(&address, request.clone()).await;
         answers.push((address, answer, operation.span().phase("replica")));
     }
+
     let id = request.id;
     let sync = request.sync;
     let disk = operation.span().phase("disk");
     let here = context.store.append(chunk, new_record(request), sync);
     let context = Arc::clone(context);
     let replies = replies.clone();
+
     dfs_env::spawn_eager(async move {
         let mut all = FuturesUnordered::new();
         let local = context.append_here(chunk, here).inspect(|_| drop(disk));
@@ -148,10 +154,12 @@ async fn take(
                 Err(error) => Err(Failed { error, node: 0, address }),
             }
         });
+
         all.push(futures::future::Either::Left(local));
         for answer in remote {
             all.push(futures::future::Either::Right(answer));
         }
+
         let reached = await_replicas(&mut all).await;
         let reply = match reached.inspect_err(move |failed| operation.span().fail(failed.error.code)) {
             Ok(Reached { held, free_bytes }) => v1::AppendReply {
@@ -171,6 +179,7 @@ async fn take(
                 ..Default::default()
             },
         };
+
         // After a failure other replicas may still work on the bytes. A client that reads no replies holds
         // only its own stream's slots.
         let (slot, memory) = permits;
@@ -181,6 +190,7 @@ async fn take(
         tokio::join!(replies.send(reply), release);
         drop(slot);
     });
+
     Ok(())
 }
 
@@ -247,6 +257,7 @@ impl Context {
                 Ok(Err(error)) => break error,
                 Err(_) => {}
             }
+
             let now = self.store.progress(chunk);
             if now == seen {
                 break self.store.no_progress(chunk);

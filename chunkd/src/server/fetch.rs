@@ -24,6 +24,7 @@ pub(super) async fn serve(
         _ = stopping.wait_for(|stopping| *stopping) => return,
         () = replies.closed() => return,
     };
+
     if let Err(error) = result {
         static FAILED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = FAILED.now() {
@@ -45,6 +46,7 @@ async fn send_all(
     if gate.check(request.version, chunk, &request.token)? != WHOLE {
         return Err(beyond_token(chunk));
     }
+
     let mut offset = request.offset;
     while offset < request.length {
         context.access.check_active(gate.caller, 0)?;
@@ -57,11 +59,14 @@ async fn send_all(
             let text = format!("chunk {chunk}: no record ends before {}", request.length);
             return Err(FsError::new(v1::ErrorCode::ErrorRange, text));
         };
+
         let end = last.offset + last.payload.len() as u64;
         context.store.0.counters.read_bytes.add(end.saturating_sub(offset));
         offset = end;
+
         // The asker may have gone; the stream ends then.
         drop(replies.send(Ok(v1::FetchReply { failure: None, records })).await);
     }
+
     Ok(())
 }

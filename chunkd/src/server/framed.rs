@@ -56,5 +56,6 @@ async fn serve(context: Arc<Context>, connection: Connection) -> io::Result<()> 
         }
         _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unknown preface")),
     }
+
     Ok(())
 }

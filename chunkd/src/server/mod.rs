@@ -188,6 +188,7 @@ impl RequestValidator {
             let text = format!("this daemon speaks protocol version {ours}, the peer version {version}");
             return Err(FsError::new(ErrorCode::ErrorVersion, text));
         }
+
         let now_ms = self.context.env.clock.system_ms();
         if let Some((good, checked_ms, grant)) = lock(&self.good).get(&chunk)
             && good == token
@@ -195,6 +196,7 @@ impl RequestValidator {
         {
             return Ok(grant.clone());
         }
+
         let access = &self.context.access;
         let (inner, signed) = locator::split(token);
         let refused = |error| FsError::new(ErrorCode::ErrorBadToken, format!("chunk {chunk}: {error}"));

@@ -63,11 +63,13 @@ pub(super) async fn serve(
     let mut requests =
         pin!(requests.take_until(async move { drop(stopping.wait_for(|stopping| *stopping).await) }));
     let mut busy = BusyTime::default();
+
     while let Some(request) = requests.next().await {
         let Ok(request) = request.inspect_err(|status| tracing::debug!(%status, "a read stream ended"))
         else {
             return;
         };
+
         // The semaphore is never closed; a closed one would mean that nothing more is served.
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         let context = Arc::clone(&context);
@@ -76,6 +78,7 @@ pub(super) async fn serve(
         let replies = replies.clone();
         let tier_slots = Arc::clone(&tier_slots);
         let began = Instant::now();
+
         dfs_env::spawn_eager(Operation::begin("read", request.trace).finish_with(async move {
             let id = request.id;
             // Before the disk is read: a client that takes nothing gets nothing more.
@@ -88,10 +91,12 @@ pub(super) async fn serve(
                 }
                 v1::ReadReply { failure: Some(error.into()), ..Default::default() }
             });
+
             let permit = match held.memory {
                 Some(permit) => permit,
                 None => share.reserve(reply.data.len()).await,
             };
+
             // The client may have gone.
             match replies {
                 Replies::Grpc(queue) => drop(queue.send((v1::ReadReply { id, ..reply }, permit)).await),
@@ -99,6 +104,7 @@ pub(super) async fn serve(
             }
             drop(held.slot);
         }));
+
         busy.charge(began).await;
     }
 }
@@ -133,6 +139,7 @@ impl Context {
         {
             return Err(beyond_token(chunk));
         }
+
         self.store.serves_client();
         let _disk = trace::phase("disk");
         let piece = match locator {
@@ -143,6 +150,7 @@ impl Context {
             None => self.store.read(chunk, request.offset, request.length as usize).await?,
         };
         self.store.0.counters.read_bytes.add(piece.data.len() as u64);
+
         let reply =
             v1::ReadReply { start: piece.start, units: piece.units, data: piece.data, ..Default::default() };
         let files = (request.files && allowed == WHOLE).then(|| self.store.files());
@@ -159,6 +167,7 @@ fn trimmed(reply: &v1::ReadReply, allowed: &Range<u64>) -> v1::ReadReply {
     };
     let kept = index(allowed.start)..index(allowed.end);
     let mut at = 0;
+
     let cut = |unit: &v1::Unit| {
         let whole = at..at + unit.length as usize;
         at = whole.end;
@@ -167,6 +176,7 @@ fn trimmed(reply: &v1::ReadReply, allowed: &Range<u64>) -> v1::ReadReply {
         // The store has verified the whole unit.
         Some(if length == unit.length { *unit } else { v1::Unit { length, checksum: crc32c(part) } })
     };
+
     let units = reply.units.iter().filter_map(cut).collect();
     v1::ReadReply {
         start: reply.start + kept.start as u64,

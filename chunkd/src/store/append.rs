@@ -71,6 +71,7 @@ impl Chunk {
             }
             results.push(result);
         }
+
         self.write_plan(&mut plan, &mut results);
         results
     }
@@ -85,6 +86,7 @@ impl Chunk {
         if length > RECORD_MAX as u64 {
             return Err(self.error(ErrorCode::ErrorInvalid, format_args!("a record of {length} bytes")));
         }
+
         if state.phase == Phase::Absent {
             if offset > 0 || length == 0 {
                 return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
@@ -98,6 +100,7 @@ impl Chunk {
             let text = format_args!("the replica has epoch {}, not {}", state.epoch, record.epoch);
             return Err(self.error(code, text));
         }
+
         match state.phase {
             Phase::Absent | Phase::Open => {}
             Phase::Damaged { .. } => {
@@ -107,6 +110,7 @@ impl Chunk {
             }
             Phase::Sealed => return Err(self.error(ErrorCode::ErrorConflict, "it is sealed")),
         }
+
         if let Some(broken) = &state.broken {
             return Err(broken.clone());
         }
@@ -121,14 +125,17 @@ impl Chunk {
         if length == 0 {
             return Ok(state.length);
         }
+
         if offset < state.length {
             return self.is_a_retry(state, record).map(|()| state.length);
         }
+
         let capacity = if state.phase == Phase::Absent { record.capacity } else { state.capacity };
         if end > capacity.get().min(CHUNK_SIZE_MAX) {
             let text = format_args!("{end} bytes are beyond its capacity of {capacity}");
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
+
         self.reserve_space(state, record, length)?;
         Ok(end)
     }
@@ -180,6 +187,7 @@ impl Chunk {
         };
         state.position = header.end_position();
         state.length += u64::from(length);
+
         Planned {
             header: header.encode(),
             payload: record.payload.clone(),
@@ -198,6 +206,7 @@ impl Chunk {
             .collect();
         let bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();
         let count = plan.len();
+
         match self.write(&parts, at, true) {
             Ok(()) => {
                 let mut state = lock(&self.state);
@@ -237,6 +246,7 @@ impl Chunk {
                 parts.iter().copied().chain(std::iter::once(IoSlice::new(zeroes))).collect();
             file.write_vectored_at(&all, at)
         };
+
         match written {
             Ok(()) => {
                 let end = (at + bytes + zeroes.len() as u64).max(state.file_bytes);
@@ -244,6 +254,7 @@ impl Chunk {
                 // The disk begins now; the fdatasync that comes waits for less.
                 let stream = if bytes > SMALL { at..at + bytes } else { 0..0 };
                 durable::stream_through_cache(&*file, path, &stream);
+
                 let mut state = lock(&self.state);
                 state.file_bytes = end;
                 if !stream.is_empty() {
@@ -251,6 +262,7 @@ impl Chunk {
                     let start = if before.is_empty() { stream.start } else { before.start };
                     state.streamed = start..stream.end;
                 }
+
                 state.file = Some(file);
                 Ok(())
             }
@@ -273,6 +285,7 @@ impl Chunk {
                         lock(&self.state).broken = Some(error.clone());
                     }
                 }
+
                 Err(error)
             }
         }
@@ -307,6 +320,7 @@ impl Chunk {
             if let Some(bytes) = required_bytes {
                 self.shared.dirs.admit(&dir, bytes)?;
             }
+
             let call = dir.changes.begin();
             let path = dir.chunk_path(self.id);
             let header =
@@ -319,6 +333,7 @@ impl Chunk {
                 })
             });
             drop(call);
+
             match made {
                 Ok(file) => {
                     dir.account(FILE_HEADER as u64, 0);

@@ -117,6 +117,7 @@ impl Chunk {
             sync_failed: false,
             corruption_found: false,
         };
+
         Self {
             id,
             shared,
@@ -147,10 +148,12 @@ impl Chunk {
                 Condition::Damaged { proven } => Phase::Damaged { proven },
                 Condition::Sealed => Phase::Sealed,
             };
+
             if state.phase == Phase::Sealed {
                 state.synced = found.length;
             }
         }
+
         chunk
     }
 
@@ -182,6 +185,7 @@ impl Chunk {
             || state.sync_failed
             || state.corruption_found
             || dir.is_some_and(|dir| dir.has_failed());
+
         (state.phase != Phase::Absent).then(|| v1::ChunkFound {
             chunk: self.id.get(),
             epoch: state.epoch.get(),
@@ -205,6 +209,7 @@ impl Chunk {
         if let Some(file) = &state.file {
             return Ok(Arc::clone(file));
         }
+
         let (_, path) = state
             .place
             .as_ref()
@@ -213,12 +218,14 @@ impl Chunk {
         if sealed && let Some(file) = self.shared.cache.file((self.id, state.generation)) {
             return Ok(file);
         }
+
         let mode = if sealed { OpenMode::Read } else { OpenMode::Write };
         let file = self.open_path(state, path, mode)?.map_err(|error| match error.kind() {
             // Damage, which is reported and made good: others have the bytes.
             std::io::ErrorKind::NotFound if sealed => self.unreadable(0, &error),
             _ => failed("opening", path, error),
         })?;
+
         if sealed {
             self.shared.cache.keep_file((self.id, state.generation), Arc::clone(&file));
             // A deletion may have cleared the cache just before. A cached descriptor would keep the file's
@@ -233,6 +240,7 @@ impl Chunk {
                 now.file = Some(Arc::clone(&file));
             }
         }
+
         Ok(file)
     }
 
@@ -276,9 +284,11 @@ impl Chunk {
         let _sync_guard = lock(&self.syncing);
         let state = self.snapshot();
         self.check_synced(&state)?;
+
         let Some((dir, path)) = &state.place else {
             return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
         };
+
         let _call = dir.changes.begin();
         let file = self.open(&state)?;
         match durable::sync_file(&*self.shared.env.disk, &*file, path, state.name_synced) {
@@ -319,6 +329,7 @@ impl Chunk {
             };
             let result = read();
             let Err(error) = &result else { return result };
+
             let mut state = lock(&self.state);
             if state.generation != generation || state.length < length {
                 continue;
@@ -326,6 +337,7 @@ impl Chunk {
             if error.code != ErrorCode::ErrorCorrupt {
                 return result;
             }
+
             if !std::mem::replace(&mut state.corruption_found, true) {
                 drop(state);
                 self.shared.note(self.id);
@@ -371,6 +383,7 @@ impl Chunk {
         if state.phase == Phase::Absent {
             return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
         }
+
         if end > state.length {
             if matches!(state.phase, Phase::Damaged { .. }) {
                 return Err(self.corrupt(state.length, "startup recovery found no valid record there"));
@@ -378,14 +391,17 @@ impl Chunk {
             let text = format_args!("bytes {offset} to {end} are beyond the length {}", state.length);
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
+
         let file = self.open(&state)?;
         if state.phase != Phase::Sealed {
             return Ok((file, entries));
         }
+
         let part = |index: &[Entry]| covering(index, offset, end).to_vec();
         if let Some(index) = self.shared.cache.index((self.id, state.generation)) {
             return Ok((file, part(&index)));
         }
+
         let index = Arc::new(self.read_index(&*file, state.length)?);
         self.shared.cache.keep_index((self.id, state.generation), Arc::clone(&index));
         Ok((file, part(&index)))

@@ -41,6 +41,7 @@ impl Chunk {
             self.sync()?;
             return Ok(self.settled());
         }
+
         if state.phase == Phase::Absent {
             self.refuse_if_elsewhere()?;
             self.create(&mut state, epoch, ByteLen(0), None)?;
@@ -53,6 +54,7 @@ impl Chunk {
             now.position = state.position + record.len() as u64;
             now.epoch = epoch;
         }
+
         self.sync()?;
         if defect::has(Defect::CutEarly) {
             let file = self.open(&state)?;
@@ -112,6 +114,7 @@ impl Chunk {
                         self.error(ErrorCode::ErrorCorrupt, "damage was found in it")
                     });
                 }
+
                 // A start may have found the footer in the page cache of a process that was killed before its
                 // sync.
                 self.sync()?;
@@ -123,6 +126,7 @@ impl Chunk {
             }
             Phase::Open | Phase::Damaged { .. } => {}
         }
+
         if epoch < state.epoch {
             let text = format_args!("the replica has epoch {}, not {epoch}", state.epoch);
             return Err(self.error(ErrorCode::ErrorStaleEpoch, text));
@@ -131,6 +135,7 @@ impl Chunk {
             let text = format_args!("only {} of {length} bytes are here", state.length);
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
+
         let file = self.open(&state)?;
         if length < state.length || matches!(state.phase, Phase::Damaged { .. }) {
             self.cut(&mut state, &*file, epoch, length)?;
@@ -149,15 +154,18 @@ impl Chunk {
             let text = format_args!("{length} is inside a record");
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
+
         let mut sum = 0;
         for entry in &index {
             let record = self.records_of(file).record_header(entry)?;
             sum = digest(sum, record.offset, record.length, &record.checksums);
         }
+
         let position = index.last().map_or(FILE_HEADER as u64, Entry::end_position);
         let Some((dir, path)) = state.place.clone() else {
             return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
         };
+
         let sealed = false;
         let _call = dir.changes.begin();
         let header = FileHeader {
@@ -171,6 +179,7 @@ impl Chunk {
             .map_err(|error| failed("writing", &path, error))?;
         lock(&self.state).epoch = epoch;
         self.sync()?;
+
         {
             // Readers find the shorter length before the bytes are gone.
             let mut now = lock(&self.state);
@@ -178,6 +187,7 @@ impl Chunk {
             (now.length, now.synced, now.digest) = (length, now.synced.min(length), sum);
             now.position = position;
         }
+
         if let Err(error) = durable::cut(file, position) {
             let error = failed("cutting", &path, error);
             // A later sync might say that all is well.
@@ -185,6 +195,7 @@ impl Chunk {
             (now.broken, now.sync_failed) = (Some(error.clone()), true);
             return Err(error);
         }
+
         let mut now = lock(&self.state);
         dir.account(0, now.file_bytes.saturating_sub(position));
         now.file_bytes = position;
@@ -202,9 +213,11 @@ impl Chunk {
         // write can be undone.
         let footer = encode_footer(self.id, epoch, at, &index, sum);
         self.write(&[IoSlice::new(&record.encode()), IoSlice::new(&footer)], state.position, false)?;
+
         let Some((dir, path)) = &state.place else {
             return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
         };
+
         let header = FileHeader {
             chunk: self.id,
             epoch,
@@ -212,9 +225,11 @@ impl Chunk {
             cluster: self.shared.cluster,
             sealed: true,
         };
+
         let _sync_guard = lock(&self.syncing);
         let _call = dir.changes.begin();
         self.check_synced(&self.snapshot())?;
+
         let end = match recovery::write_footer(&**file, &header, epoch, at, &index, sum) {
             Ok(end) => end,
             Err(error) => {
@@ -225,6 +240,7 @@ impl Chunk {
                 return Err(error);
             }
         };
+
         self.shared.cache.keep_file((self.id, state.generation), Arc::clone(file));
         self.shared.cache.keep_index((self.id, state.generation), index);
         let mut now = lock(&self.state);
@@ -233,6 +249,7 @@ impl Chunk {
         (now.phase, now.epoch, now.file) = (Phase::Sealed, epoch, None);
         (now.position, now.file_bytes, now.synced) = (end, end, now.length);
         now.broken = None;
+
         if now.corruption_found {
             // Of a chunk that is not sealed nobody takes note.
             drop(now);
@@ -252,12 +269,14 @@ impl Chunk {
         let _unlinking = lock(&self.unlinking);
         durable::remove(&*self.shared.env.disk, path).map_err(|error| failed("removing", path, error))?;
         dir.account(0, state.file_bytes);
+
         let gone = Self::absent(self.id, Arc::clone(&self.shared)).snapshot();
         {
             let mut now = lock(&self.state);
             *lock(&self.index) = Vec::new();
             *now = gone;
         }
+
         self.shared.cache.forget((self.id, state.generation));
         Ok(())
     }

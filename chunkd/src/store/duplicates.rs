@@ -83,6 +83,7 @@ impl Chunk {
             }
             is_other
         });
+
         let is_same = |state: &ChunkState| (state.length, state.digest) == (used.length, used.digest);
         if used.phase != Phase::Absent {
             let is_redundant = |spare: &Arc<Self>| {
@@ -93,6 +94,7 @@ impl Chunk {
             if used.phase != Phase::Sealed || has_failed || !spares.iter().any(is_redundant) {
                 return Ok(self.settled());
             }
+
             // What a start found may be in the machine's memory only.
             self.sync()?;
             if let Err(error) = self.checked_read(|| self.verify()) {
@@ -101,6 +103,7 @@ impl Chunk {
                 let Some(good) = good.filter(|_| error.code == ErrorCode::ErrorCorrupt) else {
                     return Err(error);
                 };
+
                 tracing::warn!(chunk = %self.id, %error, "switching to a duplicate file of this chunk");
                 // A sync of one file must not be credited to the other.
                 let _sync_guard = lock(&self.syncing);
@@ -109,6 +112,7 @@ impl Chunk {
                 return Ok(self.settled());
             }
         }
+
         while let Some(at) = spares.iter().position(|spare| {
             let state = spare.snapshot();
             // One whose disk stands still has to wait, and nobody for it.
@@ -121,6 +125,7 @@ impl Chunk {
             spares[at].delete()?;
             spares.swap_remove(at);
         }
+
         Ok(self.settled())
     }
 }
@@ -133,6 +138,7 @@ impl Store {
             if chunks.is_empty() && !self.0.dirs.all.iter().any(|dir| dir.is_unread() && !dir.has_failed()) {
                 return;
             }
+
             for chunk in chunks {
                 let bytes = match self.order(chunk, ChunkCommand::DropSpares).await {
                     Ok(settled) => settled.length,
@@ -143,6 +149,7 @@ impl Store {
                 };
                 tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BANDWIDTH as f64)).await;
             }
+
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
@@ -197,6 +204,7 @@ mod tests {
             assert!(disk.files().len() == 1 && disk.files()[0] != path, "{damaged}");
             assert!(!store.report()[0].damaged);
         }
+
         let disk = TestDisk::default();
         let store = twice(&disk).await;
         for path in disk.files() {
@@ -231,9 +239,11 @@ mod tests {
             if is_fenced {
                 store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("an empty one is made");
             }
+
             let dir = DataDir::new("/a".into(), None);
             let opened = recovery::open(&disk, &dir.chunk_path(ID), ID, store.0.cluster).expect("read");
             let Opened::Chunk(found) = opened else { panic!("it is a chunk") };
+
             let late = Arc::new(Chunk::found(ID, Arc::clone(&store.0), &dir, found));
             store.order(ID, ChunkCommand::TakeIn(late)).await.expect("taken in");
             assert!(is_whole(&store).await);

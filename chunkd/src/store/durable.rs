@@ -75,6 +75,7 @@ impl GroupSync {
                 }
             }
         }
+
         self.running = !self.waiting.is_empty();
         self.running
     }
@@ -210,6 +211,7 @@ mod tests {
         assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));
         assert_eq!(second_done.try_recv().expect("answered").expect("synced").synced, 40);
         assert!(syncs.start());
+
         let (cut, mut cut_done) = oneshot::channel();
         assert!(!syncs.ask(50, cut));
         assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));

@@ -45,6 +45,7 @@ impl Chunk {
             return;
         }
         let Ok(turn) = Arc::clone(&prefetcher.turn).try_lock_owned() else { return };
+
         prefetcher.chunks.begun(self.id, env.clock.boot());
         let chunk = self.id;
         let prefetch = move || {
@@ -52,6 +53,7 @@ impl Chunk {
             let state = self.snapshot();
             self.open(&state).map_err(std::io::Error::other)?.prefetch(0..state.file_bytes)
         };
+
         tokio::spawn(async move {
             if let Err(error) = env.blocking(prefetch).await {
                 tracing::debug!(%chunk, %error, "a hot chunk was not prefetched");

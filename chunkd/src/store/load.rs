@@ -97,6 +97,7 @@ impl LoadMeter {
         for (average, totals) in self.averages.iter_mut().zip(totals(store)) {
             average.advance(totals, passed);
         }
+
         let [reads, writes] = &self.averages;
         let disks = store.0.dirs.all.len() as u64;
         DiskLoad {

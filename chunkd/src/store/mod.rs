@@ -107,6 +107,7 @@ impl Store {
             served: Mutex::default(),
             chunks: Mutex::default(),
         });
+
         let store = Self(shared);
         store.read_dirs().await;
         let spares = lock(&store.0.spares).len();
@@ -116,6 +117,7 @@ impl Store {
                 "these chunks are in two data directories; redundant files will be removed"
             );
         }
+
         store.refresh().await;
         store
     }
@@ -154,6 +156,7 @@ impl Store {
             };
             Some(async move { env.blocking(ask).await })
         });
+
         let answers = futures::future::join_all(asked);
         match tokio::time::timeout(self.patience(), answers).await {
             Ok(answers) => {
@@ -226,6 +229,7 @@ impl Store {
                 None => None,
             };
             let reader = Arc::clone(&chunk);
+
             let reading = self.0.env.blocking(move || {
                 let call = dir.as_ref().map(|dir| dir.reads.begin());
                 let result = reader.checked_read(|| read(&reader));
@@ -455,6 +459,7 @@ impl StoreContext {
             let env = self.env.clone();
             async move { env.blocking(move || shared.scan(&scanned, part)).await }
         });
+
         let failures: Vec<_> =
             futures::future::join_all(parts).await.into_iter().filter_map(Result::err).collect();
         dir.set_unread(!failures.is_empty());
@@ -473,6 +478,7 @@ impl StoreContext {
             let call = dir.reads.begin();
             let paths = self.env.disk.list(&folder)?;
             drop(call);
+
             for path in paths {
                 let call = dir.reads.begin();
                 if path.extension().is_some_and(|extension| extension == STAGED_SUFFIX) {
@@ -481,14 +487,17 @@ impl StoreContext {
                     }
                     continue;
                 }
+
                 let Some(id) = chunk_of(&path).filter(|id| dir.chunk_path(*id) == path) else {
                     tracing::warn!(path = %path.display(), "not a chunk file; ignored");
                     continue;
                 };
+
                 let on_progress = || dir.reads.record_progress();
                 let opened =
                     recovery::open_with_progress(&*self.env.disk, &path, id, self.cluster, &on_progress);
                 drop(call);
+
                 match opened {
                     Ok(Opened::Chunk(found)) => self.add_found(dir, id, found),
                     Ok(Opened::Nothing) => {
@@ -503,6 +512,7 @@ impl StoreContext {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -510,6 +520,7 @@ impl StoreContext {
         if let Some(remark) = &found.remark {
             tracing::warn!(chunk = %id, dir = %dir.path.display(), "{remark}");
         }
+
         let new = Arc::new(Chunk::found(id, Arc::clone(self), dir, found));
         let mut chunks = lock(&self.chunks);
         if self.serves.load(Ordering::Relaxed) {
@@ -523,6 +534,7 @@ impl StoreContext {
             drop(tokio::runtime::Handle::current().block_on(wait));
             return;
         }
+
         match chunks.entry(id) {
             Entry::Vacant(vacant) => {
                 vacant.insert(new);

@@ -115,6 +115,7 @@ impl Chunk {
                         ChunkCommand::TakeIn(other) => Ok(chunk.take_in(other)),
                         ChunkCommand::DropSpares => chunk.drop_spares(),
                     };
+
                     let result = self.change(dir, change).await;
                     if done.send(result.unwrap_or_else(|error| Err(error.into()))).is_err() {
                         // The leader has disconnected, or its command has timed out.
@@ -122,6 +123,7 @@ impl Chunk {
                     }
                 }
             }
+
             self.progress.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -152,6 +154,7 @@ impl Chunk {
         let mut records = Vec::new();
         let mut answers = Vec::new();
         let mut bytes = 0;
+
         while let Some(job) = jobs.waiting.pop_front() {
             match job {
                 Job::Append { record, sync, done } => {
@@ -169,9 +172,11 @@ impl Chunk {
                 }
             }
         }
+
         if !records.is_empty() {
             return Some(Work::Append(records, answers));
         }
+
         jobs.running = false;
         if let Some(map) = &mut map {
             jobs.gone = true;
@@ -195,6 +200,7 @@ impl Chunk {
                 Err(error) => answers.iter().map(|_| Err(FsError::from_io(&error))).collect(),
             }
         };
+
         for (((sync, done), result), end) in answers.into_iter().zip(results).zip(ends) {
             match result {
                 Ok(length) if sync && defect::has(Defect::AckBeforeSync) => {
@@ -209,6 +215,7 @@ impl Chunk {
                 Err(error) => drop(done.send(Err(error))),
             }
         }
+
         let held = self.held();
         if held.length.saturating_sub(held.synced) >= UNSYNCED_BYTES && lock(&self.syncs).start() {
             tokio::spawn(Arc::clone(self).run_syncs());
@@ -235,6 +242,7 @@ impl Chunk {
                 drop(slot);
                 Ok(result)
             };
+
             let result = self.shared.env.blocking(call).await.unwrap_or_else(|error| Err(error.into()));
             self.progress.fetch_add(1, Ordering::Relaxed);
             let mut syncs = lock(&self.syncs);

@@ -95,6 +95,7 @@ pub fn open_with_progress(
         file.read_exact_at(&mut bytes, CHUNK_HEADER_AT)?;
         FileHeader::decode(&bytes)
     };
+
     match &header {
         Err(version @ FormatError::Version(_)) => return Ok(Opened::Foreign(version.to_string())),
         Ok(header) if header.chunk != chunk => {
@@ -110,10 +111,12 @@ pub fn open_with_progress(
         }
         _ => {}
     }
+
     read_from_medium(&*file, file_len)?;
     let mut scan = Scan::new(&*file, chunk, file_len);
     scan.window.on_progress = on_progress;
     scan.run()?;
+
     if scan.records == 0 && header.is_err() && !scan.gap_before_records()? {
         drop(file);
         durable::remove(disk, path)?;
@@ -156,6 +159,7 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u3
     if file_len < (FILE_HEADER + TRAILER) as u64 {
         return Ok(Err("it is too short".to_owned()));
     }
+
     let mut bytes = [0; FILE_HEADER];
     file.read_exact_at(&mut bytes, CHUNK_HEADER_AT)?;
     match FileHeader::decode(&bytes) {
@@ -163,12 +167,14 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u3
         Ok(_) => return Ok(Err("its header does not match".to_owned())),
         Err(error) => return Ok(Err(format!("its header: {error}"))),
     }
+
     let mut scan = Scan::new(file, chunk, file_len);
     scan.run()?;
     if !scan.seal {
         let text = format!("no valid record at offset {}, file byte {}", scan.length, scan.position);
         return Ok(Err(text));
     }
+
     let records = ChunkFile { file, chunk };
     let fits = match (records.trailer(file_len)?, records.footer()?) {
         (Some(trailer), Ok(index)) => {
@@ -178,6 +184,7 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u3
         }
         _ => false,
     };
+
     Ok(if fits {
         Ok((scan.length, scan.digest))
     } else {
@@ -315,6 +322,7 @@ impl<'a> Scan<'a> {
             let digest = self.digest;
             let file_bytes = end;
             let index = Vec::new();
+
             return Ok(Found {
                 condition,
                 epoch,
@@ -327,15 +335,18 @@ impl<'a> Scan<'a> {
                 remark,
             });
         }
+
         if let Some(header) = header.filter(|header| header.sealed) {
             // The crash kept the mark of a seal but not the seal.
             let open = FileHeader { sealed: false, ..header.clone() };
             file.write_all_at(&open.encode(), CHUNK_HEADER_AT)?;
             file.sync_data()?;
         }
+
         let torn = file_len - self.position.min(file_len);
         let beyond = if torn > 0 { self.resync()? } else { Beyond::default() };
         epoch = epoch.max(beyond.epoch);
+
         let (condition, position, remark) = if beyond.found || header.is_none() {
             let proven = beyond.proven || header.is_none();
             let what = match (&header, proven) {
@@ -352,6 +363,7 @@ impl<'a> Scan<'a> {
         } else {
             (Condition::Open, self.position, None)
         };
+
         Ok(Found {
             condition,
             epoch,
@@ -391,6 +403,7 @@ impl Window<'_> {
         if position >= self.file_len {
             return Ok(&[]);
         }
+
         let end = self.file_len.min(position.saturating_add(length as u64));
         let inside = position >= self.base && end <= self.base + self.bytes.len() as u64;
         if !inside {
@@ -401,6 +414,7 @@ impl Window<'_> {
             self.file.read_exact_at(&mut self.bytes, position)?;
             (self.on_progress)();
         }
+
         let from = usize::try_from(position - self.base).map_err(io::Error::other)?;
         let to = usize::try_from(end - self.base).map_err(io::Error::other)?;
         Ok(&self.bytes[from..to])

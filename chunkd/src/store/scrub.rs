@@ -28,15 +28,18 @@ impl Chunk {
         if state.phase == Phase::Absent {
             return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
         }
+
         let sealed = state.phase == Phase::Sealed;
         let settled =
             CommandOutcome { epoch: state.epoch, length: state.length, digest: state.digest, sealed };
         let Some((_, path)) = state.place.as_ref().filter(|_| state.phase == Phase::Sealed) else {
             return Ok(settled);
         };
+
         let io = |error| self.unreadable(0, &error);
         let file = self.open_path(&state, path, OpenMode::Read)?.map_err(io)?;
         file.forget_cached(0..state.file_bytes).map_err(io)?;
+
         match recovery::verify(&*file, self.id).map_err(io)? {
             Ok(found) if found == (state.length, state.digest) => Ok(settled),
             Ok(_) => Err(self.corrupt(state.length, "it is not the file that was sealed")),
@@ -60,6 +63,7 @@ impl Store {
         if bytes_per_second == 0 {
             return;
         }
+
         // A daemon that is restarted often must not verify the same chunks every time.
         let mut after = self.0.env.random();
         loop {
@@ -69,6 +73,7 @@ impl Store {
                 tokio::time::sleep(SCRUB_PAUSE).await;
                 continue;
             }
+
             let first = sealed.partition_point(|chunk| *chunk <= after % (sealed[sealed.len() - 1] + 1));
             let counters = &self.0.counters;
             for (done, chunk) in sealed[first..].iter().chain(&sealed[..first]).enumerate() {
@@ -87,6 +92,7 @@ impl Store {
                 tokio::time::sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64))
                     .await;
             }
+
             counters.scrub_pending.store(0, Ordering::Relaxed);
             counters.scrub_passes.add(1);
             tracing::info!(chunks = sealed.len(), "every sealed chunk has been verified");

@@ -69,18 +69,22 @@ impl StoreContext {
             None => self.dirs.place()?,
         };
         self.dirs.admit(&dir, length)?;
+
         if !lock(&self.drafts).insert(id) {
             return Err(FsError::new(ErrorCode::ErrorBusy, format!("chunk {id}: it is being copied here")));
         }
+
         let path = dir.chunk_path(id).with_extension(STAGED_SUFFIX);
         let header = FileHeader { chunk: id, epoch, capacity, cluster: self.cluster, sealed: false };
         let disk = &*self.env.disk;
         let call = dir.changes.begin();
+
         // One that could not be removed when it was given up.
         let made = durable::forget(disk, &path)
             .and_then(|()| disk.open(&path, OpenMode::CreateNew))
             .and_then(|file| file.write_all_at(&header.encode(), 0).map(|()| file));
         drop(call);
+
         match made {
             Ok(file) => {
                 dir.account(FILE_HEADER as u64, 0);
@@ -156,11 +160,13 @@ impl StagedReplica {
                 }
             }
         }
+
         let parts: Vec<IoSlice<'_>> = headers
             .iter()
             .zip(payloads)
             .flat_map(|(header, payload)| [IoSlice::new(header), IoSlice::new(payload)])
             .collect();
+
         if !parts.is_empty() {
             let bytes = self.position - from;
             self.shared.dirs.admit(&self.dir, bytes)?;
@@ -186,6 +192,7 @@ impl StagedReplica {
             let text = format_args!("the record at offset {} was corrupted in transit", record.offset);
             return Err(self.error(ErrorCode::ErrorCorrupt, text));
         }
+
         let header = Record {
             kind: RecordKind::Data,
             length: u32::try_from(length).expect("at most RECORD_MAX"),
@@ -236,6 +243,7 @@ impl StagedReplica {
             let text = format_args!("only {} of {} bytes were copied", self.length, self.wanted);
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
+
         let seal = self.mark(RecordKind::Seal);
         let _call = self.dir.changes.begin();
         let end = self
@@ -280,14 +288,17 @@ impl Chunk {
             );
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
+
         // A copy that was ordered before the seal, by a master who counted on more bytes than were kept.
         if old.phase == Phase::Sealed && old.epoch == draft.header.epoch && old.length < draft.length {
             let text = format_args!("it was sealed at {}, the copy has {}", old.length, draft.length);
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
+
         let dir = draft.dir();
         let path = draft.dir.chunk_path(self.id);
         let _call = dir.changes.begin();
+
         // A sync of the old file must not be credited to the new one.
         let _sync_guard = lock(&self.syncing);
         // No reader may open the new file with the old state. Readers of a file on another disk do not wait
@@ -297,6 +308,7 @@ impl Chunk {
         let disk = &*self.shared.env.disk;
         disk.rename(&draft.path, &path).map_err(|error| draft.disk_failed("renaming", error))?;
         draft.installed = true;
+
         {
             let mut now = lock(&self.state);
             *lock(&self.index) = Vec::new();
@@ -321,6 +333,7 @@ impl Chunk {
         }
         drop(unlinking);
         self.shared.cache.forget((self.id, old.generation));
+
         if let Some((dir, _)) = &old.place {
             dir.account(0, old.file_bytes);
         }
@@ -331,6 +344,7 @@ impl Chunk {
             (now.broken, now.sync_failed) = (Some(error.clone()), true);
             return Err(error);
         }
+
         // Not before: a power cut must leave one of the two. A disk that hangs is not waited for: the next
         // start finds both.
         let elsewhere = |(dir, there): &&(Arc<DataDir>, PathBuf)| *there != path && !dir.hangs();
@@ -340,6 +354,7 @@ impl Chunk {
             // Its directory has failed; should it come back, a sealed file counts before another one.
             tracing::warn!(path = %there.display(), %error, "cannot remove the replica that a copy replaced");
         }
+
         let mut now = lock(&self.state);
         now.name_synced = true;
         Ok(CommandOutcome { epoch: now.epoch, length: now.length, digest: now.digest, sealed: true })
@@ -354,6 +369,7 @@ impl Chunk {
         if !units_match(&payload, &header.checksums) {
             return Err(self.corrupt(entry.offset, "its checksums do not match"));
         }
+
         Ok(v1::FetchedRecord {
             offset: entry.offset,
             ino: header.ino.get(),
@@ -377,6 +393,7 @@ impl Chunk {
             let text = format_args!("no record begins at offset {offset}");
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
+
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries.iter().filter(|entry| entry.end() <= end).take(FETCH_RECORDS) {
             match self.record(&*file, entry) {
@@ -386,6 +403,7 @@ impl Chunk {
                 Err(_) => break,
             }
         }
+
         if records.is_empty() {
             let text = format_args!("{end} is inside the record at offset {offset}");
             return Err(self.error(ErrorCode::ErrorRange, text));

@@ -140,6 +140,7 @@ impl Client {
                 appends.send(request).await.expect("the stream lives");
             }
         });
+
         let mut replies = HashMap::new();
         for _ in &ids {
             let reply = self.reply().await;
@@ -170,11 +171,13 @@ impl Client {
             files: false,
             ..Default::default()
         };
+
         let reply = self.ask(request).await;
         assert_eq!(reply.id, 7);
         if let Some(failure) = reply.failure {
             return Err(failure.into());
         }
+
         let mut rest = reply.data.clone();
         for unit in &reply.units {
             let bytes = rest.split_to(unit.length as usize);
@@ -182,6 +185,7 @@ impl Client {
                 return Err(ErrorCode::ErrorCorrupt.into());
             }
         }
+
         let skip = usize::try_from(offset - reply.start).expect("small");
         Ok(reply.data[skip..skip + length as usize].to_vec())
     }

@@ -166,6 +166,7 @@ async fn create(context: &Context, args: Create) -> Result {
         None if admin => Role::Admin,
         None => Role::Machine,
     };
+
     let mut identity = IdentityRow {
         name: name.clone(),
         role: role.into(),
@@ -174,11 +175,13 @@ async fn create(context: &Context, args: Create) -> Result {
         user,
         ..IdentityRow::default()
     };
+
     if let Some(path) = path.map(OsString::into_vec) {
         // An empty shell variable must not grant the whole cluster.
         if path.is_empty() {
             return Err(CliError::Usage("--path is empty".to_owned()));
         }
+
         let (path, (place, attr)) = context
             .with_unambiguous_paths(async |remote| {
                 Ok((remote.absolute(&path, Needs::Entry).await?, remote.existing(&path, Last::Follow).await?))
@@ -189,16 +192,19 @@ async fn create(context: &Context, args: Create) -> Result {
         }
         (identity.root, identity.path) = (attr.ino, path.into());
     }
+
     let key = PrivateKey::generate().about("generating a key")?;
     let request = v1::CreateIdentityRequest {
         identity: Some(identity),
         public_key: key.public().to_vec().into(),
         lifetime_ms: expires.unwrap_or(0),
     };
+
     let issued = call(context, async |mut leader| leader.create(request.clone()).await).await?;
     Credential::new(issued, key)
         .and_then(|credential| file.commit(credential.to_text().as_bytes()))
         .about(out.display())?;
+
     let line = format!("{} is the credential of {name}; keep it private", out.display());
     context
         .output
@@ -209,11 +215,13 @@ async fn list(context: &Context) -> Result {
     let v1::ListIdentitiesReply { mut identities, now_ms } =
         call(context, async |mut leader| leader.list(v1::ListIdentitiesRequest {}).await).await?;
     identities.sort_by_key(|row| (row.name.clone(), row.created_ms));
+
     let state = |row: &IdentityRow| match row.revoked_ms {
         0 if row.is_active(now_ms) => "active",
         0 => "expired",
         _ => "revoked",
     };
+
     let path = |row: &IdentityRow| if row.root == 0 { "/".into() } else { row.path.clone() };
     if context.output.json {
         let object = |row: &IdentityRow| {
@@ -227,12 +235,14 @@ async fn list(context: &Context) -> Result {
         };
         return context.output.value(&Value::Array(identities.iter().map(object).collect()));
     }
+
     let cells = |row: &IdentityRow| {
         let user = row.user.as_ref().map(|user| format!("user={}:{}", user.uid, user.gid));
         let limits =
             [user.as_deref(), row.read_only.then_some("read-only"), row.root_squash.then_some("root-squash")];
         let limits: Vec<_> = limits.into_iter().flatten().collect();
         let expires = time(row.expires_ms).unwrap_or_else(|| "never".to_owned());
+
         vec![
             row.name.clone(),
             row.role().name().to_owned(),
@@ -242,6 +252,7 @@ async fn list(context: &Context) -> Result {
             limits.join(","),
         ]
     };
+
     let rows: Vec<_> = identities.iter().map(cells).collect();
     context.output.text(&table(&["NAME", "ROLE", "STATE", "EXPIRES", "PATH", "LIMITS"], &rows))
 }
@@ -272,10 +283,12 @@ async fn change_authority(context: &Context, change: Change, force: bool) -> Res
         call(context, async |mut leader| leader.change_authority(request).await).await
     };
     send(change).await?;
+
     let v1::ChangeAuthorityReply { authorities, waiting } = send(Change::None).await?;
     if context.output.json {
         return context.output.value(&json!({"authorities": authorities, "waiting": waiting}));
     }
+
     context.output.text(&match (authorities, waiting.join(", ")) {
         (1, _) => "the cluster has one certificate authority; keep a copy of a master's file AUTHORITIES with the cluster key\n".to_owned(),
         (_, names) if names.is_empty() => "all identities have renewed: run `dfs access retire-ca`\n".to_owned(),

@@ -122,6 +122,7 @@ pub async fn to_leader<T>(
             sleep(RETRY_INTERVAL).await;
             continue;
         }
+
         let status = status.map_err(|failure| CliError::Failed(failure.cause))?;
         let challenge = status.challenge;
         let leader = status.masters.iter().find(|master| master.leader).map(|master| master.address.clone());
@@ -132,6 +133,7 @@ pub async fn to_leader<T>(
                 .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
             call(channel, challenge).await
         };
+
         match timeout(RESPONSE_TIMEOUT, ordering).await {
             Ok(Ok(answer)) => return Ok(answer),
             // Aborted: another client sent the same request in the same millisecond.

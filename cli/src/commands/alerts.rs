@@ -43,6 +43,7 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
                 .await
         }
     });
+
     let alerts = reply.await?.into_inner().alerts;
     match command {
         Some(Command::Clear { id, .. }) => {
@@ -67,6 +68,7 @@ fn row(alert: &Alert) -> Vec<String> {
         (true, false) => "open",
         (false, _) => "closed",
     };
+
     let [identity, uid, address] = super::audit::actor_cells(alert.actor.as_ref());
     vec![
         alert.id.to_string(),

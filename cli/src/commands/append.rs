@@ -37,12 +37,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         Box::new(file)
     };
+
     let path = args.target.as_bytes();
     context
         .with_remote(async |remote| {
             let progress = Progress::new(context.output, None).about("catching signals")?;
             let file = open(remote, path).await?;
             progress.bar.set_message(format::name(path));
+
             let work = async {
                 let mut buffer = vec![0; STEP];
                 let privileges = Privileges::of_writer(&remote.cred);
@@ -59,11 +61,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     progress.moved(filled as u64);
                 }
             };
+
             let result = progress.stop.or(work).await;
             let released = remote.client.release(file).await.about(format::name(path));
             progress.bar.finish_and_clear();
             result?;
             released?;
+
             let (_, bytes, _) = progress.counts();
             context.output.summary(
                 &json!({"path": format::name_json(path), "bytes": bytes}),

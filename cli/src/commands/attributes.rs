@@ -42,6 +42,7 @@ impl Targets {
                     .map(|(place, attr)| (place.path, attr)),
             );
         }
+
         loop {
             let changes = batch
                 .iter()
@@ -49,11 +50,13 @@ impl Targets {
             let apply = async |(path, change): (&Vec<u8>, _)| {
                 remote.client.setattr(&remote.cred, change).await.about(format::name(path))
             };
+
             for result in
                 futures::stream::iter(changes).map(apply).buffered(PARALLEL).collect::<Vec<_>>().await
             {
                 changed += u64::from(each.note(result)?.is_some());
             }
+
             dirs.extend(batch.drain(..).filter(|(_, attr)| self.recursive && attr.kind() == Kind::Dir));
             let Some((path, dir)) = dirs.pop() else { break };
             for entry in each.note(remote.list(InodeNo(dir.ino), &path).await)?.unwrap_or_default() {
@@ -63,6 +66,7 @@ impl Targets {
                 batch.extend(each.note(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
             }
         }
+
         context.output.summary(&json!({ "changed": changed }), &format!("changed {changed}"))?;
         each.end()
     }

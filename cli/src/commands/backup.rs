@@ -42,6 +42,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             if let Some(id) = ids.iter().find(|id| !known.contains(id)) {
                 return Err(CliError::Failed(format!("backup {id} holds nothing: see `dfs backup ls`")));
             }
+
             let ids = if all { known } else { ids };
             for &id in &ids {
                 let released = key.order(context, async |mut master, by| {

@@ -29,11 +29,13 @@ fn apply(text: &str, mut mode: u32, is_dir: bool, umask: u32) -> Option<u32> {
         let octal = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777)?;
         return Some(if text.len() < 5 { octal | (mode & kept) } else { octal });
     }
+
     for clause in text.split(',') {
         let mut parts = clause.split(OPERATORS);
         let users = bits(parts.next()?, &[('u', 0o4700), ('g', 0o2070), ('o', 0o1007), ('a', 0o7777)])?;
         let (cleared, affected) = if users == 0 { (0o7777, !umask) } else { (users, users) };
         clause.find(OPERATORS)?;
+
         for (operator, letters) in clause.matches(OPERATORS).zip(parts) {
             let searchable = if is_dir || mode & 0o111 != 0 { 0o111 } else { 0 };
             let named = match letters {
@@ -52,6 +54,7 @@ fn apply(text: &str, mut mode: u32, is_dir: bool, umask: u32) -> Option<u32> {
                     ],
                 )?,
             } & affected;
+
             mode = match operator {
                 "+" => mode | named,
                 "-" => mode & !named,
@@ -59,6 +62,7 @@ fn apply(text: &str, mut mode: u32, is_dir: bool, umask: u32) -> Option<u32> {
             };
         }
     }
+
     Some(mode)
 }
 
@@ -100,6 +104,7 @@ mod tests {
                         .unwrap()
                         .success()
                 );
+
                 assert_eq!(
                     apply(text, before, path.is_dir(), 0o022),
                     Some(path.metadata().unwrap().permissions().mode() & 0o7777),
@@ -107,6 +112,7 @@ mod tests {
                 );
             }
         }
+
         for text in ["", "8", "17777", "u", "u+q", "z+x", "u+x,"] {
             assert!(checked(text).is_err(), "{text}");
         }

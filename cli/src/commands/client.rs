@@ -33,6 +33,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         master.evict(EvictRequest { session, now_ms, proof: signature }).await
     })
     .await?;
+
     let ended = becomes(context, true, Duration::from_secs(wait), |status| {
         Ok(status.sessions.iter().all(|other| other.session != session))
     });
@@ -40,6 +41,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         let text = format!("session {session} was evicted, but did not end within {wait} s");
         return Err(CliError::Failed(text));
     }
+
     context
         .output
         .summary(&json!({"session": session, "ended": true}), &format!("session {session} has ended"))

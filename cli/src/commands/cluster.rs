@@ -48,6 +48,7 @@ async fn upgrade(context: &Context, key: &KeyFile) -> Result {
         }
         Ok(reply)
     });
+
     let UpgradeReply { previous_level, level } = reply.await?.into_inner();
     let raised = level > previous_level;
     let line = if raised {
@@ -55,6 +56,7 @@ async fn upgrade(context: &Context, key: &KeyFile) -> Result {
     } else {
         format!("the cluster is at feature level {level} already")
     };
+
     context
         .output
         .summary(&json!({"level": level, "previous_level": previous_level, "raised": raised}), &line)

@@ -75,6 +75,7 @@ pub fn init(context: &Context, args: &Init) -> Result {
             authorities.issue_offline("admin", Role::Admin, now_ms, CERTIFICATE_LIFETIME_S * 1000, masters)
         })
         .about("issuing the admin credential")?;
+
     let secrets =
         MasterSecrets { cluster_key: key.expose(), wrapping_key: wrapping_key.as_bytes(), authorities: None };
     files.write_master(
@@ -83,6 +84,7 @@ pub fn init(context: &Context, args: &Init) -> Result {
         &format!("replicas = {}\nencrypt = {}\n", args.replicas, args.encrypt),
     )?;
     files.write_credential(&admin)?;
+
     report(
         context,
         &files,
@@ -111,6 +113,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
     let token: JoinToken = text.parse().map_err(|cause: &str| CliError::Usage(cause.to_owned()))?;
     let mut files = MachineFiles::prepare(&args.machine, token.role)?;
     let key = PrivateKey::generate().about("generating a key")?;
+
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         nonce: secret(context).into(),
@@ -119,6 +122,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
         address: files.advertise.clone(),
         role: token.role.into(),
     };
+
     let reply = send_join(context, &token, &request).await?;
     let mut issued = reply.certificates.unwrap_or_default();
     let mut more = String::new();
@@ -130,6 +134,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
         };
         files.write_master(reply.master, &secrets, "join = true\n")?;
         issued.masters.push(files.advertise.clone());
+
         if reply.wrapping_key.is_empty() {
             more +=
                 "If the other masters set wrapping_key_command, add it to master.toml before the start.\n";
@@ -137,6 +142,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
         more +=
             "The leader adds this master when it starts, if that is within a day. Use 1, 3 or 5 masters.\n";
     }
+
     let credential = Credential::new(issued, key).about("the leader's response")?;
     files.write_credential(&credential)?;
     report(context, &files, &credential, &more)
@@ -161,6 +167,7 @@ async fn send_join(context: &Context, token: &JoinToken, request: &JoinRequest) 
             })?;
             IdentitiesClient::new(channel).join(request.clone()).await.map(tonic::Response::into_inner)
         };
+
         let status = match timeout(RESPONSE_TIMEOUT, attempt).await {
             Ok(Ok(reply)) if reply.leader.is_empty() => return Ok(reply),
             Ok(Ok(reply)) => {
@@ -189,12 +196,14 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
         (false, true) => "systemctl enable --now dfs-mount@mnt-dfs".to_owned(),
         (false, false) => format!("dfs-mount -o config={settings} /mnt/dfs"),
     };
+
     let cluster = &credential.issued.cluster_id;
     let port = address::port(&files.advertise).filter(|_| is_server);
     if context.output.json {
         return context.output.value(&json!({"cluster_id": cluster, "identity": credential.subject.name, "credential": files.credential(),
             "settings": files.settings(), "files": files.written, "keep_safe": files.keys, "port": port, "start": start}));
     }
+
     let lines = |paths: &[PathBuf]| {
         paths.iter().map(|path| format!("  {}\n", path.display())).collect::<Vec<_>>().concat()
     };
@@ -205,6 +214,7 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
             lines(&files.keys)
         );
     }
+
     if let Some(port) = port {
         text += &format!(
             "Open TCP port {port} to all servers and clients. They will connect to {}.\n",

@@ -61,9 +61,11 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let copier = Copier { remote, args: &args, files: Cell::new(0), bytes: Cell::new(0) };
     let mut each = Each::new();
     let mut written = HashSet::new();
+
     for source in &args.sources {
         each.note(copier.argument(source.as_bytes(), into_dir, &mut written).await)?;
     }
+
     let files = copier.files.get();
     let bytes = copier.bytes.get();
     context.output.summary(
@@ -82,6 +84,7 @@ impl Copier<'_> {
         if from.is_dir() && !self.args.recursive {
             return Err(CliError::failed(from.shown(), "Is a directory (-r copies it)"));
         }
+
         // "dir/." stands for the directory's contents.
         let target = base_name(path)
             .filter(|_| into_dir && !ends_with_dot(path))
@@ -92,15 +95,18 @@ impl Copier<'_> {
         if !from.is_dir() && place.attr.is_none() && target.ends_with(b"/") {
             return Err(missing(&target));
         }
+
         if !from.is_dir() && !written.insert(target) {
             return Err(CliError::failed(
                 from.shown(),
                 format!("would overwrite the copy just made, {}", place.shown()),
             ));
         }
+
         if from.is_dir() && self.is_below(&place, &source).await.about(place.shown())? {
             return Err(CliError::failed(from.shown(), "cannot be copied into itself"));
         }
+
         let mut pending = Vec::from_iter(self.one(source, from.path, place).await?);
         let mut filled = Vec::new();
         let mut each = Each::new();
@@ -109,6 +115,7 @@ impl Copier<'_> {
             copies.insert(dir.copy.ino);
             let entries =
                 each.note(remote.list(InodeNo(dir.source.ino), &dir.source_path).await)?.unwrap_or_default();
+
             // A copy that another client moves into the source would be copied without end.
             let entries = entries.iter().filter(|entry| !copies.contains(&entry.ino));
             for result in futures::stream::iter(entries)
@@ -121,6 +128,7 @@ impl Copier<'_> {
             }
             filled.push(dir);
         }
+
         for dir in filled.iter().rev() {
             each.note(self.finish(dir).await.about(dir.place.shown()))?;
         }
@@ -171,10 +179,12 @@ impl Copier<'_> {
             }
             _ => {}
         }
+
         let copy = self.copy(&source, &place).await.about(&subject)?;
         if source.kind() == Kind::Dir {
             return Ok(Some(PendingDir { source, source_path, copy, place }));
         }
+
         if self.args.preserve {
             self.remote.history().clone_attrs(&source, &copy).await.about(&subject)?;
             if self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?.mode & !source.mode != 0 {
@@ -184,6 +194,7 @@ impl Copier<'_> {
                 ));
             }
         }
+
         self.files.update(|files| files + 1);
         self.bytes.update(|bytes| bytes.saturating_add(source.size));
         Ok(None)
@@ -193,12 +204,14 @@ impl Copier<'_> {
         let client = &self.remote.client;
         let cred = &self.remote.cred;
         let ino = InodeNo(source.ino);
+
         // A copy is private until it has the source's owner, and a directory is writable until it is filled.
         let mode = if self.args.preserve {
             0o700
         } else {
             source.mode & 0o1777 | if source.kind() == Kind::Dir { 0o700 } else { 0 }
         };
+
         let parent = place.parent.get();
         let name = place.name.clone().into();
         let mut what = Create {
@@ -211,6 +224,7 @@ impl Copier<'_> {
             exclusive: true,
             ..Create::default()
         };
+
         match (source.kind(), place.attr) {
             (Kind::File, old) => return self.copy_file(source, old, what).await,
             (Kind::Dir, Some(old)) => return Ok(old),
@@ -219,6 +233,7 @@ impl Copier<'_> {
             }
             _ => {}
         }
+
         if place.attr.is_some() {
             client.unlink(cred, place.parent, &place.name).await?;
         }
@@ -231,6 +246,7 @@ impl Copier<'_> {
         let cred = &self.remote.cred;
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         client.access(cred, InodeNo(source.ino), READ).await?;
+
         let file = match old {
             // The master lets an owner open a file regardless of its mode, and leaves that check to the
             // kernel.
@@ -240,6 +256,7 @@ impl Copier<'_> {
             Some(old) => client.open(cred, InodeNo(old.ino), flags).await?,
             None => client.create_open(cred, new, flags).await?.1,
         };
+
         let fill = async {
             self.remote.history().clone_data(source, &file).await?;
             let size = SetAttr {
@@ -252,6 +269,7 @@ impl Copier<'_> {
             let attr = client.setattr(cred, size).await?;
             client.flush(&file).await.map(|()| attr)
         };
+
         let filled = fill.await;
         client.release(file).await.and(filled)
     }

@@ -29,6 +29,7 @@ if context.output.json {
                     "dfs_bytes": own, "other_bytes": other, "forms": storage::forms_json(&forms),
                 }));
             }
+
             let size = |bytes: u64| args.sizes.format(bytes);
             let row = vec![
                 format!("dfs {}", remote.client.cluster_id()),
@@ -40,6 +41,7 @@ if context.output.json {
                 stats.files.to_string(),
                 stats.chunks.to_string(), size(own), size(other),
             ];
+
             let headings = ["CLUSTER", ">SIZE", ">USED", ">FREE", ">USE%", ">FILE DATA", ">FILES", ">CHUNKS", ">BY DFS", ">BY OTHERS"];
             context.output.text(&(table(&headings, &[row]) + &storage::forms_table(&forms, size)))
         })

@@ -40,6 +40,7 @@ pub async fn run(context: &Context) -> Result {
     report.kernel();
     report.fuse()?;
     report.programs();
+
     if let Err(error) = report.connection(context).await {
         report.fail(
             "settings",
@@ -47,6 +48,7 @@ pub async fn run(context: &Context) -> Result {
             "correct the setting, or create one with `dfs cluster join` or `dfs local up`",
         );
     }
+
     progress.finish_and_clear();
     let is_ok = report.0.iter().all(|finding| finding.status != FAILED);
     if context.output.json {
@@ -61,6 +63,7 @@ pub async fn run(context: &Context) -> Result {
         }
         context.output.text(&table(&["", "", ""], &rows))?;
     }
+
     if is_ok { Ok(()) } else { Err(CliError::Reported) }
 }
 
@@ -102,6 +105,7 @@ impl Report {
             self.warn("FUSE", &format!("cannot mount: {problem}"), fix);
         }
         self.otherwise_ok("FUSE", "/dev/fuse can be opened");
+
         for point in mount_table::dfs_mounts()? {
             match machine::probe_mount(&point).map_err(|error| error.kind()) {
                 Err(std::io::ErrorKind::NotConnected) => {
@@ -117,6 +121,7 @@ impl Report {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -135,6 +140,7 @@ impl Report {
             }
             found.push(name);
         }
+
         self.otherwise_ok("programs", &format!("version {own} of {}", found.join(", ")));
     }
 
@@ -143,6 +149,7 @@ impl Report {
         let config = context.config()?;
         let network = context.network()?;
         self.otherwise_ok("settings", &format!("masters {}", config.masters.join(", ")));
+
         if let Some(file) = config.authority_file.as_ref().filter(|_| network.net.mutual_tls().is_some())
             && file.metadata().is_ok_and(|found| found.permissions().mode() & 0o007 != 0)
         {
@@ -152,9 +159,11 @@ impl Report {
                 &format!("run: chmod o= {}", machine::quoted(file)),
             );
         }
+
         if self.ports("master", config.masters.iter()).await == 0 {
             return Ok(());
         }
+
         let subject = network.net.mutual_tls().map(|tls| tls.credential().subject.clone());
         let is_admin = subject.as_ref().is_none_or(|subject| subject.role == Role::Admin);
         let asked_ms = context.env.clock.system_ms();
@@ -169,6 +178,7 @@ impl Report {
                 .await
                 .map_err(|error| (true, error.line().unwrap_or_default().to_owned()))
         };
+
         let status = match answer {
             Ok(status) => status,
             Err((is_refused, cause)) => {
@@ -181,6 +191,7 @@ impl Report {
                 return Ok(());
             }
         };
+
         if let Some(subject) = subject {
             let until = access::time(subject.expires_ms).unwrap_or_default();
             self.otherwise_ok(
@@ -188,6 +199,7 @@ impl Report {
                 &format!("{} ({}), with a certificate until {until}", subject.name, subject.role.name()),
             );
         }
+
         let Some(status) = status else {
             self.warn(
                 "cluster",
@@ -196,6 +208,7 @@ impl Report {
             );
             return Ok(());
         };
+
         self.clocks(
             &status,
             status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
@@ -209,6 +222,7 @@ impl Report {
                 .filter(|address| !config.masters.contains(address)),
         )
         .await;
+
         self.ports("chunkd", status.nodes.iter().map(|node| &node.address)).await;
         self.otherwise_ok(
             "ports",
@@ -218,6 +232,7 @@ impl Report {
                 status.nodes.len()
             ),
         );
+
         self.cluster(&status);
         Ok(())
     }
@@ -229,6 +244,7 @@ impl Report {
         };
         let mut attempts = futures::stream::iter(addresses).map(connect).buffered(PARALLEL_CONNECTS);
         let mut open = 0;
+
         while let Some((address, result)) = attempts.next().await {
             match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(_) => open += 1,
@@ -240,6 +256,7 @@ impl Report {
                 }
             }
         }
+
         open
     }
 
@@ -265,6 +282,7 @@ impl Report {
                 "read the upgrade notes, then run: dfs cluster upgrade",
             );
         }
+
         if status.max_level != newest {
             self.warn(
                 "versions",
@@ -275,6 +293,7 @@ impl Report {
                 "upgrade the older one",
             );
         }
+
         self.otherwise_ok("versions", &format!("all servers run at feature level {}", status.level));
         if status.authentication != Authentication::Required.name() {
             self.warn(
@@ -283,6 +302,7 @@ impl Report {
                 "follow docs/operations/secure.md",
             );
         }
+
         for (_, problem) in health::problems(status) {
             self.fail(
                 "cluster",

@@ -36,6 +36,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         ]);
         values.push(to_json(path, &tree));
     }
+
     match &values[..] {
         [] => {}
         _ if !context.output.json => {
@@ -82,5 +83,6 @@ async fn walk(remote: &Remote, path: &[u8], top: Attr) -> Result<Usage> {
             usage.stored_bytes = usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
         }
     }
+
     Ok(usage)
 }

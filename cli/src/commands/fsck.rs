@@ -36,6 +36,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         })
         .await?
         .into_inner();
+
     let mut problems = Vec::new();
     let mut repaired = Vec::new();
     let mut last = FsckReply::default();
@@ -48,22 +49,26 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
             repaired.push(line);
         }
+
         for problem in std::mem::take(&mut reply.problems) {
             if !context.output.json {
                 progress.suspend(|| context.output.text(&format!("{problem}\n")))?;
             }
             problems.push(problem);
         }
+
         progress.set_message(format!(
             "checked {} files, and {} replicas of {} chunks",
             reply.files, reply.replicas, reply.chunks
         ));
         last = reply;
     }
+
     progress.finish_and_clear();
     if !last.done {
         return Err(CliError::Failed("the check ended before it was complete: run it again".to_owned()));
     }
+
     let FsckReply { files, chunks, replicas, replicas_checked, away, lacking, .. } = last;
     if context.output.json {
         context.output.value(&json!({
@@ -76,6 +81,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             format!("{files} files, {chunks} chunks, {replicas_checked} of {replicas} replicas checked\n");
         context.output.text(&text)?;
     }
+
     let mut wrong = Vec::new();
     if !problems.is_empty() {
         let count = problems.len();
@@ -88,6 +94,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         };
         wrong.push(format!("{count} problems; {then}"));
     }
+
     if lacking > 0 {
         wrong.push(format!("{lacking} chunks are under-replicated"));
     }
@@ -97,6 +104,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if !wrong.is_empty() {
         return Err(CliError::Failed(wrong.join("; ")));
     }
+
     if context.output.json {
         Ok(())
     } else {

@@ -35,6 +35,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         })
         .await?
         .into_inner();
+
     if let Some(seconds) = args.wait {
         let is_done = becomes(context, false, Duration::from_secs(seconds), |status| {
             let left = status.compaction.unwrap_or_default();
@@ -51,6 +52,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             )));
         }
     }
+
     progress.finish_and_clear();
     if context.output.json {
         let GcReply { dead_chunks, dead_bytes, half_dead_chunks, half_dead_bytes, copied_bytes, orphans } =
@@ -73,6 +75,7 @@ fn human(reply: &GcReply, args: &Args) -> String {
     } else {
         "are being"
     };
+
     // No command hastens deletion: a client may still read these chunks, or a backup may need them.
     let mut text = format!(
         "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no backup holds them: {}\n\
@@ -83,6 +86,7 @@ fn human(reply: &GcReply, args: &Args) -> String {
         format::size(reply.half_dead_bytes),
         format::size(reply.copied_bytes),
     );
+
     if reply.orphans > 0 {
         text.push_str(&format!("{} removed files are still open, and still occupy space\n", reply.orphans));
     }

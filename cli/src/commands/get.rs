@@ -35,6 +35,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         1 => PathBuf::from("."),
         _ => PathBuf::from(OsString::from_vec(paths.pop().unwrap_or_default())),
     };
+
     // By its name it would be replaced if it is a file, with what others have written to it or are going to.
     let pipe = target.as_os_str() == "-" || target == Path::new("/dev/stdout");
     if pipe && (paths.len() > 1 || args.recursive) {
@@ -43,6 +44,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if paths.len() > 1 && !target.is_dir() {
         return Err(CliError::failed(target.display(), "several sources need an existing directory"));
     }
+
     let options =
         Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
     context
@@ -53,11 +55,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 options,
                 progress: Progress::new(context.output, Some(0)).about("catching signals")?,
             };
+
             let mut each = Each::new();
             for path in &paths {
                 each.note(one(remote, &download, path, &target, pipe).await)?;
             }
             download.progress.bar.finish_and_clear();
+
             let (files, bytes, errors) = download.progress.counts();
             let failed = each.failed || errors > 0;
             if !pipe {
@@ -78,6 +82,7 @@ async fn one(remote: &Remote, download: &Download, path: &[u8], target: &Path, p
     if pipe {
         return download.stream(path, &attr, &mut tokio::io::stdout()).await;
     }
+
     let local = match (target.is_dir(), base_name(path)) {
         (true, Some(name)) => target.join(OsStr::from_bytes(&name)),
         // "name/" is a directory, and only directories make it.

@@ -12,11 +12,13 @@ pub async fn run(context: &Context) -> Result {
         Err(CliError::Failed(cause)) => (vec![(Health::Unavailable, cause)], None),
         Err(error) => return Err(error),
     };
+
     let (word, result) = match problems.first().map_or(Health::Healthy, |(health, _)| *health) {
         Health::Healthy => ("healthy", Ok(())),
         Health::Degraded => ("degraded", Err(CliError::Reported)),
         Health::Unavailable => ("unavailable", Err(CliError::Unavailable)),
     };
+
     let mut notes: Vec<String> = problems.into_iter().map(|(_, text)| text).collect();
     let line = if context.output.json {
         crate::output::json_line(&json!({"status": word, "problems": notes, "open_alerts": open_alerts}))

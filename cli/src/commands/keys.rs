@@ -40,6 +40,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Rotate { wrapping_key: false, key } => (Action::Rotate, key),
         Command::Ls { key } => (Action::List, key),
     };
+
     let reply = key.order(context, async |mut master, by| {
         let request =
             KeysRequest { action: action.into(), now_ms: by.now_ms(), proof: by.sign("keys", action as u64) };
@@ -50,6 +51,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             _ => status,
         })
     });
+
     let reply = reply.await?.into_inner();
     let KeysReply { current, wrapping_key, wrapping_key_source: source, changed, .. } = &reply;
     let outcome = match action {
@@ -68,9 +70,11 @@ pub async fn run(context: &Context, command: Command) -> Result {
             )
         }
     };
+
     let advice = format!(
         "keep a copy of wrapping key {wrapping_key} ({source}) outside the cluster: no file or backup can be read without it"
     );
+
     // Unlike a summary, the advice also goes to a pipe or a log.
     if context.output.quiet { Ok(()) } else { context.output.text(&format!("{outcome}\n{advice}\n")) }
 }
@@ -88,6 +92,7 @@ fn listing(reply: &KeysReply) -> String {
     if reply.current == 0 {
         return "the cluster is not encrypted: `dfs keys enable` encrypts it\n".to_owned();
     }
+
     let row = |key: &KeyUsage| {
         let (name, created) = match key.id {
             0 => ("plain".to_owned(), "-".to_owned()),
@@ -101,6 +106,7 @@ fn listing(reply: &KeysReply) -> String {
             created,
         ]
     };
+
     let rows: Vec<_> = reply.keys.iter().map(row).collect();
     let keys = table(&[">KEY", "STATE", ">BYTES", ">STORED", "CREATED"], &rows);
     format!("wrapping key {} ({})\n{keys}", reply.wrapping_key, reply.wrapping_key_source)

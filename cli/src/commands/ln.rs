@@ -31,6 +31,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         // The target decides where relative paths start.
         remote.absolute(args.targets[0].as_bytes(), Needs::Entry).await?;
     }
+
     let link = args.link.as_bytes();
     let mut each = Each::new();
     let mut linked = 0;
@@ -39,6 +40,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         let link = if is_dir { join(link, &base_name(target).unwrap_or_default()) } else { link.to_vec() };
         linked += u64::from(each.note(one(context, remote, &args, target, &link).await)?.is_some());
     }
+
     context.output.summary(&json!({ "linked": linked }), &format!("linked {linked}"))?;
     each.end()
 }
@@ -62,6 +64,7 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
             } else {
                 [link.strip_suffix(&place.name[..]).unwrap_or_default(), target].concat()
             };
+
             let is_old = async |path: &[u8]| {
                 remote.existing(path, Last::Follow).await.is_ok_and(|(_, attr)| attr.ino == old.ino)
             };
@@ -73,6 +76,7 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
             temporary_name(&place.name, context.env.random())
         }
     };
+
     let made = if let Some(ino) = source {
         client.link(cred, InodeNo(ino), place.parent, &name).await.map(drop)
     } else {
@@ -96,9 +100,11 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
             .map(drop)
     };
     made.about(format!("{} to {}", place.shown(), format::name(target)))?;
+
     if place.attr.is_none() {
         return Ok(());
     }
+
     match client.rename(cred, place.parent, &name, place.parent, &place.name, false, false).await {
         Ok(()) => Ok(()),
         failed => failed.and(client.unlink(cred, place.parent, &name).await).about(place.shown()),

@@ -77,6 +77,7 @@ impl Server {
                         .map_err(|error| rpc::without_address(&error, address))?,
                 ),
             };
+
             let reply = client
                 .read(ReadLogRequest { process: self.process, from: self.next, ..request.clone() })
                 .await;
@@ -84,6 +85,7 @@ impl Server {
             (self.client, self.process, self.next) = (Some(client), reply.process, reply.next);
             Ok(reply)
         };
+
         let result = timeout(RESPONSE_TIMEOUT, read)
             .await
             .unwrap_or_else(|_| Err(format!("no answer within {RESPONSE_TIMEOUT:?}")));
@@ -120,16 +122,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
             config.masters.iter().map(|address| ("master", address.clone(), String::new())).collect()
         }
     };
+
     let is_named = |(_, address, number): &Member, name: &String| name == address || name == number;
     if let Some(name) = args.node.iter().find(|name| !listed.iter().any(|member| is_named(member, name))) {
         return Err(CliError::failed(name, "no such master or chunk daemon (see `dfs status`)"));
     }
+
     let mut servers = BTreeMap::new();
     for round in 1_u64.. {
         listed.retain(|member| args.node.is_empty() || args.node.iter().any(|name| is_named(member, name)));
         for (role, address, _) in listed.drain(..) {
             servers.entry(address).or_insert_with(|| Server { role, ..Server::default() });
         }
+
         let by = RequestSigner::new(context, key.clone(), 0);
         let filter = args.set_level.clone().filter(|_| round == 1).unwrap_or_default();
         let request = ReadLogRequest {
@@ -138,6 +143,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             filter,
             ..ReadLogRequest::default()
         };
+
         let replies =
             join_all(servers.iter_mut().map(|(address, server)| server.poll(&network, address, &request)))
                 .await;
@@ -146,6 +152,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .zip(replies)
             .filter_map(|((address, server), reply)| Some((server.role, address.as_str(), reply?)))
             .collect();
+
         if args.set_level.is_some() && !args.follow {
             let set = answered.iter().map(
                 |(role, address, reply)| json!({"role": role, "address": address, "filter": reply.filter}),
@@ -157,9 +164,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         } else {
             print(context, &answered, if round == 1 { args.lines } else { usize::MAX })?;
         }
+
         if !args.follow || (round == 1 && answered.is_empty()) {
             return if answered.len() < servers.len() { Err(CliError::Reported) } else { Ok(()) };
         }
+
         sleep(POLL).await;
         if round.is_multiple_of(POLLS_PER_LIST)
             && let Ok(Ok(status)) = timeout(RESPONSE_TIMEOUT, ask_once(&config, &network, false)).await
@@ -167,6 +176,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             listed = members(status);
         }
     }
+
     Ok(())
 }
 
@@ -187,6 +197,7 @@ fn print(context: &Context, replies: &[(&str, &str, ReadLogReply)], most: usize)
             lines.push(((at.seconds, at.nanos), line));
         }
     }
+
     lines.sort_by_key(|(time, _)| *time);
     context.output.text(&lines.into_iter().map(|(_, line)| line).collect::<String>())
 }

@@ -50,6 +50,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut each = Each::new();
             let mut values = Vec::new();
             let mut first = true;
+
             for path in paths {
                 let result = listing.path(path, headed, &mut first, &mut values).await;
                 each.note(result)?;
@@ -78,6 +79,7 @@ impl Listing<'_> {
             let row = self.row(path.clone(), path, attr).await?;
             return self.show(None, &[row], first, values);
         }
+
         let mut todo = vec![(path, InodeNo(attr.ino))];
         let mut each = Each::new();
         while let Some((path, ino)) = todo.pop() {
@@ -127,6 +129,7 @@ impl Listing<'_> {
             );
             return Ok(());
         }
+
         let mut text = String::new();
         if let Some(heading) = heading {
             if !*first {
@@ -134,6 +137,7 @@ impl Listing<'_> {
             }
             text.push_str(&format!("{}:\n", format::name(heading)));
         }
+
         *first = false;
         if self.args.long {
             let cells: Vec<Vec<String>> = rows.iter().map(|row| self.long(row)).collect();
@@ -153,6 +157,7 @@ impl Listing<'_> {
             }
             _ => self.args.sizes.format(attr.size),
         };
+
         let mut name = format::name(&row.name);
         if let Some(target) = &row.target {
             name.push_str(&format!(" -> {}", format::name(target)));
@@ -228,6 +233,7 @@ fn columns(names: &[String], width: usize) -> String {
         text.truncate(text.trim_end_matches(' ').len());
         text.push('\n');
     }
+
     text
 }
 

@@ -108,6 +108,7 @@ async fn add(context: &Context, address: &str, key: &KeyFile, wait: Duration) ->
             return Err(CliError::Failed(text));
         }
     }
+
     let line = if votes { "votes" } else { "is catching up" };
     context.output.summary(&json!({"master": id, "voter": votes}), &format!("master {id} {line}"))
 }

@@ -85,6 +85,7 @@ async fn make(
             Err(CliError::failed(place.shown(), reason(&ErrorCode::ErrorExists.into())))
         };
     }
+
     let what = Create {
         parent: place.parent.get(),
         name: place.name.clone().into(),
@@ -94,6 +95,7 @@ async fn make(
         exclusive: true,
         ..Create::default()
     };
+
     match remote.client.create(&remote.cred, what).await {
         // Another client created it first.
         Err(error) if error.code == ErrorCode::ErrorExists && may_exist => Ok(()),

@@ -293,6 +293,7 @@ pub async fn run(cli: Cli) -> Result {
         config_file: cli.config,
         timeout_s: cli.timeout,
     };
+
     match cli.command {
         Command::Access(command) => access::run(&context, command).await,
         Command::Put(args) => put::run(&context, args).await,
@@ -361,6 +362,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Client(command) => client::run(&context, command).await,
         Command::Sync(args) => sync::run(&context, args).await,
     }?;
+
     access::renew_if_due(&context).await;
     Ok(())
 }

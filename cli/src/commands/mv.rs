@@ -28,6 +28,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             // The source decides how the other paths are read.
             let first = args.sources[0].as_encoded_bytes();
             remote.absolute(first, Needs::to_remove(first)).await?;
+
             let directory = remote.is_target_dir(args.sources.len(), &target).await?;
             let mut each = Each::new();
             let mut moved = 0;
@@ -36,6 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let result = one(remote, &source, &target, directory, args.no_clobber).await;
                 moved += u64::from(each.note(result)?.is_some());
             }
+
             context.output.summary(&json!({"moved": moved}), &format!("moved {moved}"))?;
             each.end()
         })
@@ -48,6 +50,7 @@ async fn one(remote: &Remote, source: &[u8], target: &[u8], directory: bool, no_
     let Some(name) = base_name(source) else {
         return Err(CliError::failed(from.shown(), "cannot be moved"));
     };
+
     let to = if directory { join(target, &name) } else { target.to_vec() };
     // A trailing slash asks for a directory that is not there; the kernel allows it when a directory is
     // moved.
@@ -55,6 +58,7 @@ async fn one(remote: &Remote, source: &[u8], target: &[u8], directory: bool, no_
     if end < to.len() && !from.is_dir() {
         return Err(CliError::failed(format::name(&to), "Not a directory"));
     }
+
     let to = remote.walk(&to[..end], Last::Keep).await?;
     remote
         .client

@@ -84,6 +84,7 @@ async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
         Change::Undrain => "undrain node",
         Change::Remove | Change::None => "remove node",
     };
+
     let number = find(&ask(context, false).await?.nodes, &node.name)?;
     let order = async |mut master: dfs_client::v1::admin_client::AdminClient<_>,
                        by: super::admin_request::RequestSigner| {
@@ -103,6 +104,7 @@ fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
     let matching = |is_meant: &dyn Fn(&NodeStatus) -> bool| {
         nodes.iter().filter(|node| is_meant(node)).map(|node| node.node).collect::<Vec<_>>()
     };
+
     let mut found = matching(&|node| Some(node.node) == by_number || node.address == name);
     if found.is_empty() && !name.is_empty() {
         let is_host =
@@ -111,6 +113,7 @@ fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
             is_host(&node.host) || node.address.rsplit_once(':').is_some_and(|(host, _)| is_host(host))
         });
     }
+
     match found[..] {
         [number] => Ok(number),
         [] => Err(CliError::Failed(format!("there is no chunk daemon {name}"))),
@@ -133,6 +136,7 @@ async fn emptied(context: &Context, number: u64, wait: Duration) -> Result {
     if empty.await? {
         return Ok(());
     }
+
     let has = left
         .map_or_else(|| "has not reported its chunks".to_owned(), |left| format!("still has {left} chunks"));
     Err(CliError::Failed(format!("chunk daemon {number:016x} {has} after {wait:?}")))

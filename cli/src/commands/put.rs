@@ -37,6 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if pipe && sources.len() > 1 {
         return Err(CliError::Usage("put: - cannot be mixed with other sources".to_owned()));
     }
+
     let total = if pipe { None } else { Some(sources.iter().map(|source| size_of(source)).sum()) };
     let options =
         Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
@@ -48,12 +49,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 options,
                 progress: Progress::new(context.output, total).about("catching signals")?,
             };
+
             let result = put_all(remote, &upload, &sources, &args.target.into_vec()).await;
             upload.progress.bar.finish_and_clear();
             let (files, bytes, errors) = upload.progress.counts();
             if matches!(result, Err(CliError::Interrupted | CliError::Usage(_))) {
                 return result;
             }
+
             context.output.summary(
                 &json!({"files": files, "bytes": bytes, "ok": result.is_ok() && errors == 0}),
                 &format!("put {files} file(s), {}", format::size(bytes)),
@@ -70,6 +73,7 @@ async fn put_all(remote: &Remote, upload: &Upload, sources: &[PathBuf], target: 
         let place = remote.file_place(target).await?;
         return upload.stream(tokio::io::stdin(), &place, 0o666).await;
     }
+
     let mut each = Each::new();
     for source in sources {
         upload.progress.bar.set_message(format::name(source.as_os_str().as_bytes()));
@@ -82,6 +86,7 @@ async fn put_all(remote: &Remote, upload: &Upload, sources: &[PathBuf], target: 
         };
         each.note(result)?;
     }
+
     each.end()
 }
 

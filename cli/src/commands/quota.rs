@@ -56,6 +56,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let dir = dir.as_bytes();
             let mut trees = remote.query_tree(dir, Topic::Quotas, &[]).await?.usages;
             trees.sort_by_key(|tree| tree.path.clone());
+
             let path = |tree: &TreeUsage| {
                 if tree.path.len() > 1 { join(dir, &tree.path[1..]) } else { dir.to_vec() }
             };
@@ -64,6 +65,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
                     .output
                     .value(&trees.iter().map(|tree| du::to_json(&path(tree), tree)).collect());
             }
+
             context
                 .output
                 .text(&table(&HEADINGS, &trees.iter().map(|tree| row(&path(tree), tree)).collect::<Vec<_>>()))

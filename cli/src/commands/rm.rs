@@ -53,10 +53,12 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Re
             "refusing to remove the root directory, '.' or '..'",
         ));
     }
+
     let found = remote.resolve(&absolute, path, Last::Keep).await?;
     let Some((place, attr)) = found.and_then(|place| place.attr.map(|attr| (place, attr))) else {
         return if args.force { Ok(()) } else { Err(missing(path)) };
     };
+
     if attr.kind() != Kind::Dir {
         remote.client.unlink(&remote.cred, place.parent, &place.name).await.about(place.shown())?;
     } else if args.recursive {
@@ -65,6 +67,7 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Re
     } else {
         return Err(CliError::failed(place.shown(), "Is a directory (-r removes it)"));
     }
+
     *removed += 1;
     Ok(())
 }
@@ -91,6 +94,7 @@ async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u
             above.push(std::mem::replace(&mut level, below));
             continue;
         }
+
         let emptied = level.results.end();
         let Some(parent) = above.pop() else { return emptied };
         level = parent;
@@ -108,15 +112,18 @@ async fn remove_files(remote: &Remote, ino: InodeNo, path: &[u8], removed: &mut 
     let entries = results.note(remote.list(ino, path).await)?.unwrap_or_default();
     let (directories, others): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|entry| entry.kind() == Kind::Dir);
+
     let mut unlinks =
         futures::stream::iter(others)
             .map(|entry| async move {
                 (gone(remote.client.unlink(&remote.cred, ino, &entry.name).await), entry.name)
             })
             .buffer_unordered(AT_ONCE);
+
     while let Some((result, name)) = unlinks.next().await {
         *removed += u64::from(results.note(result.about(format::name(&join(path, &name))))?.is_some());
     }
+
     let directories = directories.into_iter().rev().map(|entry| (InodeNo(entry.ino), entry.name)).collect();
     Ok(Level { ino, path_len: path.len(), directories, results })
 }

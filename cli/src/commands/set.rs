@@ -118,10 +118,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
                         .await;
                         count += u64::from(each.note(done?)?.is_some());
                     }
+
                     if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
                         left.extend(each.note(below(remote, ino, &path).await)?.unwrap_or_default());
                     }
                 }
+
                 if args.wait {
                     awaited.extend(
                         each.note(storage::files(remote, attr, path).await)?
@@ -131,6 +133,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     );
                 }
             }
+
             if args.wait && count > 0 {
                 storage::wait(context, remote, awaited).await?;
             }
@@ -160,6 +163,7 @@ async fn policy(remote: &Remote, args: &Args) -> Result<SetAttr> {
                     format::name(name.as_bytes())
                 ))
             };
+
             Some(TierPolicy {
                 tier: tiers.iter().find(|tier| tier.name == name).ok_or_else(unknown)?.id,
                 after_s,
@@ -168,6 +172,7 @@ async fn policy(remote: &Remote, args: &Args) -> Result<SetAttr> {
             })
         }
     };
+
     let erasure = args.erasure.map(|code| ErasurePolicy { after_s, ..code });
     Ok(SetAttr { replicas, min_replicas, chunk_size, erasure, tier, ..SetAttr::default() })
 }
@@ -178,6 +183,7 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
         return;
     }
     let Ok(status) = super::status::ask(context, false).await else { return };
+
     let usable = status.nodes.iter().filter(|node| node.state != "dead" && !node.draining).count();
     let (wanted, effect) = match (args.min_replicas, args.replicas) {
         (Some(wanted), _) if wanted as usize > usable => (wanted, "writes can fail"),
@@ -186,6 +192,7 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
         }
         _ => return,
     };
+
     print_error(&format!(
         "warning: {wanted} replicas need {wanted} chunk daemons, and only {usable} are usable: {effect} until more join"
     ));
@@ -210,9 +217,11 @@ async fn change(
             return Ok(changed.map(drop).about(format::name(path)));
         }
     }
+
     if !(change.sets_policy() && (is_named || args.recursive)) {
         return Ok(Ok(()));
     }
+
     let too_old = |flag| CliError::Failed(format!("the leading master is too old for {flag}: upgrade it"));
     match remote.client.setattr(&remote.cred, change).await {
         Err(error)

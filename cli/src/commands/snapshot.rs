@@ -155,6 +155,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
         Command::Schedule(args) => return schedule(context, remote, args).await,
     };
     remote.change_tree(dir.as_bytes(), change).await?;
+
     let path = path_of(dir.as_bytes(), &name);
     let value = json!({ "name": format::name_json(&name), "path": format::name_json(&path) });
     context.output.summary(&value, &format!("{done} {}", format::name(&path)))
@@ -189,6 +190,7 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
             Err(error) if error.code == v1::ErrorCode::ErrorNotFound => continue,
             report => report.about(format::name(dir))?.exclusive_bytes,
         };
+
         let lock = locked_until.map_or("-".to_owned(), |_| format::local_time(locked_until));
         rows.push(vec![format::name(&name), format::local_time(created), format::size(exclusive), lock]);
         values.push(json!({
@@ -196,6 +198,7 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
             "locked_until": locked_until.map(|_| format::utc_time(locked_until)), "scheduled": period != 0, "exclusive_bytes": exclusive,
         }));
     }
+
     if context.output.json {
         return context.output.value(&Value::Array(values));
     }
@@ -213,6 +216,7 @@ async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: O
         Difference::Removed => (path, "-", "removed"),
         Difference::Modified => (path, "M", "modified"),
     });
+
     if context.output.json {
         return context.output.value(
             &found
@@ -220,6 +224,7 @@ async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: O
                 .collect(),
         );
     }
+
     context.output.text(
         &found.map(|(path, sign, _)| [sign, " ", &format::name(path), "\n"].concat()).collect::<String>(),
     )
@@ -240,11 +245,13 @@ async fn restore(
     } else {
         components(path)
     });
+
     let names = if path.starts_with(b"/") {
         names.strip_prefix(&Vec::from(components(&remote.absolute(dir, Needs::Entry).await?))[..])
     } else {
         Some(&names[..])
     };
+
     let Some(names) = names.filter(|names| !path.is_empty() && names.iter().all(|name| name != b"..")) else {
         return Err(CliError::Usage(format!(
             "'{}' is not a path below {}",
@@ -252,6 +259,7 @@ async fn restore(
             format::name(dir)
         )));
     };
+
     let mut source = root(remote, dir, &snapshot.name).await?;
     let mut steps = Vec::new();
     for name in names {
@@ -259,6 +267,7 @@ async fn restore(
         let found = remote.client.lookup(&remote.cred, InodeNo(source.ino), name).await;
         source = found.about(format!("{} in the snapshot", format::name(path)))?;
     }
+
     let place = match &to {
         Some(to) => remote.walk(to.as_bytes(), Last::Keep).await?,
         None => remote.walk(dir, Last::Follow).await?,
@@ -266,6 +275,7 @@ async fn restore(
     if to.is_some() && place.attr.is_some() {
         return Err(CliError::failed(place.shown(), "File exists"));
     }
+
     let shown = place.shown();
     let history = remote.history();
     let mut target = Target { dir: place.parent, name: place.name.into(), path: place.path };
@@ -286,11 +296,13 @@ async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Res
     if args.off || args.hourly.or(args.daily).or(args.weekly).is_some() {
         remote.change_tree(dir, Op::SetSchedule(Schedule { hourly, daily, weekly, uid: 0 })).await?;
     }
+
     if context.output.json {
         return context.output.value(
             &json!({ "path": format::name_json(dir), "hourly": hourly, "daily": daily, "weekly": weekly }),
         );
     }
+
     context.output.text(&format!(
         "{} keeps {hourly} hourly, {daily} daily and {weekly} weekly snapshots\n",
         format::name(dir)

@@ -36,6 +36,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     values.push(value);
                 }
             }
+
             if context.output.json {
                 context.output.value(&Value::Array(values))?;
             }
@@ -54,6 +55,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
     };
     let mut value = format::attr_json(path, &attr, target.as_deref());
     let mut text = human(path, &attr, target.as_deref());
+
     if attr.kind() == Kind::File || attr.erasure.is_some() || attr.tier.is_some() {
         storage::describe(
             &attr,
@@ -62,6 +64,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
             &mut value,
         );
     }
+
     if args.chunks && attr.kind() == Kind::File {
         // Where its bytes are is for those who may read them.
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
@@ -72,6 +75,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
         text.push_str(&layout_text(&slices, &chunks));
         value["slices"] = layout_json(&slices, &chunks);
     }
+
     if !context.output.json {
         context.output.text(&text)?;
     }
@@ -121,6 +125,7 @@ async fn layout(
             .query(&remote.cred, query::Op::GetSlices(slices_query))
             .await
             .about(shown)?;
+
         let answer::Body::Layout(Layout { slices: found, chunks: access, complete_to, .. }) = answer else {
             return Err(CliError::failed(
                 shown,
@@ -129,11 +134,13 @@ async fn layout(
         };
         slices.extend(found.into_iter().map(|slice| beyond(slice, offset)));
         chunks.extend(access.into_iter().map(|chunk| (chunk.chunk, chunk)));
+
         if complete_to <= offset {
             break;
         }
         offset = complete_to;
     }
+
     Ok((slices, chunks))
 }
 

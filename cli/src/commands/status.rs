@@ -55,6 +55,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Err(CliError::Failed(format!("{up} of {wanted} chunk daemons are up")))
         };
     }
+
     let asked_ms = context.env.clock.system_ms();
     let mut status = ask(context, args.clients).await?;
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
@@ -142,6 +143,7 @@ pub async fn ask_once(
     let mut asked: Vec<String> = Vec::new();
     let mut answered: Vec<String> = Vec::new();
     let mut asking = FuturesUnordered::new();
+
     let mut causes: BTreeMap<String, String> = BTreeMap::new();
     let mut electing = false;
     let mut refusal = None;
@@ -151,6 +153,7 @@ pub async fn ask_once(
             asked.push(address.clone());
             asking.push(ask(address));
         }
+
         let answer = tokio::select! {
             biased;
             answer = asking.next() => answer,
@@ -164,6 +167,7 @@ pub async fn ask_once(
             }
         };
         let Some((address, answer)) = answer else { break };
+
         answered.push(address.clone());
         match answer {
             Ok(Ok(status)) if !status.cluster_id.is_empty() => return Ok(status),
@@ -189,9 +193,11 @@ pub async fn ask_once(
             }
         }
     }
+
     if let Some(cause) = refusal.filter(|_| !electing) {
         return Err(StatusUnavailable { electing, refused: true, cause });
     }
+
     let mut causes: Vec<String> = causes.into_values().collect();
     if causes.is_empty() {
         causes.push("no master leads".to_owned());
@@ -214,6 +220,7 @@ async fn one(
             refused: error.kind() == std::io::ErrorKind::PermissionDenied,
             cause: error.to_string(),
         })?;
+
     let mut client = AdminClient::new(channel).max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX);
     let reply = client.status(StatusRequest { sessions }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| {
@@ -236,6 +243,7 @@ fn human(status: &StatusReply) -> String {
         format::size(status.free_bytes),
         format::size(status.total_bytes),
     );
+
     for (count, what) in [
         (status.under_replicated, "under-replicated chunks"),
         (status.surplus, "over-replicated chunks"),
@@ -247,6 +255,7 @@ fn human(status: &StatusReply) -> String {
             text.push_str(&format!("          {count} {what}\n"));
         }
     }
+
     if let Some(repair) = status.repair.filter(|repair| repair.waiting + repair.copying > 0) {
         text.push_str(&format!(
             "repair    {} chunks queued, {} copies in progress, {}/s\n",
@@ -255,6 +264,7 @@ fn human(status: &StatusReply) -> String {
             format::size(repair.bytes_per_second)
         ));
     }
+
     if let Some(compaction) =
         status.compaction.filter(|compaction| compaction.waiting + compaction.running > 0)
     {
@@ -264,12 +274,14 @@ fn human(status: &StatusReply) -> String {
             format::size(compaction.waiting_bytes)
         ));
     }
+
     if let Some(cache) = status.state_cache.filter(|cache| cache.watched >= CACHE_SHOWN) {
         text.push_str(&format!("cache     metadata cache hit rate {}%\n", cache.hits * 100 / cache.watched));
     }
     text.extend(status.storage.as_ref().map(super::storage::status_lines));
     text.push_str(&backup::status_line(status));
     text.push_str(&cluster::level_lines(status));
+
     if !status.history.is_empty() {
         text.push_str(&format!("history   {}\n", status.history));
     }
@@ -280,6 +292,7 @@ fn human(status: &StatusReply) -> String {
     text.push_str(&master_table(&status.masters));
     text.push('\n');
     text.push_str(&node_table(&status.nodes));
+
     if !status.sessions.is_empty() {
         text.push('\n');
         text.push_str(&session_table(&status.sessions));
@@ -389,6 +402,7 @@ fn session_table(sessions: &[SessionStatus]) -> String {
             ]
         })
         .collect();
+
     table(
         &[
             ">SESSION",
@@ -418,6 +432,7 @@ fn to_json(status: &StatusReply) -> Value {
                    "max_level": known(session.max_level), "clock_offset_ms": session.clock_offset_ms})
         })
         .collect();
+
     let repair = status.repair.unwrap_or_default();
     let repair = json!({"waiting": repair.waiting, "copying": repair.copying, "copied": repair.copied,
                         "copied_bytes": repair.copied_bytes, "failed": repair.failed,
@@ -429,6 +444,7 @@ fn to_json(status: &StatusReply) -> Value {
                             "defragmented": compaction.defragmented});
     let cache = status.state_cache.unwrap_or_default();
     let cache = json!({"watched": cache.watched, "hits": cache.hits});
+
     let mut value = json!({
         "state_cache": cache, "compaction": compaction, "repair": repair, "cluster_id": status.cluster_id, "term": status.term, "applied": status.applied,
         "snapshot": status.snapshot, "masters": master_json(&status.masters), "nodes": node_json(&status.nodes), "sessions": sessions,

@@ -71,6 +71,7 @@ pub fn describe(attr: &Attr, report: &StorageReport, text: &mut String, value: &
         text.push_str(&format!("Policy: erasure code {code}{}\n", after(code.after_s)));
         (value["erasure"], value["erasure_after_s"]) = (json!(code.to_string()), json!(code.after_s));
     }
+
     if let Some(policy) = attr.tier
         && let Some(name) = report.tier_name(policy.tier)
     {
@@ -82,6 +83,7 @@ pub fn describe(attr: &Attr, report: &StorageReport, text: &mut String, value: &
         (value["tier"], value["tier_after_s"], value["keep_local"]) =
             (json!(name), json!(policy.after_s), json!(policy.keep_local));
     }
+
     if attr.kind() == Kind::File {
         text.push_str(&forms_table(&report.forms, |bytes| bytes.to_string()));
         (value["forms"], value["pending_bytes"]) = (forms_json(&report.forms), json!(report.pending_bytes));
@@ -120,6 +122,7 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
         .query_tree(&remote.cred, InodeNo(top.ino), Topic::Usage, &[])
         .await
         .about(format::name(path))?;
+
     while let Some((attr, path)) = left.pop() {
         if attr.kind() == Kind::Dir {
             let entries = remote.list(InodeNo(attr.ino), &path).await?;
@@ -130,6 +133,7 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
             files.push((attr, path));
         }
     }
+
     Ok(files)
 }
 
@@ -140,12 +144,14 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
     let mut least = u64::MAX;
     let mut progress_at = Instant::now();
     let mut shared = 0;
+
     loop {
         let began = Instant::now();
         let mut pending = StorageReport::default();
         let queries = std::mem::take(&mut files)
             .into_iter()
             .map(|ino| async move { (ino, query(remote, ino, Topic::Conversion).await) });
+
         let mut reports = futures::stream::iter(queries).buffer_unordered(AT_ONCE);
         while let Some((ino, report)) = reports.next().await {
             match report {
@@ -157,9 +163,11 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
                 }
             }
         }
+
         if files.is_empty() {
             break;
         }
+
         let state = format!(
             "{} in {} files is left: {}",
             format::size(pending.pending_bytes),
@@ -168,6 +176,7 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
         )
         .trim_end_matches(": ")
         .to_owned();
+
         if pending.pending_bytes < least {
             (least, progress_at) = (pending.pending_bytes, Instant::now());
         } else if progress_at.elapsed().as_secs() >= bound {
@@ -176,9 +185,11 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
                 duration(bound)
             )));
         }
+
         activity.set_message(state);
         tokio::time::sleep(POLL.max(2 * began.elapsed())).await;
     }
+
     activity.finish_and_clear();
     if shared > 0 {
         print_error(&format!(

@@ -38,6 +38,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         args.mountpoints
     };
+
     let mut each = Each::new();
     let mut done = Vec::new();
     let limit = context.timeout_s.map(Duration::from_secs);
@@ -46,6 +47,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             done.push(format::name_json(point.as_os_str().as_bytes()));
         }
     }
+
     context.output.summary(&json!({ "synced": done }), &format!("synced {} mount(s)", done.len()))?;
     each.end()
 }
@@ -63,6 +65,7 @@ async fn all(
         (point, tokio::task::spawn_blocking(move || sync(&path)))
     };
     let under_way: Vec<_> = points.into_iter().map(begin).collect();
+
     let mut ended = Vec::with_capacity(under_way.len());
     for (point, syncing) in under_way {
         let synced = match timeout_at(end, syncing).await {

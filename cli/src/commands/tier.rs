@@ -96,6 +96,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Backup(tier) => (Action::BackUp, tier, None, "has a new backup"),
         Command::Adopt(tier) => (Action::Adopt, tier, None, "belongs to this cluster"),
     };
+
     let mut command = TierCommand { action: action.into(), name: name.clone(), ..TierCommand::default() };
     if let Some(Options { url, mut bucket, bandwidth, cache, backup_every, backups_kept }) =
         options.map(|options| *options)
@@ -107,6 +108,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             .and_then(|tier| tier.settings)
             .unwrap_or(DEFAULTS);
         old.location.into_iter().for_each(|known| bucket.default_to(known));
+
         let (location, keys) = bucket.resolve(&context.env, &url).map_err(CliError::Usage)?;
         let settings = TierSettings {
             location: Some(location),
@@ -118,6 +120,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         settings.check().map_err(|cause| CliError::Usage(cause.to_owned()))?;
         (command.settings, command.keys) = (Some(settings), Some(keys));
     }
+
     let reply = key.order(context, async |mut master, by| {
         master
             .change_tier(ChangeTierRequest {
@@ -127,6 +130,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             })
             .await
     });
+
     let last_backup = reply.await?.into_inner().last_backup;
     let mut value = json!({"name": name});
     if action == Action::BackUp {
@@ -149,12 +153,14 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
             .find(|tier| tier.name == name)
             .ok_or_else(|| failed("it was removed"))?;
         newer = tier.backups.last().map(|backup| backup.id).filter(|id| *id > earlier);
+
         let shared = tier.awaits_adoption.then_some("a copy of this cluster uses it: see `dfs tier adopt`");
         let cause = error(tier).or(shared).or((*term.get_or_insert(status.term) != status.term)
             .then_some("the leader has changed: repeat the command"));
         cause.filter(|_| newer.is_none()).map_or(Ok(newer.is_some()), |cause| Err(failed(cause)))
     })
     .await?;
+
     newer.ok_or_else(|| failed(&format!("the backup is not complete after {}", storage::duration(wait))))
 }
 
@@ -189,6 +195,7 @@ fn listing(status: &StorageStatus) -> String {
             tier.backups.last().map_or_else(|| "-".to_owned(), |backup| format::local_time(taken(backup)));
         let state =
             error(tier).map_or_else(|| state(tier).to_owned(), |error| format!("{}: {error}", state(tier)));
+
         vec![
             tier.name.clone(),
             location.to_string(),
@@ -199,6 +206,7 @@ fn listing(status: &StorageStatus) -> String {
             state,
         ]
     };
+
     table(
         &["TIER", "BUCKET", "ENDPOINT", ">LOGICAL", ">STORED", "LAST BACKUP", "STATE"],
         &status.tiers.iter().map(row).collect::<Vec<_>>(),
@@ -214,6 +222,7 @@ pub fn to_json(status: &StorageStatus) -> Value {
             .iter()
             .map(|backup| json!({"id": backup.id, "taken": format::utc_time(taken(backup))}))
             .collect();
+
         let location = settings.location();
         json!({
             "name": tier.name, "url": location.to_string(), "endpoint": location.endpoint, "region": location.region,

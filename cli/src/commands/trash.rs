@@ -53,10 +53,12 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let history = remote.history();
     let shown = format::name(path.as_bytes());
     let typed = path.as_bytes();
+
     let mut path = trash_path(typed)?;
     if !typed.starts_with(b"/") {
         path = trash_path(&join(&remote.current_dir.get()?, typed))?;
     }
+
     // A path also has a meaning in the cluster if only the trash has something there.
     let is_literal = path.is_empty() || !history.trash(&path).await.about(&shown)?.is_empty();
     if !typed.starts_with(b"/") {
@@ -69,6 +71,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     } else if !is_literal {
         path = trash_path(&remote.absolute(typed, Needs::FormerEntry).await?)?;
     }
+
     match command {
         Command::Ls { .. } => {
             let entries = history.trash(&path).await.about(shown)?;

@@ -50,6 +50,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             if !context.output.json {
                 context.output.text(&format!("{}\n", format::name(path)))?;
             }
+
             let value = walk.below(path.to_vec(), attr, String::new(), 1).await?;
             if context.output.json {
                 context.output.value(&value)?;
@@ -73,6 +74,7 @@ impl Walk<'_> {
             self.failed = true;
             return Ok(nested(&path, &attr, &[]));
         }
+
         let mut entries = match self.remote.list(InodeNo(attr.ino), &path).await {
             Ok(entries) => entries,
             Err(CliError::Failed(line)) => {
@@ -82,10 +84,12 @@ impl Walk<'_> {
             }
             Err(error) => return Err(error),
         };
+
         entries.retain(|entry| {
             (self.args.all || !entry.name.starts_with(b"."))
                 && (!self.args.directories || entry.kind() == Kind::Dir)
         });
+
         let mut children = Vec::new();
         let count = entries.len();
         for (index, entry) in entries.into_iter().enumerate() {
@@ -96,6 +100,7 @@ impl Walk<'_> {
             } else {
                 self.files += 1;
             }
+
             if !self.context.output.json {
                 let branch = if last { "└── " } else { "├── " };
                 let size = if self.args.sizes {
@@ -107,6 +112,7 @@ impl Walk<'_> {
                     .output
                     .text(&format!("{indent}{branch}{size}{}\n", format::name(&entry.name)))?;
             }
+
             let deeper = format!("{indent}{}", if last { "    " } else { "│   " });
             let child = Box::pin(self.below(join(&path, &entry.name), attr, deeper, level + 1)).await?;
             // The tree of values is for JSON only: a listing of millions need not be kept.
@@ -114,6 +120,7 @@ impl Walk<'_> {
                 children.push(child);
             }
         }
+
         Ok(nested(&path, &attr, &children))
     }
 }

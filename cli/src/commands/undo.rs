@@ -35,16 +35,19 @@ pub fn report(context: &Context, outcome: Restored) -> Result {
     for (path, error) in failures {
         each.note(Err::<(), _>(error).about(format::name(&path)))?;
     }
+
     let notes = [
         (removed, "removed"),
         (failed as u64, "failed"),
         (older, "removed earlier and left in the trash (see --all)"),
     ];
+
     let notes: Vec<_> = notes
         .iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| format!(", {count} {what}"))
         .collect();
+
     let value = json!({ "restored": restored, "removed": removed, "failed": failed, "older": older });
     context.output.summary(&value, &format!("{restored} restored{}", notes.concat()))?;
     each.end()

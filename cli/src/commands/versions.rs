@@ -37,6 +37,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     if file.kind() != Kind::File {
         return Err(CliError::failed(place.shown(), "only regular files have versions"));
     }
+
     let versions = remote.query_tree(path, Topic::Snapshots, &[]).await?.snapshots;
     let choose = |choice: &Choice| {
         let found = versions.iter().rfind(|version| {
@@ -52,6 +53,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             }
         })
     };
+
     match &command {
         Command::Ls { .. } if context.output.json => {
             context.output.value(&versions.iter().map(|version| to_json(version, &file)).collect())

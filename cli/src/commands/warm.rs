@@ -39,11 +39,13 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
             };
             Some(async move { remote.client.setattr(&remote.cred, change).await.about(format::name(&path)) })
         });
+
         let mut changed = futures::stream::iter(changes).buffer_unordered(storage::AT_ONCE);
         while let Some(result) = changed.next().await {
             warmed.extend(each.note(result)?.map(|attr| InodeNo(attr.ino)));
         }
     }
+
     let count = warmed.len();
     if !args.no_wait {
         storage::wait(context, remote, warmed).await?;

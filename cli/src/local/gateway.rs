@@ -48,6 +48,7 @@ pub fn sign_in_link(launcher: &Launcher<'_>) -> Option<String> {
             .ok()?
             .parse()
             .ok()?;
+
     let key = AccessKey {
         access_key: key["access_key"].as_str()?.to_owned(),
         secret_key: key["secret_key"].as_str()?.to_owned(),

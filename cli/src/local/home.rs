@@ -53,12 +53,14 @@ impl Home {
                 dir.display()
             )));
         }
+
         let dir = dir.canonicalize().about(dir.display())?;
         if dir.to_str().is_none_or(|text| text.contains(char::is_control)) {
             return Err(CliError::Usage(
                 "--home: the path must be UTF-8 without control characters".to_owned(),
             ));
         }
+
         let lock = File::options().create(true).append(true).open(dir.join(".lock")).about(dir.display())?;
         if !wait_until(LOCK_TIMEOUT_S, || lock.try_lock().is_ok()) {
             return Err(CliError::Failed(format!(

@@ -106,6 +106,7 @@ fn up(output: Output, args: &Up) -> Result {
     if let Some((problem, fix)) = machine::fuse_problem().filter(|_| !args.no_mount) {
         return Err(CliError::Failed(format!("{problem}; {fix}")));
     }
+
     let home = Home::create(&args.home)?;
     let shape = Shape::of(args, &home.dir)?;
     let point = (!args.no_mount).then(|| mount::prepare(&home, args.mountpoint.as_deref())).transpose()?;
@@ -115,16 +116,19 @@ fn up(output: Output, args: &Up) -> Result {
         0o644,
         std::env::current_exe().about("finding this program")?.as_os_str().as_encoded_bytes(),
     )?;
+
     let mut launcher = Launcher { home: &home, environment: &environment, started: Vec::new() };
     let progress = output.activity("starting");
     for name in home.servers() {
         launcher.start(&name, &["--config".as_ref(), home.config(&name).as_ref()])?;
     }
+
     let mut ready = Process::new(program("dfs")?);
     let mut cause = String::new();
     ready
         .args(["--timeout", "2", "status", "--ready", &shape.chunkds.to_string()])
         .envs(environment.variables.clone());
+
     let is_ready = wait_until(READY_TIMEOUT_S, || {
         launcher.first_ended().is_some() || machine::output(&mut ready).map_err(|last| cause = last).is_ok()
     });
@@ -133,6 +137,7 @@ fn up(output: Output, args: &Up) -> Result {
         "master-1",
         &format!("the cluster was not usable within {READY_TIMEOUT_S} s: {cause}"),
     )?;
+
     if let Some(point) = &point {
         mount::start(&mut launcher, point, args.options.as_deref())?;
     }
@@ -154,6 +159,7 @@ fn report(output: Output, launcher: &Launcher<'_>, shape: &Shape, point: Option<
         return output.value(&json!({"home": dir, "mountpoint": point, "masters": masters, "chunkds": chunkds, "replicas": replicas,
             "started": started, "environment": variables, "sign_in": sign_in}));
     }
+
     let own = quoted(std::env::current_exe().about("finding this program")?);
     let key = dir.join("wrapping.key");
     let lines = [
@@ -190,10 +196,12 @@ fn down(output: Output, home: &Home, force: bool) -> Result {
             }
         }
     }
+
     result?;
     if output.json {
         return output.value(&json!({"home": home.dir, "unmounted": unmounted, "stopped": stopped}));
     }
+
     let lines = unmounted
         .iter()
         .map(|point| format!("unmounted {point}\n"))

@@ -36,12 +36,14 @@ pub fn prepare(home: &Home, wanted: Option<&Path>) -> Result<PathBuf> {
             _ => detach_if_dead(&last)?,
         }
     }
+
     let may_write = |dir: &Path| geteuid().is_root() || access(dir, AccessFlags::W_OK).is_ok();
     let default = Path::new(DEFAULT_MOUNTPOINT);
     let point = wanted
         .or_else(|| may_write(default).then_some(default))
         .map_or_else(|| home.dir.join("mnt"), resolved);
     detach_if_dead(&point)?;
+
     let shown = point.display();
     if mount_table::all()?.iter().any(|(mounted, _)| *mounted == point) {
         return Err(CliError::Failed(format!("something is mounted on {shown} already")));
@@ -52,6 +54,7 @@ pub fn prepare(home: &Home, wanted: Option<&Path>) -> Result<PathBuf> {
     if std::fs::create_dir_all(&point).is_err() || !may_write(&point) {
         return Err(CliError::Failed(format!("cannot write {shown}; give a MOUNTPOINT that you may write")));
     }
+
     let point = point.canonicalize().about(&shown)?;
     // The servers would wait for themselves at their next file access.
     if home.dir.starts_with(&point)
@@ -130,6 +133,7 @@ pub fn stop(home: &Home, force: bool) -> Result<Option<PathBuf>> {
             }
         }
     }
+
     process::stop(home, MOUNT, FLUSH_TIMEOUT_S)?;
     detach_if_dead(&point)?;
     home.remove(MOUNTPOINT_FILE)?;

@@ -164,10 +164,12 @@ impl Launcher<'_> {
         if let Some(process) = find(self.home, name) {
             return record(self.home, name, process.0);
         }
+
         let path = self.home.log(name);
         let mut log = File::options().create(true).append(true).open(&path).about(path.display())?;
         writeln!(log, "---- started at {}", humantime::format_rfc3339_seconds(SystemTime::now()))
             .about(path.display())?;
+
         let mut command = command(&program_name(name))?;
         command.args(arguments).envs(&self.environment.variables).env("NO_COLOR", "1");
         command.env("DFS_METRICS", self.environment.metrics_ports.get(name).map_or("off", String::as_str));
@@ -176,6 +178,7 @@ impl Launcher<'_> {
             std::env::var_os("DFS_LOG").filter(|level| !level.is_empty()).unwrap_or_else(|| "info".into()),
         );
         command.stdin(Stdio::null()).stdout(log.try_clone().about(path.display())?).stderr(log);
+
         // SAFETY: setsid(2) is async-signal-safe, and the closure allocates nothing.
         unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
         let mut child = command.spawn().about(format!("cannot start {name}"))?;

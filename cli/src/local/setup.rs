@@ -40,16 +40,19 @@ impl Shape {
         let refuse = |what: &str| {
             CliError::Usage(format!("{shown} was made {what}; a different cluster needs another --home"))
         };
+
         let settle = |key: &str, given: Option<String>, default: &str| match (stored.get(key), given) {
             (Some(old), Some(new)) if *old != new => {
                 Err(refuse(&format!("with --{} {old}", key.replace('_', "-"))))
             }
             (old, new) => Ok(old.cloned().or(new).unwrap_or_else(|| default.to_owned())),
         };
+
         let number =
             |text: String| text.parse::<u32>().map_err(|cause| CliError::failed(file.display(), cause));
         let existing = u32::try_from(names(home, "chunkd").len()).unwrap_or(u32::MAX);
         let chunkds = args.chunkds.unwrap_or(if existing == 0 { 3 } else { existing });
+
         // Without the option, clap passes on the addresses in DFS_MASTERS.
         let masters = args.masters.clone().filter(|text| text.parse::<u32>().is_ok());
         let shape = Self {
@@ -64,6 +67,7 @@ impl Shape {
             tls: settle("tls", args.tls.then(|| "true".to_owned()), "false")? == "true",
             encrypt: args.encrypt || (is_new && std::env::var("DFS_ENCRYPT").is_ok_and(|value| value == "1")),
         };
+
         let problem = if is_new && shape.replicas > chunkds {
             format!("--replicas {} needs at least that many --chunkds, not {chunkds}", shape.replicas)
         } else if chunkds < existing {
@@ -106,10 +110,12 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         .filter_map(|name| dfs_proto::address::port(setting(&home.dir, &name, "listen")?.as_str()?));
     let gateway_ports =
         LISTENERS.iter().filter_map(|(name, _)| dfs_proto::address::port(&gateway::address(home, name)?));
+
     let mut ports = Ports(listens.chain(gateway_ports).collect());
     if !home.dir.join("settings").exists() {
         write_masters(home, shape, args.open, &mut ports)?;
     }
+
     let masters = home.masters();
     let is_secure = authenticates(&home.dir);
     for name in (1..=shape.chunkds).map(|number| format!("chunkd-{number}")) {
@@ -121,6 +127,7 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         } else {
             format!("cluster_key_file = {}", quoted(path("cluster.key")))
         };
+
         if !home.config(&name).exists() {
             let port = ports.take(SERVER_PORTS)?;
             let masters = list(&masters);
@@ -132,9 +139,11 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
             home.write(home.config(&name), 0o644, text)?;
         }
     }
+
     if shape.tls {
         home.write("authority.pem", 0o644, master_command(home, &["authority"])?)?;
     }
+
     let credential =
         if is_secure { issue(home, "admin", "admin", "admin.credential")? } else { String::new() };
     if let Err(error) = link_credential(&masters, &credential) {
@@ -142,6 +151,7 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
             "warning: clients need DFS_CREDENTIAL from cluster.env: cannot link it in ~/.config/dfs: {error}"
         ));
     }
+
     let mut processes = home.servers();
     processes.extend((!args.no_mount || process::find(home, MOUNT).is_some()).then(|| MOUNT.to_owned()));
     let has_gateway = is_secure && !args.no_gateway && machine::program("dfs-gateway").is_some();
@@ -149,10 +159,12 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         write_gateway(home, &mut ports)?;
         processes.push(GATEWAY.to_owned());
     }
+
     let metrics_ports = metrics_ports(home, &processes, &mut ports)?;
     let urls = processes
         .iter()
         .filter_map(|name| Some(format!("http://127.0.0.1:{}/metrics", metrics_ports.get(name)?)));
+
     // An empty value overrides the machine's settings, which may be those of another cluster.
     let mut variables = BTreeMap::from([
         ("DFS_MASTERS", masters.join(",")),
@@ -161,12 +173,14 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         ("DFS_CREDENTIAL", credential),
         ("DFS_METRICS_URLS", urls.collect::<Vec<_>>().join(",")),
     ]);
+
     variables.extend(
         LISTENERS
             .iter()
             .filter(|_| has_gateway)
             .filter_map(|(name, variable)| Some((*variable, gateway::url(home, name)?))),
     );
+
     write_environment(home, &variables)?;
     Ok(Environment { has_gateway, variables, metrics_ports })
 }
@@ -206,21 +220,25 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
             "it has a cluster's data, but the file `settings` is missing",
         ));
     }
+
     let Shape { masters, replicas, chunk_size, tls, .. } = shape;
     let more = std::env::var("DFS_MASTER_SETTINGS").unwrap_or_default();
     // The programs of 9fe006f have neither authentication nor encryption.
     let is_recent = machine::output(process::command("dfs-master")?.args(["credential", "--help"])).is_ok();
+
     let mut common = format!(
         "cluster_key_file = {}\n{}replicas = {replicas}\nchunk_size = \"{chunk_size}\"\n",
         key_file(home, "cluster.key")?,
         shape.tls_line()
     );
+
     if is_recent && !open {
         for dir in ["conf", "data", "log"].map(|name| home.dir.join(name)) {
             fs::set_permissions(&dir, Permissions::from_mode(0o700)).about(dir.display())?;
         }
         common += if more.contains("authentication") { "" } else { "authentication = \"required\"\n" };
     }
+
     common += if shape.encrypt { "encrypt = true\n" } else { "" };
     // Every home gets the key, so that `dfs keys enable` works later.
     if is_recent && !more.contains("wrapping_key_") {
@@ -229,6 +247,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
     if !geteuid().is_root() {
         common += &format!("root_uid = {}\nroot_gid = {}\n", geteuid(), getegid());
     }
+
     common += &format!("{more}\n");
     let peers = (1..=*masters).map(|id| Ok((id, ports.take(SERVER_PORTS)?))).collect::<Result<Vec<_>>>()?;
     for (id, port) in peers.iter().filter(|_| *masters > 1) {
@@ -242,6 +261,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
             format!("id = {id}\nlisten = \"127.0.0.1:{port}\"\ndata = {data}\n{common}"),
         )?;
     }
+
     if let Err(error) = master_command(home, &["--check-config"]) {
         names(&home.dir, "master").iter().try_for_each(|name| home.remove(home.config(name)))?;
         return Err(CliError::Usage(format!(
@@ -249,6 +269,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
             error.line().unwrap_or_default()
         )));
     }
+
     home.write(
         "settings",
         0o644,
@@ -300,6 +321,7 @@ fn link_credential(masters: &[String], credential: &str) -> std::io::Result<()> 
             let _removed = fs::remove_file(entry.path());
         }
     }
+
     for link in masters
         .iter()
         .map(|address| dir.join(address))
@@ -315,6 +337,7 @@ fn metrics_ports(home: &Home, processes: &[String], ports: &mut Ports) -> Result
     if std::env::var("DFS_METRICS").is_ok_and(|value| value == "off") {
         return Ok(BTreeMap::new());
     }
+
     let mut assigned = pairs(&home.dir.join("metrics.ports"))?;
     ports.0.extend(assigned.values().filter_map(|port| port.parse::<u16>().ok()));
     for name in processes {
@@ -322,6 +345,7 @@ fn metrics_ports(home: &Home, processes: &[String], ports: &mut Ports) -> Result
             assigned.insert(name.clone(), ports.take(METRICS_PORTS)?.to_string());
         }
     }
+
     home.write(
         "metrics.ports",
         0o644,

@@ -71,6 +71,7 @@ impl Download {
                 self.progress.moved(block.len() as u64);
             }
         };
+
         let copied = self.progress.stop.or(copy).await;
         let released = self.remote.client.release(Arc::clone(&open)).await.about(&shown);
         copied?;
@@ -84,6 +85,7 @@ impl Download {
         if there.is_some() && self.options.keep_existing {
             return Ok(());
         }
+
         if attr.kind() == Kind::Symlink {
             let target = self.remote.client.readlink(InodeNo(attr.ino)).await.about(format::name(path))?;
             let replaced = there.is_some_and(|there| there.is_symlink());
@@ -91,6 +93,7 @@ impl Download {
             self.progress.file_done();
             return Ok(());
         }
+
         only_files(path, attr)?;
         match std::fs::metadata(local) {
             Ok(meta) if meta.is_dir() => Err(CliError::failed(local.display(), "Is a directory")),
@@ -113,6 +116,7 @@ impl Download {
         let Some(name) = local.file_name() else {
             return Err(CliError::failed(local.display(), "Is a directory"));
         };
+
         let part = temporary_name(name.as_bytes(), self.env.random());
         let part = local.with_file_name(OsStr::from_bytes(&part));
         let old = std::fs::symlink_metadata(local).ok().filter(Metadata::is_file);
@@ -122,18 +126,21 @@ impl Download {
             .mode(old.as_ref().map_or(attr.mode, Metadata::mode) & 0o777)
             .open(&part)
             .about(local.display())?;
+
         let file = Arc::new(file);
         let work = async {
             let attr = self.pieces(&shown, InodeNo(attr.ino), &file, local).await?;
             self.finish(&attr, &file, old.as_ref()).about(local.display())?;
             std::fs::rename(&part, local).about(local.display())
         };
+
         let result = self.progress.stop.or(work).await;
         if result.is_err()
             && let Err(error) = std::fs::remove_file(&part)
         {
             tracing::warn!(%error, part = %part.display(), "cannot remove a temporary file");
         }
+
         result?;
         self.progress.file_done();
         Ok(())
@@ -162,6 +169,7 @@ impl Download {
             if hole && client.getattr(ino).await.about(shown)?.size < attr.size {
                 return Err(shorter(shown));
             }
+
             let pieces = ranges::pieces(&data, PIECE);
             let is_single_piece = pieces.len() == 1;
             futures::stream::iter(pieces.into_iter().map(Ok))
@@ -172,6 +180,7 @@ impl Download {
                 .await?;
             Ok(attr)
         };
+
         let copied = copy.await;
         let released = client.release(open).await.about(shown);
         let attr = copied?;
@@ -194,6 +203,7 @@ impl Download {
             None => Some(client.open(&self.remote.cred, ino, READ).await.about(shown)?),
         };
         let Some(open) = given.as_ref().or(own.as_ref()) else { return Ok(()) };
+
         let copy = async {
             let mut at = piece.start;
             while at < piece.end {
@@ -207,8 +217,10 @@ impl Download {
                 at += length;
                 self.progress.moved(length);
             }
+
             Ok(())
         };
+
         let copied = copy.await;
         match own {
             Some(own) => copied.and(client.release(own).await.about(shown)),
@@ -227,13 +239,16 @@ impl Download {
                 Err(error) if error.code == ErrorCode::ErrorNoDeviceAddress => break,
                 Err(error) => return Err(error),
             };
+
             let end = client.seek(open, start, SeekKind::Hole).await?.min(size);
             if start >= end {
                 break;
             }
+
             found.push(start..end);
             at = end;
         }
+
         Ok(found)
     }
 
@@ -244,6 +259,7 @@ impl Download {
         self.progress
             .tree(walk, |job: Job| async move { self.entry(&job.path, &job.attr, &job.local).await })
             .await?;
+
         if self.options.preserve {
             // Whatever was put into a directory changed its times. Those below come first: the mode of one
             // above may be in their way.
@@ -279,12 +295,14 @@ impl Download {
                 }
                 Ok(entries) => entries,
             };
+
             first = false;
             all.borrow_mut().push((attr, local.clone()));
             for entry in entries {
                 if self.progress.stop.is_stopped() {
                     return Err(CliError::Interrupted);
                 }
+
                 // No server may lead us out of the directory.
                 if entry.name.contains(&b'/') || matches!(&entry.name[..], b"" | b"." | b"..") {
                     self.progress.note(Err(CliError::failed(
@@ -293,6 +311,7 @@ impl Download {
                     )));
                     continue;
                 }
+
                 let path = join(&path, &entry.name);
                 let local = local.join(OsStr::from_bytes(&entry.name));
                 let Some(attr) = entry.attr else {
@@ -307,6 +326,7 @@ impl Download {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -323,6 +343,7 @@ fn copy_owner_and_mode(file: &File, old: &Metadata) -> std::io::Result<()> {
     {
         tracing::warn!(%error, "a file that is replaced does not keep its owner");
     }
+
     if new.mode() & 0o777 != old.mode() & 0o777
         && let Err(error) = file.set_permissions(Permissions::from_mode(old.mode() & 0o777))
     {

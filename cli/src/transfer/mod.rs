@@ -117,6 +117,7 @@ impl Stop {
     /// ignored.
     pub fn catch() -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
+
         let (sender, receiver) = watch::channel(false);
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -131,10 +132,12 @@ impl Stop {
                 }
             };
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = hung_up => {} }
+
             // Without receivers nothing is being moved and nothing is left to stop.
             let _ = sender.send(true);
             std::future::pending::<()>().await;
         });
+
         Ok(Self(receiver))
     }
 

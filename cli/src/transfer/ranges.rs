@@ -19,10 +19,12 @@ pub fn local_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
         if start >= size {
             break;
         }
+
         let end = seek(file, start, libc::SEEK_HOLE)?.min(size);
         ranges.push(start..end);
         at = end;
     }
+
     Ok(ranges)
 }
 

@@ -45,12 +45,14 @@ impl Upload {
             }
             return self.tree(local, place).await;
         }
+
         if meta.is_file() {
             return self.file(local, &place).await;
         }
         if self.leave(&place)? {
             return Ok(());
         }
+
         // A named pipe opens only when it has a writer, which may be never.
         let opening = async { tokio::fs::File::open(local).await.about(local.display()) };
         let input = self.progress.stop.or(opening).await?;
@@ -62,6 +64,7 @@ impl Upload {
         if self.leave(place)? {
             return Ok(());
         }
+
         let file = File::open(local).about(local.display())?;
         let meta = file.metadata().about(local.display())?;
         let size = meta.len();
@@ -143,6 +146,7 @@ impl Upload {
             exclusive: true,
             ..Create::default()
         };
+
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         let (entry, open) = client.create_open(cred, what, flags).await.about(place.shown())?;
         let work = async {
@@ -154,6 +158,7 @@ impl Upload {
                 .await
                 .about(place.shown())
         };
+
         let result = self.progress.stop.or(work).await;
         if result.is_err() {
             // The first error is what the user must hear of; a temporary file that stays is hidden, and named
@@ -162,6 +167,7 @@ impl Upload {
                 tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary file");
             }
         }
+
         let released = client.release(open).await.about(place.shown());
         result?;
         released?;
@@ -178,6 +184,7 @@ impl Upload {
         if now.size == size && kept.is_none() && owner.is_none() {
             return Ok(());
         }
+
         let change = SetAttr {
             ino: attr.ino,
             size: (now.size != size).then_some(size),
@@ -207,6 +214,7 @@ impl Upload {
                                 "became shorter while it was read",
                             ));
                         }
+
                         self.remote
                             .client
                             .write(&open, at, &block, privileges)
@@ -215,10 +223,12 @@ impl Upload {
                         at += block.len() as u64;
                         self.progress.moved(block.len() as u64);
                     }
+
                     Ok(())
                 }
             })
             .await?;
+
         Ok(size)
     }
 
@@ -265,12 +275,14 @@ impl Upload {
                 }
                 Ok(listed) => listed,
             };
+
             first = false;
             all.borrow_mut().push((ino, local.clone()));
             for name in names {
                 if self.progress.stop.is_stopped() {
                     return Err(CliError::Interrupted);
                 }
+
                 let child = local.join(&name);
                 let path = join(&place.path, name.as_bytes());
                 let found = if made { Ok(None) } else { self.lookup(ino, name.as_bytes(), &path).await };
@@ -281,6 +293,7 @@ impl Upload {
                         continue;
                     }
                 };
+
                 let place = Place { parent: ino, name: name.into_vec(), attr, path };
                 if std::fs::symlink_metadata(&child).is_ok_and(|meta| meta.is_dir()) {
                     todo.push((child, place));
@@ -289,6 +302,7 @@ impl Upload {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -313,12 +327,14 @@ impl Upload {
             })
             .about(local.display())?;
         names.sort();
+
         if let Some(attr) = &place.attr {
             if attr.kind() != Kind::Dir {
                 return Err(CliError::failed(place.shown(), "Not a directory"));
             }
             return Ok((InodeNo(attr.ino), false, names));
         }
+
         let what = Create {
             parent: place.parent.get(),
             name: place.name.clone().into(),
@@ -329,6 +345,7 @@ impl Upload {
             exclusive: true,
             ..Create::default()
         };
+
         let made = self.remote.client.create(&self.remote.cred, what).await.about(place.shown())?;
         Ok((InodeNo(made.attr.ino), true, names))
     }
@@ -339,12 +356,14 @@ impl Upload {
         if meta.is_file() {
             return self.file(local, place).await;
         }
+
         if !meta.is_symlink() {
             return Err(CliError::failed(
                 local.display(),
                 "neither a file nor a directory nor a symlink; left out",
             ));
         }
+
         let replaced = match &place.attr {
             Some(_) if self.options.keep_existing => return Ok(()),
             Some(old) if old.kind() != Kind::Symlink => {
@@ -352,11 +371,13 @@ impl Upload {
             }
             old => old.is_some(),
         };
+
         let client = &self.remote.client;
         let cred = &self.remote.cred;
         // What replaces one is renamed over it, as a file is.
         let name = if replaced { temporary_name(&place.name, self.env.random()) } else { place.name.clone() };
         let target = std::fs::read_link(local).about(local.display())?;
+
         let what = Create {
             parent: place.parent.get(),
             name: name.clone().into(),
@@ -367,6 +388,7 @@ impl Upload {
             ..Create::default()
         };
         client.create(cred, what).await.about(place.shown())?;
+
         if replaced {
             let renamed =
                 client.rename(cred, place.parent, &name, place.parent, &place.name, false, false).await;
@@ -377,6 +399,7 @@ impl Upload {
             }
             renamed.about(place.shown())?;
         }
+
         self.progress.file_done();
         Ok(())
     }

@@ -104,12 +104,14 @@ mod tests {
             now += GAP;
             dirs.changed_synchronously(dir, now, now);
         }
+
         assert!(!dirs.wants_lease(dir, now), "occasional changes");
         (0..STREAK).for_each(|_| dirs.changed_synchronously(dir, now, now));
         assert!(dirs.wants_lease(dir, now) && !dirs.wants_lease(dir, now + GAP));
         now += GAP;
         dirs.slice_ended(dir, USES_MIN, now);
         assert!(dirs.wants_lease(dir, now));
+
         (0..WASTED_MAX).for_each(|_| dirs.slice_ended(dir, 1, now));
         assert!(!dirs.wants_lease(dir, now));
     }

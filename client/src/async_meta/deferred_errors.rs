@@ -117,6 +117,7 @@ impl DeferredErrors {
             unreported: saved.unreported.into_iter().map(load).collect(),
             ..Self::default()
         };
+
         for (errors, saved) in [(&mut restored.changes, saved.changes), (&mut restored.syncs, saved.syncs)] {
             for (inos, error) in saved.into_iter().map(load) {
                 for ino in inos {
@@ -160,6 +161,7 @@ mod tests {
             [5, 3, 3].map(|ino| deferred_errors.report_to_mutation(ino).is_err()),
             [false, true, false]
         );
+
         let synced =
             [Some(3), Some(3), Some(4), None, None].map(|ino| deferred_errors.report_to_sync(ino).is_err());
         assert_eq!(synced, [true, false, true, true, false]);
@@ -211,6 +213,7 @@ mod tests {
             (deferred_errors.changes.len(), deferred_errors.syncs.len(), deferred_errors.unreported.len()),
             (most, most, most)
         );
+
         let last = 1_000_000 + (2 * most as u64 - 1) / 1000;
         assert!(
             deferred_errors.report_to_sync(Some(last)).is_err()

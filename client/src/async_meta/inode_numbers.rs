@@ -71,6 +71,7 @@ mod tests {
         let mut end = 0;
         let (none, mut wanted) = numbers.next(SESSION);
         assert_eq!((none, wanted), (None, Some(1)));
+
         // The answer arrives when only a quarter is left of the numbers that were available at the request.
         let mut due = 0;
         for made in 0..40_000 {
@@ -81,6 +82,7 @@ mod tests {
                 end += u64::from(buckets) * 256;
                 numbers.answered(SESSION, Some(from..end));
             }
+
             let (next, more) = numbers.next(SESSION);
             assert_eq!(next, Some(made), "it ran out");
             numbers.used();

@@ -160,11 +160,13 @@ mod tests {
         assert_eq!(sent(&mut queue), ["create a"]);
         queue.push_for(C, "commit c");
         assert_eq!(sent(&mut queue), [""; 0], "c is not made yet");
+
         queue.push_for(A, "commit a");
         assert_eq!(sent(&mut queue), ["commit a"]);
         assert_eq!((queue.after_bytes_of(A), queue.after_bytes_of(DIR)), (Some(QueuePosition(2)), None));
         assert!(queue.committed(QueuePosition(2)).is_some());
         assert_eq!(sent(&mut queue), ["link a b"]);
+
         queue.push_for(A, "commit more of a");
         assert_eq!(sent(&mut queue), ["commit more of a"]);
         assert!(queue.committed(QueuePosition(3)).is_some());

@@ -390,6 +390,7 @@ mod tests {
             [7, 8, 1].map(|ino| tracker.before(&commit(ino))),
             [Barrier::All(QueuePosition(5)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
         );
+
         // Answers may come in any order.
         tracker.ended(QueuePosition(6));
         assert!(
@@ -397,12 +398,14 @@ mod tests {
                 && !tracker.is_over(Barrier::All(QueuePosition(6)))
                 && tracker.is_over(Barrier::All(QueuePosition(4)))
         );
+
         tracker.ended(QueuePosition(5));
         assert!(tracker.is_over(Barrier::All(QueuePosition(6))) && !tracker.is_over(tracker.all()));
         assert_eq!(
             (tracker.before(&commit(7)), tracker.before(&get_attr(8))),
             (Barrier::Nothing, Barrier::Nothing)
         );
+
         tracker.ended(QueuePosition(9));
         assert!(
             tracker.touched.is_empty()
@@ -418,14 +421,17 @@ mod tests {
         tracker.frame_received(now);
         tracker.add(QueuePosition(5), [1], None);
         assert!(tracker.is_allowed(now) && !tracker.is_over(tracker.leased(1)));
+
         tracker.session_ended(QueuePosition(6));
         assert!(
             !tracker.is_allowed(now) && tracker.is_over(tracker.leased(1)) && !tracker.is_over(tracker.of(1))
         );
+
         tracker.add(QueuePosition(6), [1], None);
         assert!(!tracker.is_over(tracker.leased(1)));
         tracker.ended(QueuePosition(6));
         assert!(tracker.is_over(tracker.leased(1)) && !tracker.is_allowed(now));
+
         tracker.ended(QueuePosition(5));
         assert!(tracker.is_allowed(now));
     }
@@ -449,9 +455,11 @@ mod tests {
         assert!(!tracker.is_allowed(now));
         tracker.frame_received(now);
         assert!(tracker.is_allowed(now) && !tracker.is_allowed(now + RECENT_FRAME));
+
         tracker.refused(&[3, 4], Some(6), &ErrorCode::ErrorNoSpace.into(), now);
         assert!(tracker.unborn(&commit(6)).is_some() && tracker.unborn(&commit(3)).is_none());
         assert!(tracker.deferred_errors.report_to_mutation(4).is_err());
+
         let later = now + CAREFUL / 2;
         tracker.frame_received(later);
         assert!(!tracker.is_allowed(later));
@@ -460,6 +468,7 @@ mod tests {
         for seq in 0..BEHIND_MAX as u64 {
             tracker.add(QueuePosition(seq), [seq], None);
         }
+
         assert!(!tracker.is_allowed(now + CAREFUL));
         let crowd = tracker.crowd();
         assert_eq!(crowd, Barrier::All(QueuePosition(DRAIN_BATCH as u64)));

@@ -45,6 +45,7 @@ impl KnownXattrs {
         if attr.bare {
             inodes.put(ino, (term, BTreeSet::new()));
         }
+
         let (_, names) = inodes.get_mut(&ino).filter(|(since, _)| *since == term)?;
         match change {
             mutation::Op::SetXattr(set) if set.value.len() <= VALUE_MAX => {
@@ -84,6 +85,7 @@ mod tests {
         let ino = InodeNo(7);
         let term = || leases.term(ino).expect("leased");
         leases.granted(ino, Kind::Write, 1, SEEN);
+
         let xattrs = KnownXattrs::default();
         let bare = Attr { ino: ino.get(), bare: true, ..Attr::default() };
         let changed = Attr { bare: false, ..bare };
@@ -91,6 +93,7 @@ mod tests {
         let apply_async =
             |attr: &Attr, change: mutation::Op| xattrs.change(attr, term(), &change, || Some(())).is_some();
         let set = |attr: &Attr, change: SetXattr| apply_async(attr, mutation::Op::SetXattr(change));
+
         let remove = |attr: &Attr, name: &str| {
             apply_async(
                 attr,
@@ -100,6 +103,7 @@ mod tests {
                 }),
             )
         };
+
         assert!(!set(&changed, named("a")), "it may have any");
         assert!(!set(&bare, SetXattr { replace: true, ..named("a") }) && !remove(&bare, "a"));
         assert!(!set(&bare, SetXattr { value: vec![0; VALUE_MAX + 1].into(), ..named("a") }));
@@ -107,15 +111,18 @@ mod tests {
         assert!(!set(&changed, SetXattr { create: true, ..named("a") }));
         assert!(set(&changed, SetXattr { replace: true, ..named("a") }));
         assert!(remove(&changed, "a") && !remove(&changed, "a"));
+
         for name in 0..4 {
             assert!(set(&changed, named(&name.to_string().repeat(NAMES_MAX / 4))));
         }
         assert!(!set(&changed, named("0")) && set(&changed, named(&"0".repeat(NAMES_MAX / 4))));
+
         let name = "0".repeat(NAMES_MAX / 4);
         let refused =
             mutation::Op::RemoveXattr(RemoveXattr { name: name.clone().into(), ..RemoveXattr::default() });
         assert_eq!(xattrs.change(&changed, term(), &refused, || None::<()>), None);
         assert!(remove(&changed, &name), "nothing was told, nothing was removed");
+
         xattrs.forget(ino);
         assert!(!set(&changed, named("1")));
         assert!(set(&bare, named("1")));

@@ -15,12 +15,14 @@ impl Cache {
         let term = self.term_of(ticket, ino).filter(|_| !self.leases.predates_resize(ino, attr.version));
         // The master saw this version under the lease, whether or not it is cached.
         self.seen(attr, term);
+
         let shard = self.attr_shard(ino);
         if self.ahead.of(ino) > 0 {
             // The cached attributes include name changes that wait for a commit. The response does not, so
             // ignore it.
             return;
         }
+
         // Checked under the lock: a mutation that ends later finds the cached entry and replaces it.
         if !self.overtaken(ticket.taken, ino) {
             self.replace_attr(shard, CachedAttr { attr: *attr, term });
@@ -61,6 +63,7 @@ impl Cache {
         if after_bytes {
             self.ahead.add(ino);
         }
+
         // A commit response may have arrived since the caller read `before`.
         let mut attr = shard.peek(&before.ino).map_or(*before, |known| known.attr);
         change(&mut attr);
@@ -88,6 +91,7 @@ impl Cache {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         let term = self.term_of(ticket, ino);
+
         // Name changes take this lock too ([`Cache::did_beside_bytes`]).
         let mut shard = self.attr_shard(ino);
         let known = match (self.ahead.of(ino), shard.peek(&attr.ino).copied()) {

@@ -95,10 +95,12 @@ impl DirEntries {
         if self.dirs.peek(&dir).is_some_and(|known| (known.version, known.term) != (version, term)) {
             self.forget(dir);
         }
+
         let (upto, len) = self.dirs.peek(&dir).map_or((0, 0), |known| (known.upto, known.entries.len()));
         if after > upto || len >= ENTRIES_OF_ONE_MAX {
             return;
         }
+
         let cookies: Vec<u64> = page.entries.iter().map(|entry| self.cookie(&entry.name)).collect();
         let known = self.dirs.get_or_insert_mut(dir, || {
             self.weight += 1;
@@ -106,6 +108,7 @@ impl DirEntries {
         });
         let last = page.entries.last().map_or(after, |entry| entry.cookie);
         known.upto = known.upto.max(if page.end { END } else { last });
+
         for (entry, cookie) in page.entries.iter().zip(cookies) {
             let named = EntryTarget { ino: InodeNo(entry.ino), kind: entry.kind() };
             // Copy the name, so that one surviving entry does not pin the whole page in memory.
@@ -145,6 +148,7 @@ impl DirEntries {
             self.forget(dir);
             return;
         }
+
         known.version = version;
         let before = known.weight();
         if let Some(key) = removed.and_then(|(cookie, name)| known.key(cookie, name).cloned()) {
@@ -200,6 +204,7 @@ impl DirEntries {
             let kind = named.kind.into();
             page.entries.push(DirEntry { name: name.clone(), ino, kind, cookie: *cookie, attr: None });
         }
+
         (page.end || !page.entries.is_empty()).then_some((page, known.term))
     }
 }
@@ -368,6 +373,7 @@ mod tests {
         }
         assert_eq!((known.lacks(DIR, b"c"), known.weight), (None, 0));
         assert_eq!(known.lacks(DIR, &[b'n'; NAME_MAX + 1]), None);
+
         let entries = (1..=ENTRIES_OF_ONE_MAX as u64 / 8)
             .map(|cookie| DirEntry { name: name(cookie), cookie, ..DirEntry::default() })
             .collect();
@@ -375,6 +381,7 @@ mod tests {
         for dir in 100..200 {
             known.listed(InodeNo(dir), (1, term), 0, &page);
         }
+
         assert!(known.weight <= ENTRIES_MAX && known.dirs.len() == ENTRIES_MAX / (page.entries.len() + 1));
         assert!(known.page(InodeNo(100), 0, 9).is_none() && known.page(InodeNo(199), 0, 9).is_some());
     }

@@ -129,10 +129,12 @@ mod tests {
         let ino = InodeNo(2);
         let now = Duration::from_secs(1_000);
         assert!(!in_flight.touches(dir, now));
+
         let first = in_flight.begin(Touched::name(dir, b"a").and(Some(ino)));
         let second = in_flight.begin(Touched::inode(ino));
         assert!(in_flight.touches(dir, now) && in_flight.touches(ino, now));
         assert!(in_flight.touches_name(dir, b"a", now) && !in_flight.touches_name(dir, b"b", now));
+
         in_flight.end(first);
         assert!(!in_flight.touches(dir, now) && in_flight.touches(ino, now));
         in_flight.give_up(second, now);

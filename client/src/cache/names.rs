@@ -97,12 +97,14 @@ impl Cache {
         if !self.in_flight.is_empty() && self.in_flight.touches_name(parent, name, self.leases.now()) {
             return None;
         }
+
         let named = self.name_shard(parent, name).get(&(parent.get(), Bytes::copy_from_slice(name))).copied();
         if let Some(named) = named
             && let Some(left) = self.left(parent, named.term)
         {
             return Some((named.ino, left));
         }
+
         let term = self.entries().lacks(parent, name)?;
         Some((None, self.left(parent, Some(term))?))
     }

@@ -47,38 +47,46 @@ fn a_response_is_valid_under_its_lease_and_never_replaces_a_later_version() {
     cache.put_attr(&fresh(&cache), &attr(7, 5));
     clock.pass(Duration::from_secs(4));
     assert_eq!(cache.attr(ino).map(|(a, left)| (a.version, left.as_secs())), Some((5, 14)));
+
     cache.put_attr(&fresh(&cache), &attr(7, 4));
     assert_eq!(cache.attr(ino).map(|(a, _)| a.version), Some(5));
     clock.pass(Duration::from_secs(14));
     assert!(cache.attr(ino).is_none(), "the master may have given the session up");
+
     leases.confirmed(clock.boot(), Duration::from_secs(20));
     assert!(cache.attr(ino).is_some());
     let changing = fresh(&cache);
     assert_eq!(leases.recalled(ino, 1, None), Ok(Kind::Read));
     assert!(cache.attr(ino).is_none());
     assert_eq!(leases.left_behind(ino, leases.tenure(ino), None, || true), Ok(Some(1)));
+
     let later = Seen { clock: SEEN.clock + 1, ..SEEN };
     leases.granted(ino, Kind::Read, 2, later);
     assert!(cache.attr(ino).is_none(), "what was learned under another lease");
     cache.learn(&changing, &attr(7, 6));
     assert!(cache.attr(ino).is_none(), "somebody else may have changed it since");
+
     cache.put_attr(&fresh(&cache), &attr(7, 6));
     assert!(cache.attr(ino).is_none(), "asked after the lease began, and seen before");
     cache.learn(&cache.ticket(), &attr(7, 6));
     assert!(cache.attr(ino).is_none(), "an answer that is not to be kept");
+
     cache.learn(&cache.ticket().at(Some(later)), &attr(7, 7));
     assert!(cache.attr(ino).is_some());
     let _asserted = leases.assert(Seen { stream: SEEN.stream + 1, clock: 0 });
     assert!(cache.attr(ino).is_some(), "the lease goes on");
+
     cache.put_attr(&cache.ticket().at(Some(later)), &attr(7, 8));
     assert!(
         cache.attr(ino).is_none(),
         "an answer from another stream than the one the lease was asserted on"
     );
+
     cache.put_attr(&cache.ticket().at(Some(Seen { stream: SEEN.stream + 1, clock: 1 })), &attr(7, 8));
     assert!(cache.attr(ino).is_some());
     cache.put_attr(&fresh(&cache), &attr(7, 4));
     assert_eq!(cache.attr(ino).map(|(a, _)| a.version), Some(8), "an old version does not come back");
+
     cache.put_attr(&fresh(&cache), &attr(8, 1));
     assert!(cache.attr(InodeNo(8)).is_none(), "nothing is believed without a lease");
 }
@@ -89,6 +97,7 @@ fn a_query_sent_before_an_own_mutation_ended_is_not_cached() {
     let dir = InodeNo(1);
     let before = fresh(&cache);
     cache.changed(dir);
+
     let between = fresh(&cache);
     cache.set_name(&before, dir, b"a", None);
     for ticket in [before, between] {
@@ -97,6 +106,7 @@ fn a_query_sent_before_an_own_mutation_ended_is_not_cached() {
         cache.put_attr(&ticket, &attr(1, 1));
         assert!(cache.attr(dir).is_none());
     }
+
     cache.put_name(&fresh(&cache), dir, b"a", Some(InodeNo(10)));
     assert_eq!(cache.name(dir, b"a").map(|(ino, _)| ino), Some(Some(InodeNo(10))));
     cache.forget_name(dir, b"a");
@@ -118,6 +128,7 @@ fn an_own_change_overtakes_an_answer_that_waits_for_its_place() {
         cache.changed(dir);
         drop((names, attrs));
     });
+
     assert!(cache.name(dir, b"a").is_none() && cache.attr(dir).is_none());
 }
 
@@ -131,6 +142,7 @@ fn a_page_is_valid_until_the_directory_changes() {
         cache.page(dir, 0, 10).is_some()
     };
     assert!(!keep(&fresh(&cache)), "nobody knows which version it is of");
+
     cache.learn(&fresh(&cache), &attr(1, 4));
     let before = fresh(&cache);
     assert!(keep(&before) && cache.page(dir, 7, 10).is_some(), "all of it");
@@ -138,6 +150,7 @@ fn a_page_is_valid_until_the_directory_changes() {
     cache.changed_names(dir);
     assert!(cache.page(dir, 0, 10).is_none() && !keep(&before), "an own change");
     assert!(keep(&fresh(&cache)));
+
     let mut change = MutationGuard::begin(&cache, Touched::name(dir, b"a"));
     assert!(cache.page(dir, 0, 10).is_none());
     change.answered = true;
@@ -158,6 +171,7 @@ fn entries_that_an_in_flight_mutation_touches_are_bypassed() {
     for name in [b"a", b"b"] {
         cache.put_name(&fresh(&cache), dir, name, Some(ino));
     }
+
     let mut change = MutationGuard::begin(&cache, Touched::name(dir, b"a").and(Some(ino)));
     assert!(cache.attr(dir).is_none() && cache.attr(ino).is_none() && cache.name(dir, b"a").is_none());
     assert!(cache.name(dir, b"b").is_some(), "others in the directory are what they were");
@@ -190,6 +204,7 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     let (cache, leases, clock) = cache(&[]);
     let ino = InodeNo(7);
     leases.granted(ino, Kind::Write, 1, SEEN);
+
     let cached = || cache.attr(ino).map(|(attr, _)| (attr.size, attr.nlink, attr.version));
     let gains_name = |attr: &mut Attr| (attr.nlink, attr.version) = (attr.nlink + 1, attr.version + 1);
     let answer = |size, nlink, version| {
@@ -197,14 +212,17 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     };
     let before = Attr { nlink: 1, ..attr(7, 5) };
     cache.learn(&fresh(&cache), &before);
+
     let linked = cache.did_beside_bytes(&before, true, gains_name);
     cache.did_beside_bytes(&linked, true, gains_name);
     assert_eq!(cached(), Some((0, 3, 7)));
+
     // The data may take more than one commit.
     answer(100, 1, 6);
     assert_eq!(cached(), Some((100, 3, 8)));
     answer(200, 1, 7);
     assert_eq!(cached(), Some((200, 3, 9)));
+
     let _lost = leases.end();
     assert_eq!(leases.lost_at(ino), Some(7), "both names are to come");
     leases.settle_lost(ino, 7);
@@ -213,14 +231,17 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     cache.names_follow(ino, true);
     answer(300, 2, 9);
     assert_eq!(cached(), Some((300, 3, 10)));
+
     cache.names_follow(ino, true);
     answer(400, 3, 11);
     assert_eq!(cached(), Some((400, 3, 11)));
+
     // A commit response arrives during the name change.
     let before = cache.last_attr(ino).expect("known");
     answer(500, 3, 12);
     cache.did_beside_bytes(&before, true, gains_name);
     assert_eq!(cached(), Some((500, 4, 13)));
+
     // The prediction was wrong, so the link count must be queried again.
     cache.disown_attr(ino);
     answer(600, 3, 13);

@@ -290,6 +290,7 @@ impl DataPlane {
         if len == 0 {
             return Ok(Bytes::new());
         }
+
         // Read the dirty data first: a concurrent commit moves data from there to the layout, never the other
         // way.
         let dirty = self.writer.read(ino, offset, len);
@@ -298,6 +299,7 @@ impl DataPlane {
             [(at, bytes)] if *at == offset && bytes.len() == len => return Ok(bytes.clone()),
             _ => {}
         }
+
         let index = |at: u64| usize::try_from(at - offset).expect("within the read");
         let end = offset + len as u64;
         let mut data = BytesMut::zeroed(len);

@@ -104,12 +104,14 @@ async fn run_appends(
         }
         Ok(())
     };
+
     let receive = async {
         while let Some(reply) = replies.try_next().await.map_err(|status| status_error(address, &status))? {
             each(AppendEvent::Reply(reply));
         }
         Ok(())
     };
+
     tokio::select! {
         biased;
         ended = receive => ended,
@@ -177,6 +179,7 @@ impl ReadLink {
             let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
             pending.as_mut().ok_or_else(gone)?.insert(id, sender);
         }
+
         let _guard = RequestGuard { pending: &self.pending, id };
         let send = async { self.requests.wait().await.upgrade()?.send(request).await.ok() };
         tokio::select! {
@@ -203,6 +206,7 @@ async fn run_reads(
             .as_mut()
             .and_then(|pending| pending.remove(&reply.id));
         let Some(waiting) = waiting else { continue };
+
         let is_short = reply.data.len() <= SHORT;
         // The caller may have got the data from another replica by now.
         let deliver = || drop(waiting.send(reply));
@@ -212,5 +216,6 @@ async fn run_reads(
             deliver();
         }
     }
+
     Ok(())
 }

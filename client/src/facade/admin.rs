@@ -82,6 +82,7 @@ impl Admin {
         if let Some(channel) = &*leader {
             return Ok(channel.clone());
         }
+
         let ask = |address: String| async move { (renewal::ask(&self.env, &address, false).await, address) };
         let mut known = self.config.masters.clone();
         let mut cause = "no master leads".to_owned();
@@ -105,6 +106,7 @@ impl Admin {
                 Err(error) => cause = error.to_string(),
             }
         }
+
         Err(Status::unavailable(cause))
     }
 
@@ -124,6 +126,7 @@ impl Admin {
                     Ok(response) => return Ok(response.into_inner()),
                     Err(status) => status,
                 };
+
             // An old connection may have presented a certificate that has been renewed since.
             let is_transient = error_of(&status).code == ErrorCode::ErrorUnavailable
                 || (is_first && status.code() == Code::Unauthenticated);
@@ -133,6 +136,7 @@ impl Admin {
             if !is_transient || Instant::now() >= deadline {
                 return Err(error_of(&status));
             }
+
             is_first = false;
             sleep(RETRY_INTERVAL).await;
         }
@@ -193,6 +197,7 @@ impl Admin {
             .call(request, |channel, request| async move { monitor(channel).read_audit(request).await })
             .await?;
         let mut end = None;
+
         loop {
             let page =
                 timeout(RESPONSE_TIMEOUT, pages.message()).await.map_err(|_| ErrorCode::ErrorUnavailable)?;

@@ -96,6 +96,7 @@ impl Inode {
                 "not a regular file",
             ));
         }
+
         self.fs.check_owner(&self.attr, flags)?;
         let fs = self.fs.clone();
         let ino = self.ino();

@@ -165,6 +165,7 @@ impl FileSystem {
             };
             self.client.read_dir(&self.cred, InodeNo(dir.ino), cursor.unwrap_or(0), limit, with_attrs).await
         };
+
         let page = list.await.map_err(at(path))?;
         let next = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
         let entry =

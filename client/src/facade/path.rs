@@ -131,6 +131,7 @@ fn split(path: &[u8]) -> FsResult<Vec<&[u8]>> {
     if path.contains(&0) {
         return invalid("a path must not contain a NUL byte");
     }
+
     let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
     if names.iter().any(|name| matches!(*name, b"." | b"..")) {
         return invalid("a path must not contain the names '.' or '..'");

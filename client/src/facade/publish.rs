@@ -26,6 +26,7 @@ impl Inode {
             anonymous: true,
             ..Create::default()
         };
+
         to_completion(async move {
             let (_, open) = fs
                 .client
@@ -51,6 +52,7 @@ impl Inode {
         if has_acl {
             self.set_xattr(acl::ACCESS, old.xattr(acl::ACCESS).await?).await?;
         }
+
         let mode = mode & 0o777 & !(if has_group { 0 } else { (!mode & 0o007) << 3 });
         let differing = |old, new| (old != new).then_some(old);
         let replicas = differing(replicas, new.replicas);
@@ -60,6 +62,7 @@ impl Inode {
         if has_acl || mode != new.mode || change.sets_policy() {
             self.set(change).await?;
         }
+
         if versions > new.versions {
             self.change_tree(tree_change::Op::SetVersions(versions)).await?;
         }
@@ -77,6 +80,7 @@ impl File {
         if !source.open.flags.read || !self.open.flags.write {
             return Err(ErrorCode::ErrorAccess.into());
         }
+
         let fs = self.fs.clone();
         let from = Arc::clone(&source.open);
         let to = Arc::clone(&self.open);
@@ -97,6 +101,7 @@ impl File {
                     length => at += length,
                 }
             }
+
             Ok(())
         })
         .await
@@ -153,6 +158,7 @@ impl FileSystem {
         let client = &self.client;
         let cred = &self.cred;
         let dir = target.dir;
+
         let old = match self.lookup(&target).await {
             Err(error) if error.code == ErrorCode::ErrorNotFound => {
                 return client.link(cred, new.ino(), dir, target.name).await.map(drop);
@@ -162,6 +168,7 @@ impl FileSystem {
         if !replace || !old.is_file() {
             return Err(if old.is_dir() { ErrorCode::ErrorIsDir } else { ErrorCode::ErrorExists }.into());
         }
+
         old.check_writable().await?;
         new.inherit(&old).await?;
         let temporary = format!("{TEMPORARY_PREFIX}-{}", new.ino()).into_bytes();

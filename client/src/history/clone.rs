@@ -46,6 +46,7 @@ impl History<'_> {
                     tree_change::Op::KeepVersion(v1::KeepVersion { before_restore }),
                 )
             };
+
             // No close has kept the current content if its writer crashed.
             keep(true).await?;
             self.clone_data(version, &open).await?;
@@ -60,8 +61,10 @@ impl History<'_> {
                     },
                 )
                 .await?;
+
             keep(false).await.map(drop)
         };
+
         let restored = restore.await;
         restored.and(self.client.release(open).await)
     }
@@ -109,6 +112,7 @@ impl History<'_> {
                     .await,
             )?;
         }
+
         Ok(dir)
     }
 
@@ -135,14 +139,17 @@ impl History<'_> {
             } else {
                 Bytes::new()
             };
+
             if replaces {
                 client.unlink(cred, target.dir, &target.name).await?;
             }
+
             let made = client
                 .create(cred, v1::Create { target: link, rdev: source.rdev, ..target.create(source.kind()) })
                 .await?;
             return self.clone_attrs(source, &made.attr).await.map(|()| InodeNo(made.attr.ino));
         }
+
         let anonymous = v1::Create { anonymous: true, name: Bytes::new(), ..target.create(Kind::File) };
         let (made, file) =
             client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
@@ -151,6 +158,7 @@ impl History<'_> {
             self.clone_attrs(source, &made.attr).await?;
             self.link_to(file.ino, target, replaces).await
         };
+
         let filled = fill.await;
         filled.and(client.release(file).await).map(|()| InodeNo(made.attr.ino))
     }
@@ -179,6 +187,7 @@ impl History<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         client.link(cred, ino, dir, &target.name).await.map(drop)
     }
 
@@ -208,6 +217,7 @@ impl History<'_> {
                     .setattr(cred, SetAttr { uid: Some(source.uid), gid: Some(source.gid), ..unchanged })
                     .await,
             )?;
+
         let has_group = has_owner
             || if_permitted(client.setattr(cred, SetAttr { gid: Some(source.gid), ..unchanged }).await)?;
         let wanted = self.xattrs(source).await?;
@@ -215,15 +225,18 @@ impl History<'_> {
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             if_permitted(client.removexattr(cred, ino, name).await)?;
         }
+
         // In reverse order, `user.` comes before the ACL, which may take away the permission to set it.
         for (name, value) in wanted.iter().rev() {
             if present.get(name) != Some(value) {
                 if_permitted(client.setxattr(cred, ino, name, value, false, false).await)?;
             }
         }
+
         if source.versions > live.versions {
             if_permitted(client.change_tree(cred, ino, tree_change::Op::SetVersions(source.versions)).await)?;
         }
+
         // Another owner or group must not inherit the rights of the original ones.
         let denied =
             if has_owner { 0 } else { PRIVILEGED } | if has_group { 0 } else { (!source.mode & 0o007) << 3 };

@@ -34,6 +34,7 @@ impl History<'_> {
                 (_, None) => Some(Difference::Removed),
                 (Some(old), Some(new)) => self.differs(old, new).await?.then_some(Difference::Modified),
             };
+
             let old = self.entries_if_dir(old).await?;
             let new = self.entries_if_dir(new).await?;
             let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
@@ -46,6 +47,7 @@ impl History<'_> {
                 difference.map(|difference| (if path.is_empty() { b".".to_vec() } else { path }, difference)),
             );
         }
+
         found.sort();
         Ok(found)
     }
@@ -71,9 +73,11 @@ impl History<'_> {
         if summary(old) != summary(new) {
             return Ok(true);
         }
+
         if is_same_inode(old, new) && (old.version, old.ctime) == (new.version, new.ctime) {
             return Ok(false);
         }
+
         let compare = async {
             Ok::<_, FsError>(
                 self.xattrs(old).await? != self.xattrs(new).await?
@@ -87,6 +91,7 @@ impl History<'_> {
                     },
             )
         };
+
         compare
             .await
             .or_else(|error| if error.code == ErrorCode::ErrorAccess { Ok(true) } else { Err(error) })
@@ -108,6 +113,7 @@ impl History<'_> {
             }
             Ok(slices)
         };
+
         let slices = read.await;
         self.client.release(file).await.and(slices)
     }

@@ -98,6 +98,7 @@ impl History<'_> {
                     if ino.is_live() { self.client.getattr(ino).await.unwrap_or(listed) } else { listed },
                 );
             }
+
             if is_last {
                 return Ok(entries);
             }

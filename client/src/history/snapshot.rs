@@ -78,6 +78,7 @@ impl History<'_> {
             directories
                 .extend(restore.outcome.note(&pair.target.path, result)?.flatten().map(|live| (pair, live)));
         }
+
         // Last and bottom-up, because a directory's mode may forbid changes, and each change sets its times.
         for (pair, live) in directories.iter().rev() {
             restore.outcome.note(&pair.target.path, self.clone_attrs(&pair.source, live).await)?;
@@ -98,6 +99,7 @@ impl Restore<'_> {
             }
             self.remove(target.clone(), other_kind).await?;
         }
+
         if is_dir(source) {
             self.outcome.restored += u64::from(live.is_none());
             let dir = history.prepare_directory(source, target, live).await?;
@@ -109,6 +111,7 @@ impl Restore<'_> {
                 .await
                 .map(|()| (!is_foreign).then_some(dir));
         }
+
         let is_restored = history.is_restored(source, live).await;
         let kept = live.filter(|live| {
             is_restored && self.links.get(&source.ino).is_none_or(|first| first.get() == live.ino)
@@ -118,6 +121,7 @@ impl Restore<'_> {
             (None, Some(ino)) => history.link_to(*ino, target, live.is_some()).await.map(|()| *ino)?,
             (None, None) => history.clone_to(source, target, live.is_some()).await?,
         };
+
         self.outcome.restored += u64::from(kept.is_none());
         self.links.insert(source.ino, ino);
         Ok(None)
@@ -147,6 +151,7 @@ impl Restore<'_> {
                 files.push(pair);
             }
         }
+
         if self.new_files == NewFiles::Remove {
             for (name, attr) in present {
                 let target = Target::below(InodeNo(dir.ino), path, name);
@@ -154,6 +159,7 @@ impl Restore<'_> {
                 self.outcome.note(&target.path, removed)?;
             }
         }
+
         let clone = |pair: Pair| async move {
             (history.clone_to(&pair.source, &pair.target, pair.live.is_some()).await, pair.target.path)
         };
@@ -182,6 +188,7 @@ impl Restore<'_> {
                 self.outcome.removed += 1;
             }
         }
+
         for target in directories.iter().rev() {
             client.rmdir(cred, target.dir, &target.name).await?;
             self.outcome.removed += 1;

@@ -28,6 +28,7 @@ fn select(entries: &[TrashEntry], selection: Selection) -> (BTreeMap<&[u8], &Tra
     fn by_path(entries: &[TrashEntry]) -> BTreeMap<&[u8], &TrashEntry> {
         entries.iter().map(|entry| (&entry.path[..], entry)).collect()
     }
+
     let seconds = |entry: &TrashEntry| entry.deleted.map_or(0, |time| time.seconds);
     let selected = match selection {
         Selection::All => Some(entries),
@@ -38,6 +39,7 @@ fn select(entries: &[TrashEntry], selection: Selection) -> (BTreeMap<&[u8], &Tra
             entries.chunks(1).find(|one| one[0].key.is_some_and(|key| key.number == number))
         }
     };
+
     let selected = by_path(selected.unwrap_or_default());
     let left_out = by_path(entries).len() - selected.len();
     (selected, left_out)
@@ -74,8 +76,10 @@ impl Directories<'_> {
                 };
                 self.known.insert(target.path.clone(), InodeNo(attr.ino));
             }
+
             (dir, walked) = (self.known[&target.path], target.path);
         }
+
         Ok(dir)
     }
 }
@@ -121,11 +125,13 @@ impl History<'_> {
                 "the trash has nothing of yours at this path",
             ));
         }
+
         let mut outcome = Restored { older: older as u64, ..Restored::default() };
         let mut directories = Directories { history: self, known: BTreeMap::new(), created: Vec::new() };
         let mut files = BTreeMap::<u64, Vec<_>>::new();
         let mut sources = BTreeMap::new();
         let mut done = Vec::new();
+
         for entry in selected.into_values() {
             let attr = entry.attr.unwrap_or_default();
             let path = [to, entry.path.get(path.len()..).unwrap_or_default()].concat();
@@ -134,11 +140,13 @@ impl History<'_> {
             if is_dir(&attr) {
                 sources.insert(path.clone(), attr);
             }
+
             let Some(dir) =
                 outcome.note(&path, directories.ensure(&path[..path.len() - name.len()], &sources).await)?
             else {
                 continue;
             };
+
             if is_dir(&attr) {
                 done.extend(entry.key);
             } else {
@@ -148,6 +156,7 @@ impl History<'_> {
                     .push((Target { dir, name: Bytes::copy_from_slice(name), path }, entry.clone()));
             }
         }
+
         let mut results = futures::stream::iter(files.into_values())
             .map(|names| self.restore_names(names))
             .buffer_unordered(PARALLEL);
@@ -156,6 +165,7 @@ impl History<'_> {
                 done.extend(outcome.note(&path, result)?.flatten());
             }
         }
+
         // The directories above the path may be in the trash too. Their entries stay for the rest of their
         // trees.
         if let Some((top, _)) = directories.created.first().filter(|(top, _)| !sources.contains_key(top)) {
@@ -165,11 +175,13 @@ impl History<'_> {
                 }
             }
         }
+
         for (path, live) in directories.created.iter().rev() {
             if let Some(source) = sources.get(path) {
                 outcome.note(path, self.clone_attrs(source, live).await)?;
             }
         }
+
         self.client.sync().await?;
         self.purge(&done).await?;
         Ok(Restored { restored: done.len() as u64, ..outcome })
@@ -211,6 +223,7 @@ mod tests {
                 attr: None,
             },
         );
+
         let numbers = |selection| {
             select(&entries, selection).0.values().map(|entry| entry.key.unwrap().number).collect::<Vec<_>>()
         };

@@ -232,9 +232,11 @@ impl Leases {
             Some(held) => (held.kind, held.grant) = (kind, grant),
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
+
         if shard.len() <= self.most {
             return None;
         }
+
         let idle = shard.iter().rev().find(|(_, held)| held.returning_to.is_none()).map(|(ino, _)| *ino)?;
         let held = shard.peek_mut(&idle)?;
         held.returning_to = Some(None);
@@ -450,6 +452,7 @@ impl Leases {
             // This is the case for nearly every frame, and programs contend for the shard locks.
             return chosen;
         }
+
         for shard in &self.shards {
             let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
             let idle = shard.iter().rev().filter(|(_, held)| held.returning_to.is_none() && !held.reserved);
@@ -461,6 +464,7 @@ impl Leases {
                 }
             }
         }
+
         chosen
     }
 
@@ -507,6 +511,7 @@ impl Leases {
                 used.await;
             }
         };
+
         // A caller that does not use the lease in time has given up.
         let _in_time = tokio::time::timeout(limits.first_use, used).await;
         let slice = async {
@@ -514,6 +519,7 @@ impl Leases {
                 tokio::time::sleep(left).await;
             }
         };
+
         let _in_time = tokio::time::timeout(limits.length, slice).await;
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
@@ -537,6 +543,7 @@ impl Leases {
         let Some(held) = shard.peek_mut(&ino).filter(|held| held.grant == grant) else {
             return Err(Some(grant));
         };
+
         held.is_unshared = false;
         match held.returning_to.or(held.wanted) {
             Some(returning_to) if returning_to <= keep => Err(None),
@@ -603,6 +610,7 @@ impl Leases {
         if !clean() {
             return Err(Unclean);
         }
+
         let grant = held.grant;
         match keep {
             Some(kind) => (held.kind, held.returning_to) = (held.kind.min(kind), None),
@@ -648,6 +656,7 @@ impl Leases {
             held.extend(shard.iter().map(|(ino, lease)| (*ino, lease.kind)));
             let writes =
                 shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.has_kernel_writes);
+
             let mut lost = self.lost();
             for (ino, lease) in writes {
                 // Data that is still buffered from an earlier session keeps the version recorded then.
@@ -657,6 +666,7 @@ impl Leases {
             drop(lost);
             shard.clear();
         }
+
         held
     }
 

@@ -10,6 +10,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     let (leases, clock) = leases();
     assert_eq!(leases.writing(INO, None, || ()), None);
     leases.granted(INO, Kind::Read, 1, SEEN);
+
     let term = leases.term(INO).expect("held");
     assert_eq!(leases.writing(INO, None, || ()), None);
     leases.granted(INO, Kind::Write, 2, SEEN);
@@ -19,6 +20,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     assert_eq!(leases.recalled(INO, 2, Some(Kind::Read)), Ok(Kind::Write));
     assert_eq!(leases.writing(INO, None, || ()), None);
     assert!(leases.is_current(INO, term));
+
     // A stricter recall arrives before the first one is completed.
     assert_eq!(leases.recalled(INO, 2, Some(Kind::Read)), Err(None));
     assert_eq!(leases.recalled(INO, 2, None), Ok(Kind::Write));
@@ -26,6 +28,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     assert_eq!(leases.left_behind(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(None));
     assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(2)));
     assert_eq!((leases.left_behind(INO, leases.tenure(INO), None, || true), leases.count()), (Ok(None), 0));
+
     leases.granted(INO, Kind::Read, 5, SEEN);
     assert_eq!(leases.recalled(INO, 5, None), Ok(Kind::Read));
     leases.forget(INO);
@@ -35,6 +38,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
         Ok(Some(5)),
         "the master waits for it"
     );
+
     leases.granted(INO, Kind::Read, 6, SEEN);
     leases.forget(INO);
     assert_eq!(leases.count(), 0);
@@ -45,14 +49,17 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
         (None, None),
         "nobody may know of it any more"
     );
+
     let tenure = leases.tenure(INO).expect("held");
     leases.seen(INO, tenure, 9);
     assert_eq!(leases.end(), [(INO, Kind::Write)]);
     assert_eq!(leases.lost_at(INO), Some(9));
+
     leases.granted(INO, Kind::Write, 4, SEEN);
     leases.was_brought_to(INO, 12);
     leases.end();
     assert_eq!(leases.lost_at(INO), Some(12), "this client's own change");
+
     leases.granted(INO, Kind::Write, 5, SEEN);
     leases.seen(INO, leases.tenure(INO).expect("held"), 20);
     leases.end();
@@ -79,6 +86,7 @@ fn a_clean_write_lease_becomes_a_read_lease_and_goes_on() {
     leases.granted(INO, Kind::Write, 1, SEEN);
     let term = leases.term(INO).expect("held");
     assert_eq!(leases.write_no_more(INO, || false), None);
+
     leases.reserve(INO);
     assert_eq!(leases.write_no_more(INO, || true), None, "somebody is about to write");
     leases.used(INO);
@@ -92,6 +100,7 @@ fn a_clean_write_lease_becomes_a_read_lease_and_goes_on() {
         "the master's question was on its way"
     );
     assert_eq!(leases.left_behind(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(Some(1)));
+
     leases.granted(INO, Kind::Write, 2, SEEN);
     assert_eq!(leases.recalled(INO, 2, None), Ok(Kind::Write));
     assert_eq!(leases.write_no_more(INO, || true), None, "it is being given up");
@@ -105,6 +114,7 @@ fn a_new_inode_is_unshared_until_another_client_accesses_it() {
     leases.forget(INO);
     leases.born(INO, 1);
     assert!(leases.is_ours_alone(INO));
+
     leases.reserve(INO);
     assert_eq!(leases.recalled(INO, 0, Some(Kind::Read)), Ok(Kind::Write));
     assert!(!leases.is_ours_alone(INO), "somebody waits for it");
@@ -112,11 +122,13 @@ fn a_new_inode_is_unshared_until_another_client_accesses_it() {
     leases.confirmed(clock.boot(), Duration::from_secs(20));
     leases.born(INO, 1);
     assert!(leases.write_no_more(INO, || true).is_some());
+
     leases.granted(INO, Kind::Write, 2, SEEN);
     assert!(!leases.is_ours_alone(INO), "others could look at it without asking");
     leases.forget(INO);
     leases.born(INO, 1);
     assert!(leases.is_ours_alone(INO));
+
     clock.pass(Duration::from_secs(18));
     assert!(!leases.is_ours_alone(INO), "the master may have given it to others");
 }
@@ -128,10 +140,12 @@ async fn a_lease_that_was_waited_for_is_used_before_it_is_given_up() {
     leases.reserve(INO);
     assert_eq!(leases.recalled(INO, 1, None), Ok(Kind::Write));
     assert_eq!(leases.recalled(INO, 1, Some(Kind::Read)), Err(None));
+
     let (held, written) = tokio::join!(leases.depart(INO), async { leases.writing(INO, None, || 7) });
     assert_eq!((held, written), (Some(Kind::Write), Some(7)));
     assert_eq!(leases.writing(INO, None, || ()), None);
     assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
+
     // No caller uses the lease.
     leases.granted(INO, Kind::Write, 2, SEEN);
     leases.reserve(INO);
@@ -145,6 +159,7 @@ fn what_is_held_is_asserted_and_the_least_used_is_given_back() {
     let clock = leases().1;
     let leases = Leases::new(Arc::clone(&clock) as Arc<dyn Clock>, 2 * SHARDS);
     leases.confirmed(clock.boot(), Duration::from_secs(20));
+
     let ino = |n: usize| InodeNo((n * SHARDS) as u64);
     assert_eq!(
         (leases.granted(ino(1), Kind::Read, 1, SEEN), leases.granted(ino(2), Kind::Write, 1, SEEN)),
@@ -154,6 +169,7 @@ fn what_is_held_is_asserted_and_the_least_used_is_given_back() {
     assert_eq!(leases.granted(ino(3), Kind::Read, 1, SEEN), Some((ino(2), Kind::Write)));
     assert_eq!(leases.kind(ino(2)), None);
     assert_eq!(leases.left_behind(ino(2), leases.tenure(ino(2)), None, || true), Ok(Some(1)));
+
     let mut asserted = leases.assert(SEEN);
     asserted.read.sort_unstable();
     assert_eq!(asserted, Asserted { read: vec![ino(1).get(), ino(3).get()], write: Vec::new() });

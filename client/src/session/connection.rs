@@ -98,6 +98,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             _ = closed.wait_for(|closed| *closed) => return shared.finish(),
             _ = suspended.wait_for(|suspended| !suspended) => {}
         }
+
         let (address, pause) = route.next(shared.env.random());
         let attempt = async {
             let dialled = match timeout(pause, slow_dials.connected()).await {
@@ -113,12 +114,14 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 Err(ended) => ended,
             }
         };
+
         let (address, end) = tokio::select! {
             biased;
             _ = closed.wait_for(|closed| *closed) => return shared.finish(),
             _ = suspended.changed() => continue,
             end = attempt => end,
         };
+
         match end {
             End::Closed => return shared.finish(),
             End::Failed(cause) => {
@@ -135,6 +138,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 route.refused(&address, error, leader);
             }
         }
+
         shared.disconnected(route.causes());
         if let Some(error) = route.hopeless() {
             // Before the first session, the caller of `connect` reports the error.
@@ -213,6 +217,7 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         let first = stream.message().await?;
         Ok::<_, tonic::Status>((stream, first))
     };
+
     let (stream, first) = match timeout(WELCOME, opening).await {
         Ok(Ok((stream, Some(first)))) => (stream, first),
         Ok(Ok((_, None))) => return End::Failed("closed the stream without a response".to_owned()),
@@ -226,6 +231,7 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         }
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
+
     if let Err(cause) = shared.of_this_history(&first) {
         // Everything that this master says is stale, including that the session is unknown. Log that once,
         // not every second.
@@ -234,14 +240,17 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         }
         return End::Failed(cause);
     }
+
     if first.welcome.is_some() {
         route.learn(&first.masters);
     } else {
         route.merge_masters(&first.masters);
     }
+
     if let Err(end) = accept(shared, address, first) {
         return end;
     }
+
     let began = Instant::now();
     tracing::info!(%address, "connected to the leading master");
     let end = serve(shared, stream, route).await;
@@ -258,6 +267,7 @@ fn accept(shared: &Arc<Shared>, address: &str, first: MasterFrame) -> Result<(),
     let Some(welcome) = &first.welcome else {
         return Err(End::Failed("sent neither a welcome nor a refusal".to_owned()));
     };
+
     if !Versions::SUPPORTED.contains(welcome.version) {
         let text = format!(
             "the master speaks protocol version {}, this client {}",
@@ -266,6 +276,7 @@ fn accept(shared: &Arc<Shared>, address: &str, first: MasterFrame) -> Result<(),
         );
         return Err(End::Refused { error: FsError::new(ErrorCode::ErrorVersion, text), leader: None });
     }
+
     shared.take_welcome(address, welcome).map_err(|error| End::Refused { error, leader: None })?;
     shared.adopt_history(&first);
     shared.received(first);
@@ -287,6 +298,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     let mut last_request_at = last_frame_at;
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut silent_ticks = 0;
     let lost = |cause: String| End::Failed(cause);
     loop {
@@ -351,10 +363,12 @@ impl futures::Stream for Outbound {
         if let Some(hello) = self.hello.take() {
             return Poll::Ready(Some(hello));
         }
+
         let mut state = self.shared.state();
         if state.connection.stream != self.stream || state.lifecycle.goodbye_sent() {
             return Poll::Ready(None);
         }
+
         // The connection also polls whenever it has capacity. That must not end the current batch.
         let waits = state.connection.gathers && !state.connection.hurries;
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };

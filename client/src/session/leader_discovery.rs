@@ -182,6 +182,7 @@ impl LeaderDiscovery {
         if tried.len() < self.masters.len() || tried.iter().any(open) || !tried.iter().any(refused) {
             return None;
         }
+
         self.tried.iter().find_map(|(address, tried)| match tried {
             Tried::Refused(error) if error.message.is_empty() => Some(error.clone().during(address)),
             Tried::Refused(error) => Some(FsError::new(error.code, format!("{address}: {}", error.message))),
@@ -224,11 +225,13 @@ mod tests {
             pauses.push(pause.as_millis());
             route.failed(&address, "Connection refused".into());
         }
+
         assert_eq!(pauses, [0, 50, 100, 200, 400, 800, 1000, 1000]);
         assert_eq!(
             route.causes(),
             "a:1: Connection refused; b:1: Connection refused; c:1: Connection refused"
         );
+
         route.lost(false);
         assert_eq!(route.next(64).1, Duration::ZERO);
     }
@@ -275,11 +278,13 @@ mod tests {
         let mut route = route();
         route.merge_masters(&list(&["d:1", "a:1"]));
         assert_eq!(route.masters, list(&["a:1", "b:1", "c:1", "d:1"]));
+
         route.learn(&list(&["d:1", "e:1"]));
         assert_eq!(route.masters, list(&["d:1", "e:1", "a:1", "b:1", "c:1"]));
         route.learn(&list(&["e:1", "c:1"]));
         route.learn(&[]);
         assert_eq!(route.masters, list(&["e:1", "c:1", "a:1", "b:1"]));
+
         let many: Vec<String> = (0..100).map(|n| format!("m{n}:1")).collect();
         route.merge_masters(&many);
         assert_eq!(route.masters.len(), limits::MASTER_ADDRESSES_MAX);
@@ -295,10 +300,12 @@ mod tests {
         let mut first = route();
         first.refused("a:1", version(), None);
         assert!(first.hopeless().is_none(), "the others were not asked yet");
+
         first.failed("b:1", "Connection refused".into());
         first.failed("c:1", "Connection refused".into());
         let error = first.hopeless().expect("hopeless");
         assert_eq!(error.to_string(), "a:1: protocol 1, this cluster speaks 2 (version)");
+
         first.refused("c:1", not_leader(), None);
         assert!(first.hopeless().is_none());
         let mut later = route();
@@ -307,6 +314,7 @@ mod tests {
         later.failed("b:1", "Connection refused".into());
         later.refused("c:1", version(), None);
         assert!(later.hopeless().is_none(), "a master that is down may be the old one");
+
         later.refused("b:1", version(), None);
         assert!(later.hopeless().is_some());
     }

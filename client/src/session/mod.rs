@@ -72,17 +72,20 @@ impl Session {
         if config.masters.is_empty() {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "no masters are configured"));
         }
+
         let (wanted, wants) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(env, config, wanted));
         let session = Self::start(&shared);
         let mut connected = shared.session.subscribe();
         let mut finished = shared.finished.subscribe();
+
         let waiting = async {
             tokio::select! {
                 _ = connected.wait_for(|session| session.get() != 0) => Ok(()),
                 _ = finished.wait_for(|finished| *finished) => Err(()),
             }
         };
+
         match timeout(config.connect_timeout, waiting).await {
             Ok(Ok(())) => Ok((session, wants)),
             Ok(Err(())) => Err(shared.gone()),
@@ -303,6 +306,7 @@ impl Session {
                 Err(TryAcquireError::NoPermits) => {}
             }
         }
+
         // The inode may not be created until the master is back, and the window may be full until then. The
         // caller does not wait for that.
         let shared = Arc::clone(&self.shared);
@@ -314,6 +318,7 @@ impl Session {
             } else {
                 shared.catch_up(|state| state.before(&op), None).await
             };
+
             let sent = match caught_up {
                 Ok(()) => shared.send_later(&cred, op).await,
                 Err(error) => Err(error),
@@ -322,6 +327,7 @@ impl Session {
                 tracing::debug!(%error, "the session ended before a release was sent");
             }
         });
+
         Ok(())
     }
 
@@ -371,6 +377,7 @@ impl Session {
                 Err(commit)
             }
         };
+
         let answer = match ordered {
             Ok((answer, outcome)) => {
                 shared.settle(outcome);
@@ -418,6 +425,7 @@ impl Session {
         if crowd == Barrier::Nothing {
             return Ok(());
         }
+
         self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
         if takes_away {
             self.shared.state().async_meta.tracker.deferred_errors.since(error_count)
@@ -558,6 +566,7 @@ impl Session {
             _ => None,
         };
         let deadline = shared.deadline();
+
         if classify::gives_up_locks(&op) {
             // Nothing else releases the lock, and requests that wait for it may fill the window. The request
             // therefore bypasses the window and is sent eventually, whatever result the program gets.
@@ -566,9 +575,11 @@ impl Session {
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
+
         if waits.is_some() && shared.state().would_overtake_release(&op) {
             shared.until(|state| !state.would_overtake_release(&op), deadline).await?;
         }
+
         let error_count = shared.state().async_meta.tracker.deferred_errors.count();
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {
@@ -581,6 +592,7 @@ impl Session {
                 state.async_meta.tracker.deferred_errors.since(error_count)?;
             }
         }
+
         // Urgent requests have reserved slots, whatever programs are waiting for.
         let reserved = if classify::is_urgent(&op) {
             Some(shared.place(&shared.reserve, deadline).await?)
@@ -588,10 +600,12 @@ impl Session {
             shared.place(&shared.window, deadline).await?.forget();
             None
         };
+
         if waits == Some(true) && shared.window.available_permits() < limits::SESSION_WINDOW_FREE {
             classify::take_out_wait(&mut op);
             waits = Some(false);
         }
+
         let (reply, answer) = oneshot::channel();
         // A blocking lock request has no deadline. Dropping the future cancels it.
         let deadline = deadline.filter(|_| waits != Some(true));

@@ -94,6 +94,7 @@ impl ReclaimSet {
             before.extend(others);
             before.extend(under.iter().flat_map(|old| parts_outside(old, lock)));
         }
+
         let ranges = self.locks.entry((lock.ino, lock.owner)).or_default();
         let mut remaining = Vec::with_capacity(ranges.len() + 2);
         for range in ranges.drain(..) {
@@ -108,10 +109,12 @@ impl ReclaimSet {
                 remaining.push(Range { start: lock.end + 1, ..range });
             }
         }
+
         if lock.r#type != Type::Unlock as i32 {
             remaining.push(Range { start: lock.start, end: lock.end, kind: lock.r#type, pid: lock.pid });
         }
         remaining.sort_unstable_by_key(|range| range.start);
+
         if remaining.is_empty() {
             self.locks.remove(&(lock.ino, lock.owner));
         } else {
@@ -159,6 +162,7 @@ impl ReclaimSet {
         if lock.r#type == Type::Unlock as i32 {
             return None;
         }
+
         let write = Type::Write as i32;
         let others = self.on_file(lock.ino).filter(|(owner, _)| *owner != lock.owner);
         let in_the_way = others.map(|(_, range)| range).filter(|range| {
@@ -166,6 +170,7 @@ impl ReclaimSet {
                 && range.end >= lock.start
                 && (range.kind == write || lock.r#type == write)
         });
+
         in_the_way.min_by_key(|range| range.start).map(|range| LockState {
             held: true,
             start: range.start,
@@ -232,6 +237,7 @@ impl ReclaimSet {
             steps.push(Lock { start, end, r#type: kind, pid, wait: false, ..*lock });
         };
         let mut at = Some(lock.start);
+
         for range in self.locks.get(&(lock.ino, lock.owner)).into_iter().flatten() {
             let Some(from) = at else { break };
             if range.end < from || range.start > lock.end {
@@ -243,6 +249,7 @@ impl ReclaimSet {
             step(range.start.max(from), range.end.min(lock.end), range.kind, range.pid);
             at = range.end.checked_add(1);
         }
+
         if let Some(from) = at.filter(|from| *from <= lock.end) {
             step(from, lock.end, Type::Unlock as i32, lock.pid);
         }

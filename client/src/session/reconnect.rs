@@ -58,12 +58,14 @@ impl SessionState {
             })
             .map(|(seq, _)| *seq)
             .collect();
+
         let mut outcome = Outcome::default();
         let leads = |seq: &&u64| self.requests.pending.get(seq).is_some_and(|pending| pending.leads);
         if let Some(first) = late.iter().find(leads) {
             // The outcome of this commit will never be known.
             self.come_back(*first + 1);
         }
+
         let mut callers = Vec::new();
         for seq in late {
             let Some(pending) = self.requests.pending.get_mut(&seq) else { continue };
@@ -86,6 +88,7 @@ impl SessionState {
                 callers.extend(self.give_up(seq, &mut outcome.freed).and_then(|late| late.reply));
             }
         }
+
         if self.connection.welcomed {
             // Queued requests wait for other files' data, which has its own deadline. Their time-out starts
             // when they are sent.
@@ -93,6 +96,7 @@ impl SessionState {
                 *deadline = silence.map_or(*deadline, |bound| now + bound);
             }
         }
+
         let given_up =
             self.async_meta.queue.take(|pending| pending.deadline.is_some_and(|deadline| deadline <= now));
         if given_up.iter().any(|pending| pending.leads) {
@@ -100,6 +104,7 @@ impl SessionState {
         }
         callers.extend(given_up.into_iter().filter_map(|late| late.reply));
         self.go_on(&mut outcome);
+
         for reply in callers {
             let what = if self.connection.welcomed {
                 "connected, but no answer came"
@@ -120,15 +125,19 @@ impl SessionState {
         self.connection.under_way = 0;
         self.keep_alive.hello_at = now;
         self.keep_alive.alive_at.clear();
+
         for open in self.handles.delegated_opens.take(Opens::All) {
             (0..open.count).for_each(|_| self.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));
         }
+
         // Returned leases are not reclaimed.
         self.leasing.returned.clear();
         self.leasing.getattr_replies.clear();
+
         // The hello lists all locks.
         self.handles.delegated_locks.news.clear();
         self.handles.reclaim.forget_unwanted();
+
         let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
         let (locks, predecessor) = self.locks_for_hello();
         Hello {
@@ -161,6 +170,7 @@ impl SessionState {
         self.identity.chunk_size = welcome.chunk_size;
         self.keep_alive.ttl = Duration::from_millis(welcome.ttl_ms);
         self.leasing.leases.confirmed(self.keep_alive.hello_at, self.keep_alive.ttl);
+
         // The master dropped the lock waits of the lost stream, so cancelled requests and their cancellations
         // are finished.
         let over: Vec<u64> = self
@@ -170,6 +180,7 @@ impl SessionState {
             .filter(|(_, pending)| pending.cancelled || is_cancel(&pending.request))
             .map(|(seq, _)| *seq)
             .collect();
+
         for seq in over {
             self.remove(seq, freed);
         }
@@ -196,6 +207,7 @@ impl SessionState {
         self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
         self.doubt_locks(ended);
         self.commits_are_forgotten();
+
         let mut unknown = Vec::new();
         let mut unmade = Vec::new();
         for (seq, pending) in &mut self.requests.pending {
@@ -203,36 +215,43 @@ impl SessionState {
                 unmade.push(*seq);
                 continue;
             }
+
             // An asynchronous operation may use inode numbers of the old session, so it names that session,
             // sent or not.
             let is_acknowledged = pending.pending_op.is_some();
             if !is_acknowledged && (!pending.sent || harmless_twice(&pending.request)) {
                 continue;
             }
+
             if pending.request.earlier.len() < limits::EARLIER_SESSIONS_MAX {
                 pending.request.earlier.push(ended);
             } else {
                 unknown.push(*seq);
             }
         }
+
         for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.pending_op.is_some()) {
             // Certainly not applied. Keep the first sessions, because they reserved its inode numbers.
             pending.request.earlier.truncate(limits::EARLIER_SESSIONS_MAX - 1);
             pending.request.earlier.push(ended);
         }
+
         let mut outcome = Outcome::default();
         let ended = self.leasing.leases.end();
         outcome.recalls.extend(ended.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
+
         let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
         let mut unmade: Vec<PendingRequest> = unmade.collect();
         // Commits that were never sent refer to chunks that are now fenced.
         unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
+
         for mut pending in unmade {
             if let Some(reply) = pending.reply.take() {
                 let response = Response::nothing(ErrorCode::ErrorSessionExpired.into());
                 outcome.completions.push(Completion { reply, response, got: None });
             }
         }
+
         for seq in unknown {
             let Some(mut pending) = self.remove(seq, &mut outcome.freed) else { continue };
             let error = FsError::new(
@@ -244,6 +263,7 @@ impl SessionState {
                 outcome.completions.push(Completion { reply, response: Response::nothing(error), got: None });
             }
         }
+
         // The new session has not sent any of them.
         self.requests.pending.values_mut().for_each(|pending| pending.sent = false);
         outcome
@@ -255,6 +275,7 @@ impl SessionState {
         self.requests.unsent.clear();
         self.requests.deferred.clear();
         self.async_meta.replay = Replay::default();
+
         let mut outcome = Outcome::default();
         let held = self.async_meta.queue.take(|_| true);
         let pending = std::mem::take(&mut self.requests.pending).into_values().map(|pending| *pending);
@@ -268,6 +289,7 @@ impl SessionState {
                 });
             }
         }
+
         self.requests.locks_pending = 0;
         self.async_meta.tracker = OpTracker::default();
         outcome

@@ -154,6 +154,7 @@ impl PendingRequest {
         let counted = false;
         let birth = Barrier::Nothing;
         let awaits = None;
+
         let leads = false;
         Self {
             fence: fence_of(&request),
@@ -187,6 +188,7 @@ impl SessionState {
             self.end_lock_delegation(ino);
             self.requests.locks_pending += 1;
         }
+
         let since = Instant::now();
         let wants_names = parents_of(&op)
             .is_some_and(|dirs| !dirs.iter().any(|dir| self.leasing.is_contested(*dir, since)));
@@ -216,6 +218,7 @@ impl SessionState {
         if !self.connection.welcomed {
             return None;
         }
+
         let mut frame = ClientFrame::default();
         let mut bytes = 0;
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
@@ -227,6 +230,7 @@ impl SessionState {
             {
                 break;
             }
+
             if let Some(pending) = self.requests.pending.get_mut(&seq) {
                 pending.apply_fence();
                 let size = pending.request.encoded_len();
@@ -238,17 +242,21 @@ impl SessionState {
                 self.connection.under_way += 1;
                 frame.requests.push(pending.request.clone());
             }
+
             self.requests.unsent.pop_front();
         }
+
         if std::mem::take(&mut self.keep_alive.due) {
             self.keep_alive.last += 1;
             frame.keep_alive = self.keep_alive.last;
             self.keep_alive.alive_at.push_back((self.keep_alive.last, now));
         }
+
         // A lease is returned only after the answers to the operations that rely on it.
         let tracker = &self.async_meta.tracker;
         let settled = |returned: &mut LeaseReturn| returned.flushing || tracker.may_return(returned.ino);
         frame.returned.extend(self.leasing.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
+
         if self.requests.unsent.is_empty()
             && self.async_meta.queue.is_empty()
             && self.async_meta.replay.is_over()
@@ -257,6 +265,7 @@ impl SessionState {
             self.lifecycle.goodbye = Some(true);
             frame.goodbye = Some(Goodbye {});
         }
+
         frame.told = std::mem::take(&mut self.leasing.getattr_replies);
         frame.locks = std::mem::take(&mut self.handles.delegated_locks.news);
         let empty = frame.requests.is_empty()
@@ -266,6 +275,7 @@ impl SessionState {
         if empty && frame.keep_alive == 0 && frame.goodbye.is_none() {
             return None;
         }
+
         frame.lowest_unanswered = self.lowest_unanswered();
         Some(frame)
     }
@@ -286,6 +296,7 @@ impl SessionState {
         let now = Instant::now();
         self.connection.under_way = self.connection.under_way.saturating_sub(frame.replies.len());
         self.async_meta.tracker.frame_received(now);
+
         for reply in &frame.replies {
             if reply.grant != 0 {
                 let read = &reply.read_leases;
@@ -298,6 +309,7 @@ impl SessionState {
                     "a response granted leases"
                 );
             }
+
             for (kind, inos) in [(Kind::Read, &reply.read_leases), (Kind::Write, &reply.write_leases)] {
                 let since = Seen { stream: self.connection.stream, clock: reply.seen };
                 let surplus = inos
@@ -305,6 +317,7 @@ impl SessionState {
                     .filter_map(|ino| self.leasing.leases.granted(InodeNo(*ino), kind, reply.grant, since));
                 outcome.recalls.extend(surplus.map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
             }
+
             // Writes under this lease are based on this version.
             if let Some(attr) = attr_in(reply).filter(|attr| reply.write_leases.contains(&attr.ino))
                 && let Some(term) = self.leasing.leases.tenure(InodeNo(attr.ino))
@@ -312,11 +325,13 @@ impl SessionState {
                 self.leasing.leases.seen(InodeNo(attr.ino), term, attr.version);
             }
         }
+
         self.answered(frame.replies, &mut outcome);
         for recall in frame.recalls {
             let ino = InodeNo(recall.ino);
             let keep = Kind::from_proto(recall.keep());
             tracing::trace!(%ino, grant = recall.grant, ?keep, "a lease is recalled");
+
             if defect::has(Defect::LateInvalidation) {
                 self.leasing.returned.push(LeaseReturn {
                     ino: recall.ino,
@@ -327,6 +342,7 @@ impl SessionState {
                 outcome.recalls.push(self.leasing.recall_of(ino, Kind::Read, keep));
                 continue;
             }
+
             match self.leasing.leases.recalled(ino, recall.grant, keep) {
                 Ok(held) => {
                     if held == Kind::Write {
@@ -345,6 +361,7 @@ impl SessionState {
                 Err(None) => {}
             }
         }
+
         if frame.keep_alive != 0 {
             self.locks_are_wanted(&frame.wanted_locks);
         }
@@ -352,9 +369,11 @@ impl SessionState {
             self.leasing.leases.revoke(InodeNo(ino));
             self.async_meta.tracker.revoke(ino);
         }
+
         let shed = self.leasing.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
         outcome.recalls.extend(shed.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
         outcome.getattr_callbacks.extend(frame.asks);
+
         while let Some((number, sent)) = self.keep_alive.alive_at.front().copied()
             && number <= frame.keep_alive
         {
@@ -405,6 +424,7 @@ impl SessionState {
                 Some(Answer { body: Some(body) }) => Ok(body),
                 _ => Err(FsError::new(ErrorCode::ErrorIo, "the master's answer is empty")),
             };
+
             match result.as_ref().err().map(|error| error.code) {
                 // Not file system errors: the master did not apply the request.
                 Some(ErrorCode::ErrorNotLeader | ErrorCode::ErrorSessionExpired) => {
@@ -430,6 +450,7 @@ impl SessionState {
                 }
                 _ => {}
             }
+
             // An unknown request was already answered, or has timed out.
             if let Some(pending) = self.remove(reply.seq, &mut outcome.freed) {
                 if let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })) =
@@ -444,6 +465,7 @@ impl SessionState {
                         leased.attr.is_some_and(|attr| attr.kind() == v1::Kind::Dir),
                     );
                 }
+
                 let seen =
                     (reply.seen > 0).then_some(Seen { stream: self.connection.stream, clock: reply.seen });
                 if pending.leads && result.is_err() {
@@ -452,6 +474,7 @@ impl SessionState {
                 self.complete(pending, Response { result, seen, answered: true }, outcome);
             }
         }
+
         self.go_on(outcome);
     }
 
@@ -472,6 +495,7 @@ impl SessionState {
             // The request directly followed the failed create of its inode.
             error.clone_from(cause);
         }
+
         let result = &response.result;
         match result {
             Err(error) => self.async_meta.undo(&pending.request, error, outcome),
@@ -484,12 +508,14 @@ impl SessionState {
                 }
             }
         }
+
         if let (Err(_), Some(_), Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }))) =
             (result, pending.place, &pending.request.op)
             && open.write
         {
             self.handles.refused_opens.open(open.ino, &Cred::default());
         }
+
         let abandoned = pending.cancelled || pending.reply.as_ref().is_some_and(Answered::is_closed);
         let lock = lock_in(&pending.request).copied();
         let wanted = |lock: &v1::Lock| lock.r#type() != v1::lock::Type::Unlock;
@@ -498,6 +524,7 @@ impl SessionState {
             self.take_back_lock(lock);
             return;
         }
+
         let given = lock.filter(|lock| result.is_ok() && wanted(lock));
         let before = given.map(|lock| (lock, self.handles.reclaim.restore(&lock)));
         let opened = self.note(&pending.request, result);
@@ -507,6 +534,7 @@ impl SessionState {
         if let Some(ino) = opened.filter(|_| abandoned) {
             self.submit_hold(hold::Op::Close(v1::Close { ino }));
         }
+
         if let Some(reply) = pending.reply.take() {
             let seq = pending.request.seq;
             let got = before.map(|(lock, before)| {
@@ -598,6 +626,7 @@ impl SessionState {
             },
             _ => {}
         }
+
         None
     }
 

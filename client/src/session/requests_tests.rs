@@ -67,12 +67,15 @@ fn what_waits_goes_in_one_frame_and_again_in_order_after_a_reconnect() {
     assert_eq!(sent(&mut state), [first, second, third]);
     assert!(sent(&mut state).is_empty());
     assert_eq!(done(answered(&mut state, vec![reply(first, Body::Empty(v1::Empty {}))])), 1);
+
     state.hello("n", "h", NOW);
     assert!(state.frame(NOW).is_none(), "nothing is sent before the welcome");
     state.welcome(&welcome(3), &mut 0);
+
     let frame = state.frame(NOW).expect("the unanswered");
     assert_eq!(frame.requests.iter().map(|r| r.seq).collect::<Vec<_>>(), [second, third]);
     assert_eq!(frame.lowest_unanswered, third, "a query keeps no answers alive");
+
     // Answered twice: once by the old stream's leader, once by the new one's.
     let twice = vec![reply(third, Body::Empty(v1::Empty {})), reply(third, Body::Empty(v1::Empty {}))];
     assert_eq!(done(answered(&mut state, twice)), 1);
@@ -87,12 +90,14 @@ fn a_frame_is_bounded_in_number_and_bytes() {
     }
     assert_eq!(sent(&mut state).len(), limits::FRAME_REQUESTS_MAX);
     assert_eq!(sent(&mut state).len(), 1);
+
     let value = bytes::Bytes::from(vec![0; limits::FRAME_BYTES_MAX]);
     for _ in 0..2 {
         let change = v1::SetXattr { value: value.clone(), ..v1::SetXattr::default() };
         let op = request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::SetXattr(change)) });
         state.submit(&Cred::default(), op, None, None, true);
     }
+
     assert_eq!(sent(&mut state).len(), 1);
     assert_eq!(sent(&mut state).len(), 1);
 }
@@ -121,6 +126,7 @@ fn the_hello_asserts_opens_and_locks_again() {
     let create = request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Create(create)) });
     let (create, _b) = submit(&mut state, create);
     let (locked, _c) = submit(&mut state, hold(hold::Op::Lock(lock(2))));
+
     assert!(state.may_have_locks(1, 2) && !state.may_have_locks(1, 3));
     sent(&mut state);
     let made = v1::Entry {
@@ -128,6 +134,7 @@ fn the_hello_asserts_opens_and_locks_again() {
         created: true,
         ..v1::Entry::default()
     };
+
     done(answered(
         &mut state,
         vec![
@@ -136,6 +143,7 @@ fn the_hello_asserts_opens_and_locks_again() {
             reply(locked, Body::Empty(v1::Empty {})),
         ],
     ));
+
     let hello = state.hello("n", "h", NOW);
     assert_eq!((hello.session, hello.nonce, hello.cluster_id.as_str()), (3, 7, "c"));
     assert_eq!(hello.opens.iter().map(|open| open.ino).collect::<Vec<_>>(), [5, 6]);
@@ -150,40 +158,49 @@ fn requests_that_an_expired_session_did_not_answer_are_resent_in_later_sessions(
         let commit = v1::Commit { slices, set: Some(v1::SetAttr::default()), ..v1::Commit::default() };
         request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(commit)) })
     };
+
     // The chunk fences a commit with data. One without data could overwrite attributes that other clients
     // have set since.
     let (with_bytes, _b) = submit(&mut state, commit(vec![v1::CommitSlice::default()]));
     let (without, mut e) = submit(&mut state, commit(vec![]));
     let (asked, _c) = submit(&mut state, query());
     assert_eq!(sent(&mut state), [change, with_bytes, without, asked]);
+
     let (unsent, _d) = submit(&mut state, mutation());
     let (unsent_without, mut f) = submit(&mut state, commit(vec![]));
     assert!(unsent < unsent_without);
+
     let mut before = Vec::new();
     for number in 0..limits::EARLIER_SESSIONS_MAX as u64 {
         before.push(EarlierSession { session: 3 + number, nonce: 7 + number });
         assert_eq!(done(state.expired(8 + number)), if number == 0 { 2 } else { 0 });
         let hello = state.hello("n", "h", NOW);
         assert_eq!((hello.session, hello.nonce), (0, 8 + number));
+
         state.welcome(&welcome(4 + number), &mut 0);
         let frame = state.frame(NOW).expect("all of them");
         let again: Vec<_> =
             frame.requests.iter().map(|request| (request.seq, &request.earlier[..])).collect();
+
         // The last one was first sent after the first session had ended.
         let later = &before[1..];
         assert_eq!(again, [(change, &before[..]), (with_bytes, &before[..]), (asked, &[]), (unsent, later)]);
     }
+
     for answer in [&mut e, &mut f] {
         let error = answer.try_recv().expect("answered").result.expect_err("not made");
         assert_eq!(error.code, ErrorCode::ErrorSessionExpired);
     }
+
     // The master may not have ended the old session yet.
     assert_eq!(done(answered(&mut state, vec![failure(change, ErrorCode::ErrorUnavailable)])), 0);
     state.retry_deferred();
     assert_eq!(state.frame(NOW).expect("again").requests[0].earlier, before);
+
     // The number of earlier sessions is bounded.
     let outcome = state.expired(99);
     assert_eq!((outcome.freed, done(outcome)), (2, 2));
+
     let error = a.try_recv().expect("answered").result.expect_err("failed");
     assert_eq!(error.code, ErrorCode::ErrorIo);
 }
@@ -195,26 +212,32 @@ fn an_abandoned_lock_request_is_cancelled_and_released_if_it_was_granted() {
     assert_eq!(sent(&mut state), [waiting]);
     drop(a);
     state.cancel(waiting, &mut 0);
+
     let frame = state.frame(NOW).expect("the cancelling");
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::CancelLock(CancelLock { seq: waiting }))));
     done(answered(&mut state, vec![reply(waiting, Body::Empty(v1::Empty {}))]));
+
     let frame = state.frame(NOW).expect("the way back");
     let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(step)) })) = &frame.requests[0].op else {
         panic!("{frame:?}")
     };
+
     assert_eq!((step.start, step.end, step.r#type), (0, 9, v1::lock::Type::Unlock as i32));
     // One that was never sent is simply gone, and after a reconnect nothing of either is left.
     let (unsent, _b) = submit(&mut state, hold(hold::Op::Lock(lock(3))));
     let mut freed = 0;
     state.cancel(unsent, &mut freed);
     assert_eq!(freed, 1);
+
     let (waiting, _c) = submit(&mut state, hold(hold::Op::Lock(lock(4))));
     sent(&mut state);
     state.cancel(waiting, &mut 0);
     state.hello("n", "h", NOW);
+
     let mut freed = 0;
     state.welcome(&welcome(3), &mut freed);
     assert_eq!(freed, 1);
+
     let left = state.frame(NOW).expect("the way back of the first");
     assert_eq!(left.requests.len(), 1);
 }
@@ -226,6 +249,7 @@ fn an_abandoned_lock_is_released_once_its_owners_later_locks_are_known() {
         let steps = frame.requests.iter().filter_map(lock_in);
         steps.map(|step| (step.start, step.end, step.r#type())).collect::<Vec<_>>()
     };
+
     let unlock = v1::lock::Type::Unlock;
     let write = v1::lock::Type::Write;
     for (from, granted, at_once, expected) in [
@@ -238,12 +262,15 @@ fn an_abandoned_lock_is_released_once_its_owners_later_locks_are_known() {
         let (first, answer) = submit(&mut state, hold(hold::Op::Lock(lock(2))));
         sent(&mut state);
         drop(answer);
+
         let later = v1::Lock { start: from, r#type: write.into(), ..lock(2) };
         let (second, _answer) = submit(&mut state, hold(hold::Op::Lock(later)));
         sent(&mut state);
+
         let given = |seq| reply(seq, Body::Empty(v1::Empty {}));
         answered(&mut state, vec![given(first)]);
         assert_eq!(steps(&mut state), at_once);
+
         let answer = if granted { given(second) } else { failure(second, ErrorCode::ErrorWouldBlock) };
         answered(&mut state, vec![answer]);
         assert_eq!(steps(&mut state), expected, "from {from}, granted: {granted}");
@@ -301,10 +328,12 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
         sent(&mut state);
         done(answered(&mut state, vec![reply(locked, Body::Empty(v1::Empty {}))]));
         state.connection.disconnected("a:1: Connection refused".into());
+
         let seq = too_late(&mut state, hold(op));
         assert_eq!(state.hello("n", "h", NOW).locks.len(), 1, "the master has not heard of it");
         state.welcome(&welcome(3), &mut 0);
         assert_eq!(sent(&mut state), [seq]);
+
         done(answered(&mut state, vec![reply(seq, Body::Empty(v1::Empty {}))]));
         assert!(!state.handles.has_locks_on(1));
     }
@@ -316,6 +345,7 @@ fn an_abandoned_lock_request_leaves_the_earlier_and_later_locks_of_its_owner() {
     let write = v1::lock::Type::Write;
     let unlock = v1::lock::Type::Unlock;
     let of = |end: u64, kind: v1::lock::Type| v1::Lock { end, r#type: kind.into(), wait: false, ..lock(2) };
+
     // The owner takes no other lock meanwhile, or takes one.
     for (since, expected) in
         [(None, vec![of(4, read), v1::Lock { start: 5, ..of(9, unlock) }]), (Some(of(9, write)), vec![])]
@@ -327,11 +357,13 @@ fn an_abandoned_lock_request_leaves_the_earlier_and_later_locks_of_its_owner() {
             done(answered(state, vec![reply(seq, Body::Lock(v1::LockState::default()))]));
             (seq, answer)
         };
+
         let (first, _first) = take(&mut state, of(4, read));
         state.handles.reclaim.taken(first);
         let (upgrade, _answer) = take(&mut state, lock(2));
         let _since = since.map(|since| take(&mut state, since));
         assert!(state.was_not_taken(upgrade) && !state.was_not_taken(upgrade));
+
         let frame = state.frame(NOW).unwrap_or_default();
         let steps = frame.requests.iter().filter_map(lock_in).copied().collect::<Vec<_>>();
         assert_eq!(steps, expected);
@@ -344,13 +376,16 @@ async fn a_request_that_times_out_reports_the_cause() {
     let deadline = Instant::now() + std::time::Duration::from_secs(1);
     let (reply, mut receiver) = oneshot::channel();
     state.submit(&Cred::default(), mutation(), Some(reply), Some(deadline), true);
+
     let (_, mut patient) = submit(&mut state, mutation());
     state.hello("n", "h", NOW);
     state.connection.cause = "a:1: Connection refused".into();
     assert_eq!(done(state.overdue(Instant::now(), None, String::new)), 0);
+
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     let outcome = state.overdue(Instant::now(), None, || "no answer within 1s".into());
     assert_eq!((outcome.freed, done(outcome)), (1, 1));
+
     let error = receiver.try_recv().expect("answered").result.expect_err("failed");
     assert_eq!(error.to_string(), "no answer within 1s: a:1: Connection refused (timed out)");
     assert!(patient.try_recv().is_err());
@@ -380,16 +415,19 @@ async fn a_blocking_lock_request_waits_as_long_as_masters_respond() {
     let late = |state: &mut SessionState, silence| done(state.overdue(Instant::now(), silence, String::new));
     tokio::time::advance(100 * second).await;
     assert_eq!(late(&mut state, Some(second)), 0, "the masters are there");
+
     state.connection.disconnected("a:1: Connection refused".into());
     state.hello("n", "h", NOW);
     assert_eq!(late(&mut state, Some(second)), 0);
     tokio::time::advance(second).await;
     assert_eq!(late(&mut state, None), 0, "for ever");
+
     let (_, mut later) = submit(&mut state, hold(hold::Op::Lock(lock(5))));
     assert_eq!(late(&mut state, Some(second)), 1);
     let error = patient.try_recv().expect("answered").result.expect_err("failed");
     assert_eq!(error.code, ErrorCode::ErrorTimedOut);
     assert!(later.try_recv().is_err(), "it has only begun");
+
     tokio::time::advance(second).await;
     state.connection.disconnected("a:1: Connection refused".into());
     assert_eq!(late(&mut state, Some(second)), 1, "further attempts that fail change nothing");
@@ -421,6 +459,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     let mut state = connected();
     let (seq, mut receiver) = submit(&mut state, query());
     sent(&mut state);
+
     let granted = Reply { grant: 4, read_leases: vec![5, 6], ..reply(seq, Body::Empty(v1::Empty {})) };
     let recall = v1::Recall { ino: 5, grant: 4, ..v1::Recall::default() };
     let unknown = v1::Recall { ino: 9, grant: 3, ..v1::Recall::default() };
@@ -429,6 +468,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
         recalls: vec![recall, recall, unknown],
         ..MasterFrame::default()
     });
+
     let term = state.leasing.leases.tenure(InodeNo(5));
     assert!(term.is_some());
     assert_eq!(outcome.recalls, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
@@ -438,10 +478,12 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
         (state.leasing.leases.kind(InodeNo(5)), state.leasing.leases.kind(InodeNo(6))),
         (None, Some(Kind::Read))
     );
+
     let returned = |ino, grant| LeaseReturn { ino, grant, ..LeaseReturn::default() };
     assert_eq!(state.frame(NOW).expect("not held").returned, [returned(9, 3)]);
     assert_eq!(state.give_back(InodeNo(5), term, None, || true), Ok(()));
     assert_eq!(state.frame(NOW).expect("given back").returned, [returned(5, 4)]);
+
     let hello = state.hello("n", "h", NOW);
     assert_eq!((hello.read_leases, hello.takes_leases), (vec![6], true));
     assert_eq!(
@@ -510,6 +552,7 @@ fn delegated_opens_are_registered_before_a_removal_and_on_reconnect() {
     assert_ne!(state.before(&mutation()), Barrier::Nothing);
     assert_eq!(sent(&mut state).len(), 1);
     assert!(state.open_delegated(&Cred::default(), InodeNo(10)));
+
     let hello = state.hello("n", "h", NOW);
     assert_eq!(hello.opens.iter().map(|open| (open.ino, open.count)).collect::<Vec<_>>(), [(10, 1)]);
     assert!(!state.handles.close_delegated(InodeNo(10)), "the open is registered now");
@@ -523,6 +566,7 @@ fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let most = 2 * limits::SESSION_WINDOW;
     (0..=most).for_each(|_| state.handles.delegated_opens.open(9, &Cred::default()));
     assert_ne!(state.before(&mutation()), Barrier::Nothing);
+
     let all_sent = |state: &mut SessionState| {
         let mut all = Vec::new();
         loop {
@@ -533,10 +577,12 @@ fn a_stream_never_has_more_under_way_than_the_master_takes() {
             all.extend(seqs);
         }
     };
+
     let first = all_sent(&mut state);
     assert_eq!(first.len(), most);
     answered(&mut state, vec![reply(first[0], Body::Opened(v1::Opened::default()))]);
     assert_eq!(all_sent(&mut state).len(), 1, "the last one");
+
     // A new stream starts counting from zero.
     state.hello("n", "h", NOW);
     state.welcome(&welcome(3), &mut 0);

@@ -183,6 +183,7 @@ impl Shared {
                     return Ok(());
                 }
             }
+
             let Some(deadline) = deadline else {
                 caught_up.await;
                 continue;
@@ -203,6 +204,7 @@ impl Shared {
         if let Ok(permit) = of.try_acquire() {
             return Ok(permit);
         }
+
         let deadline = deadline.or_else(|| self.deadline());
         let acquired = match deadline {
             Some(deadline) => tokio::time::timeout_at(deadline, of.acquire()).await,
@@ -343,6 +345,7 @@ impl Shared {
             let text = history::mismatch("client", &ours, &theirs);
             return Err(format!("{text}; if the cluster is new on purpose, restart or remount this client"));
         }
+
         let term = first.welcome.as_ref().map_or(first.term, |welcome| welcome.term);
         let newest = self.newest_term.load(Ordering::Relaxed);
         // A master that does not lead reports no term.
@@ -374,6 +377,7 @@ impl Shared {
                 );
                 return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
             }
+
             if welcome.session == 0 {
                 return Err(FsError::new(ErrorCode::ErrorIo, "its welcome names no session"));
             }
@@ -381,9 +385,11 @@ impl Shared {
                 // The master welcomed a different session, so the requested one is gone.
                 return Err(ErrorCode::ErrorSessionExpired.into());
             }
+
             address.clone_into(&mut state.connection.leader);
             state.welcome(welcome, &mut freed);
         }
+
         if let Some(user) = &welcome.user {
             self.user.get_or_init(|| user.clone());
         }
@@ -391,6 +397,7 @@ impl Shared {
         self.level.store(welcome.level, Ordering::Relaxed);
         self.uses_trash.store(welcome.uses_trash, Ordering::Relaxed);
         self.prepares.store(welcome.prepares, Ordering::Relaxed);
+
         if let Ok(key) = welcome.hash_key.as_ref().try_into() {
             // A cluster keeps its key.
             let _known = self.hash_key.set(key);
@@ -399,6 +406,7 @@ impl Shared {
         if let Some(now) = welcome.now {
             self.set_time(now);
         }
+
         self.window.add_permits(freed);
         self.session.send_if_modified(|session| {
             let changed = session.get() != welcome.session;
@@ -436,6 +444,7 @@ impl Shared {
         if let Some(now) = frame.now {
             self.set_time(now);
         }
+
         let outcome = {
             let mut state = self.state();
             if !state.connection.welcomed {
@@ -443,6 +452,7 @@ impl Shared {
             }
             state.received(frame)
         };
+
         let not_leader = outcome.not_leader;
         self.settle(outcome);
         not_leader
@@ -498,6 +508,7 @@ impl Shared {
         let failed_ops =
             outcome.failed_ops.into_iter().map(|failed_ops| SessionEvent::Undo(Box::new(failed_ops)));
         let invalidations = outcome.mistaken.into_iter().map(SessionEvent::Doubt);
+
         for wanted in failed_ops
             .chain(invalidations)
             .chain(outcome.recalls.into_iter().map(SessionEvent::Leave))
@@ -506,12 +517,14 @@ impl Shared {
             // The receiver is gone only while the client shuts down.
             let _gone = self.wanted.send(wanted);
         }
+
         for completion in outcome.completions {
             // If the caller is gone, undo its lock. Any other cleanup was done under the mutex.
             if let (Err(_), Some(seq)) = (completion.reply.send(completion.response), completion.got) {
                 self.state().was_not_taken(seq);
             }
         }
+
         self.caught_up.notify_waiters();
         // The answers may have caused requests of the session's own. Answers arrive constantly, so they must
         // not end a batch.
@@ -547,6 +560,7 @@ pub async fn sweep(shared: Weak<Shared>) {
         if *shared.closed.borrow() {
             return;
         }
+
         let outcome = {
             let mut state = shared.state();
             let now = Instant::now();

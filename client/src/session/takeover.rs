@@ -35,6 +35,7 @@ impl SessionState {
         let async_idle = ops.tracker.all() == Barrier::Nothing
             && ops.queue.is_empty()
             && !ops.tracker.has_recent_refusal(Instant::now());
+
         if !self.connection.welcomed || self.lifecycle.is_over() || self.leasing.leases.left().is_zero() {
             Err("the cluster is unreachable")
         } else if !async_idle
@@ -65,6 +66,7 @@ impl Session {
         let now = self.shared.now();
         let mut state = shared.state();
         state.check_idle()?;
+
         let leases = shared.leases.snapshot().ok_or("leases are being returned")?;
         // Both under the mutex: the connection task applies no frame after the snapshot, and does not
         // reconnect.
@@ -73,6 +75,7 @@ impl Session {
         for open in state.handles.delegated_opens.take(Opens::All) {
             (0..open.count).for_each(|_| state.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));
         }
+
         if let Some(stream) = state.connection.waker.take() {
             stream.wake();
         }
@@ -115,22 +118,26 @@ impl Session {
         let (events, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(env, config, events));
         shared.suspended.send_replace(true);
+
         // The clock first: it is set, and not adjusted, only while there is no session.
         if let Some(now) = saved.now {
             shared.set_time(now);
         }
         shared.session.send_replace(SessionId(saved.id));
         shared.newest_term.store(saved.newest_term, Ordering::Relaxed);
+
         if let Some(user) = &saved.user {
             shared.user.get_or_init(|| user.clone());
         }
         shared.root_squash.store(saved.root_squash, Ordering::Relaxed);
         shared.level.store(saved.level, Ordering::Relaxed);
         shared.prepares.store(saved.prepares, Ordering::Relaxed);
+
         if let Ok(key) = saved.hash_key.as_ref().try_into() {
             shared.hash_key.get_or_init(|| key);
         }
         shared.leases.restore(&saved.leases.unwrap_or_default());
+
         let mut state = shared.state();
         let takeover::Session { nonce, cluster_id, history, replicas, chunk_size, .. } = saved;
         state.identity = Identity { session: saved.id, nonce, cluster_id, history, replicas, chunk_size };

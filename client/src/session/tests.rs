@@ -139,6 +139,7 @@ impl Service for Scripted {
                         world.goodbyes += usize::from(frame.goodbye.is_some());
                         if frame.goodbye.is_some() { Act::Drop } else { (this.script)(&mut world, &frame) }
                     };
+
                     match act {
                         Act::Send(reply) => return Some((Ok(reply), inbound)),
                         Act::Drop => return None,
@@ -240,6 +241,7 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
     let crash = Arc::new(AtomicBool::new(false));
     let was_moved = Arc::clone(&moved);
     let crashes = Arc::clone(&crash);
+
     // The leader of the restored cluster; it goes away once, and comes back.
     test.master("new:1", move |world, frame| match &frame.hello {
         _ if crashes.swap(false, Ordering::Relaxed) => Act::Drop,
@@ -248,6 +250,7 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
         None => Act::Send(world.answer(frame)),
     })
     .await;
+
     // One stale master would accept the session. Another does not know it and would make the client abandon
     // it.
     test.master("old:1", |_, _| welcome_of(5, 7)).await;
@@ -257,6 +260,7 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
         Act::Send(frame)
     })
     .await;
+
     let session = test.connect(&["new:1", "old:1", "old:2"]).await.expect("connected");
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
     for name in ["y", "z", "a"] {
@@ -265,6 +269,7 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
         assert_eq!(unlink(&session, name).await, Ok(name.to_owned()));
         assert_eq!((session.leader().as_str(), Master::session(&*session)), ("new:1", SessionId(7)));
     }
+
     let world = test.world();
     assert_eq!(world.carried_out, ["x", "y", "z", "a"]);
     let asked = world.hellos.iter().filter(|hello| hello.session == 7).count();
@@ -357,6 +362,7 @@ async fn every_change_is_made_once_while_streams_break_and_answers_repeat() {
         })
         .await;
     }
+
     let session = test.connect(&["a:1", "b:1"]).await.expect("connected");
     let calls = (0..40).map(|caller| {
         let session = Arc::clone(&session);
@@ -370,9 +376,11 @@ async fn every_change_is_made_once_while_streams_break_and_answers_repeat() {
             }
         })
     });
+
     for call in calls.collect::<Vec<_>>() {
         call.await.expect("no caller saw an error");
     }
+
     let world = test.world();
     let mut names = world.carried_out.clone();
     names.sort();
@@ -478,19 +486,23 @@ async fn an_expired_session_is_replaced_and_reported() {
         None => Act::Send(world.answer(frame)),
     })
     .await;
+
     let session = test.connect(&["a:1"]).await.expect("connected");
     let mut changed = session.session_changed();
     assert_eq!(*changed.borrow_and_update(), SessionId(7));
+
     let open = hold::Op::Open(v1::Open { ino: 5, ..v1::Open::default() });
     session.hold(&OWN, open).await.expect("open");
     assert_eq!(unlink(&session, "lost").await, Ok("lost".to_owned()), "asked for in the new session");
     changed.changed().await.expect("told");
     assert_eq!(*changed.borrow_and_update(), SessionId(8));
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
+
     let world = test.world();
     let hello = world.hellos.last().expect("three hellos");
     assert_eq!((hello.session, hello.opens.len()), (0, 1), "files stay open");
     assert_ne!(hello.nonce, world.hellos[0].nonce);
+
     let before = v1::EarlierSession { session: 7, nonce: world.hellos[0].nonce };
     assert!(world.requests.iter().any(|request| request.earlier == [before]));
 }
@@ -502,6 +514,7 @@ async fn a_waiting_lock_waits_on_and_is_cancelled_with_its_future() {
     let session = test.connect(&["a:1"]).await.expect("connected");
     let wait = session.hold(&OWN, waiting_lock());
     assert!(timeout(Duration::from_secs(300), wait).await.is_err(), "beyond the operation time-out");
+
     tokio::time::sleep(Duration::from_secs(1)).await;
     let world = test.world();
     let lock = world
@@ -509,6 +522,7 @@ async fn a_waiting_lock_waits_on_and_is_cancelled_with_its_future() {
         .iter()
         .find(|r| matches!(&r.op, Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(_)) }))))
         .expect("the lock");
+
     let cancel = hold::Op::CancelLock(v1::CancelLock { seq: lock.seq });
     assert!(
         world.requests.iter().any(|r| r.op == Some(request::Op::Hold(v1::Hold { op: Some(cancel.clone()) })))
@@ -522,12 +536,14 @@ async fn a_lock_that_comes_as_its_program_stops_waiting_is_given_up() {
     let session = test.connect(&["a:1"]).await.expect("connected");
     let mut wait = Box::pin(session.hold(&OWN, waiting_lock()));
     assert!(futures::poll!(wait.as_mut()).is_pending());
+
     // The caller does not poll the answer.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(session.has_locks_on(InodeNo(1)));
     drop(wait);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!session.has_locks_on(InodeNo(1)));
+
     let hold::Op::Lock(lock) = waiting_lock() else { panic!("a lock") };
     let unlock = hold::Op::Lock(v1::Lock { r#type: v1::lock::Type::Unlock.into(), wait: false, ..lock });
     let last = test.world().requests.last().and_then(|request| request.op.clone());
@@ -558,6 +574,7 @@ async fn the_window_bounds_what_is_under_way() {
         }
     })
     .await;
+
     let session = test.connect(&["a:1"]).await.expect("connected");
     let calls: Vec<_> = (0..limits::SESSION_WINDOW + 10)
         .map(|_| {
@@ -565,6 +582,7 @@ async fn the_window_bounds_what_is_under_way() {
             tokio::spawn(async move { session.query(&OWN, query::Op::StatFs(v1::StatFs {})).await })
         })
         .collect();
+
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(test.world().requests.len(), limits::SESSION_WINDOW);
     let urgent = Arc::clone(&session);
@@ -576,6 +594,7 @@ async fn the_window_bounds_what_is_under_way() {
         limits::SESSION_WINDOW + 1,
         "others may wait for what it commits"
     );
+
     urgent.abort();
     let hold::Op::Lock(lock) = waiting_lock() else { panic!("a lock") };
     let unlock = hold::Op::Lock(v1::Lock { r#type: v1::lock::Type::Unlock.into(), wait: false, ..lock });
@@ -587,6 +606,7 @@ async fn the_window_bounds_what_is_under_way() {
         assert_eq!(test.world().requests.len(), requests, "others may wait for the lock");
         holder.abort();
     }
+
     for call in calls {
         let error = call.await.expect("no panic").expect_err("never answered");
         assert_eq!(error.code, ErrorCode::ErrorTimedOut);
@@ -619,11 +639,13 @@ async fn a_lock_is_given_up_although_commits_had_all_places_while_the_master_was
         None => Act::Drop,
     })
     .await;
+
     let session = test.connect(&["a:1"]).await.expect("connected");
     session.shared.reserve.forget_permits(limits::SESSION_RESERVE);
     let release = hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: 1, owner: 2 });
     let error = session.hold(&OWN, release.clone()).await.expect_err("nobody answers");
     assert_eq!(error.code, ErrorCode::ErrorTimedOut);
+
     back.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(30)).await;
     let released = Some(request::Op::Hold(v1::Hold { op: Some(release) }));
@@ -644,6 +666,7 @@ async fn more_files_than_there_are_places_are_closed_when_the_master_is_back() {
         None => Act::Send(world.answer(frame)),
     })
     .await;
+
     let session = test.connect(&["a:1"]).await.expect("connected");
     let files = limits::SESSION_WINDOW as u64 + 10;
     for ino in 0..files {
@@ -652,6 +675,7 @@ async fn more_files_than_there_are_places_are_closed_when_the_master_is_back() {
     tokio::time::sleep(Duration::from_secs(100)).await;
     back.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(30)).await;
+
     let closed: std::collections::BTreeSet<u64> = test
         .world()
         .requests
@@ -674,23 +698,27 @@ async fn requests_without_a_waiter_are_batched_despite_incoming_responses() {
         (world.frames, world.requests.len())
     };
     let (before, _) = response();
+
     for ino in [1, 2] {
         session.close(InodeNo(ino)).await.expect("taken");
         session.shared.received(MasterFrame::default());
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(response(), (before, 0), "others may follow");
     }
+
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert_eq!(response(), (before + 1, 2));
     // A request with a waiting caller flushes the batch.
     session.close(InodeNo(3)).await.expect("taken");
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
     assert_eq!(response(), (before + 2, 4));
+
     // The timer of that batch does not cut the next one short.
     tokio::time::sleep(Duration::from_millis(3)).await;
     session.close(InodeNo(4)).await.expect("taken");
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_eq!(response(), (before + 2, 4));
+
     tokio::time::sleep(Duration::from_millis(4)).await;
     assert_eq!(response(), (before + 3, 5));
 }

@@ -66,6 +66,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
     // An interval keeps ticking however often events arrive.
     let mut look = tokio::time::interval(TICK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         let next = tokio::select! {
             next = wanted.recv() => next,
@@ -85,12 +86,14 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
             }
         };
         let (Some(next), Some(inner)) = (next, inner.upgrade()) else { return };
+
         match &next {
             // These read the caches, which the tasks of later events invalidate.
             SessionEvent::Leave(LeaseRecall { ino, term: None, .. }) => inner.record_baseline(*ino),
             SessionEvent::Undo(failed_op) => inner.save_refused(failed_op),
             _ => {}
         }
+
         tokio::spawn(async move {
             match next {
                 SessionEvent::Leave(recall) => inner.leave(recall).await,
@@ -110,6 +113,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                     // If the commit's answer does not arrive in time, the requester sees from the version
                     // that the reply is older.
                     let version_cached = inner.cache.knows(ino, callback.version);
+
                     // Other clients see namespace operations that wait for data once the data is stored, if
                     // that does not take long.
                     let applied = async {
@@ -123,11 +127,13 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                         };
                         matches!(result, Some(Ok(())))
                     };
+
                     let made = async { tokio::join!(version_cached, applied) };
                     let settled =
                         matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok(((), true)));
                     let attr = inner.attr_with_buffered_changes(ino).await;
                     inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
+
                     // The other client will probably open the file next, and would then wait for the whole
                     // write-back.
                     if !inner.files.is_open(ino) && inner.data.dirty(ino).is_some() {
@@ -169,6 +175,7 @@ impl ClientState {
             tokio::time::sleep(TICK / 10).await;
             return self.session.leases().forget(ino);
         }
+
         // Other clients must see the acknowledged operations. If the session has ended, no client waits for
         // the lease any more.
         if held == Kind::Write
@@ -177,6 +184,7 @@ impl ClientState {
         {
             tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
+
         // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered
         // and committed before other clients proceed. No other writes are buffered after the recall.
         if keep.is_none()
@@ -196,6 +204,7 @@ impl ClientState {
                 }
             }
         }
+
         let flushes = if held == Kind::Write { FLUSHES } else { 1 };
         for round in 1.. {
             match held {

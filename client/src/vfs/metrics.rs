@@ -105,6 +105,7 @@ impl Source for ClientSource {
         ] {
             scrape.counter(name, help, value);
         }
+
         let reads = [("chunkd", client.reads_asked()), ("short_circuit", client.reads_here().all)];
         scrape.counters("mount_chunk_reads", "Reads from replicas", "source", &reads);
         client.inner.data.scrape(scrape);

@@ -171,6 +171,7 @@ impl OpenFiles {
             let home = OnceLock::new();
             let written = AtomicBool::new(false);
             let opening = AtomicUsize::new(0);
+
             let state = FileState {
                 ino,
                 append,
@@ -268,6 +269,7 @@ mod tests {
         let files = OpenFiles::default();
         let ino = InodeNo(5);
         assert!(!files.unlinked(ino) && files.is_empty());
+
         let first = files.opened(ino);
         let second = files.opened(ino);
         assert!(Arc::ptr_eq(&first, &second));
@@ -275,10 +277,12 @@ mod tests {
         assert_eq!(files.closed(ino, || ()), AfterClose::Open);
         assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
         assert!(files.is_empty());
+
         files.opened(ino);
         files.unlinked(ino);
         files.linked(ino);
         assert_eq!(files.closed(ino, || ()), AfterClose::Named);
+
         let opening = files.opening(ino);
         assert!(files.is_open(ino) && !files.is_opened(ino) && files.unlinked(ino));
         opening.was_opened();

@@ -31,6 +31,7 @@ impl ClientState {
                 };
             }
         }
+
         Ok(())
     }
 }

@@ -73,6 +73,7 @@ mod tests {
         remains.keep(&Attr { nlink: 1, ..dir });
         remains.keep(&Attr { kind: Kind::File.into(), ..dir });
         assert_eq!(remains.attr(InodeNo(7)), None);
+
         remains.keep(&dir);
         let change = SetAttr { ino: 7, mode: Some(0o700), mtime_now: true, ..SetAttr::default() };
         let changed = remains.change(&root, &change, now).expect("kept");
@@ -80,6 +81,7 @@ mod tests {
         assert_eq!(remains.attr(InodeNo(7)), Some(changed));
         assert_eq!(remains.change(&root, &SetAttr { size: Some(1), ..change }, now), None);
         assert_eq!(remains.change(&root, &SetAttr { ino: 8, ..change }, now), None);
+
         // A chown clears set-user-id, which the new owner did not set.
         remains.keep(&Attr { ino: 9, kind: Kind::Fifo.into(), mode: 0o6755, ..Attr::default() });
         let chown = SetAttr { ino: 9, uid: Some(5), ..SetAttr::default() };

@@ -100,9 +100,11 @@ impl Steps {
                 next.extend(level.rest.iter().rev().take(SIBLINGS));
             }
         }
+
         if let Some(above) = above.and_then(|above| self.levels.get_mut(&above)) {
             above.deep = true;
         }
+
         let rest = within.into_iter().rev().collect();
         self.levels.put(dir, Level { parent, rest, listed: 0, deep });
         if self.ahead.len() >= AHEAD_MAX {
@@ -110,6 +112,7 @@ impl Steps {
         }
         next.retain(|dir| !self.ahead.contains_key(dir));
         next.truncate(AHEAD_MAX.saturating_sub(self.ahead.len()));
+
         let prefetch = |dir| {
             let (coming, comes) = watch::channel(());
             self.ahead.insert(dir, (now, comes));

@@ -41,18 +41,22 @@ impl Client {
             snapshot.ok_or("written data is not committed")
         };
         committed()?;
+
         if !inner.background.is_idle() {
             return Err("files are being closed");
         }
+
         let mut session = inner.session.suspend()?;
         // Again: a recall may have ended with a write-back error since.
         let (open_chunks, write_back_errors) = committed().inspect_err(|_| inner.session.resume())?;
+
         // The session still counts the opens whose close is unanswered.
         session.opens.retain_mut(|open| {
             open.count = u32::try_from(inner.files.opens_of(InodeNo(open.ino))).unwrap_or(u32::MAX);
             open.count > 0
         });
         session.locks.retain(|lock| inner.files.is_open(InodeNo(lock.ino)));
+
         let removed = inner.removed.all();
         Ok(takeover::ClientSnapshot { session: Some(session), open_chunks, write_back_errors, removed })
     }
@@ -76,6 +80,7 @@ impl Client {
         let client = Self::assemble(env, config, session, events);
         client.inner.data.restore_errors(saved.write_back_errors);
         saved.removed.iter().for_each(|attr| client.inner.removed.keep(attr));
+
         // Otherwise they would stay open for as long as the session lasts.
         for chunk in saved.open_chunks {
             let seal = hold::Op::SealChunk(v1::SealChunk { chunk, ..v1::SealChunk::default() });
@@ -115,6 +120,7 @@ impl Client {
         inner.reset_credit(ino, saved.needs_credit.then_some(0));
         file.state.modified.store(saved.modified, Ordering::Relaxed);
         file.state.keeps_versions.store(saved.attr.is_some_and(|attr| attr.versions > 0), Ordering::Relaxed);
+
         if saved.noatime {
             file.leave_atime();
         }
@@ -125,6 +131,7 @@ impl Client {
             // Cached as stale. A write consults it for the set-user-id bit and the immutable flag.
             inner.cache.put_attr(&inner.cache.ticket(), attr);
         }
+
         if let Some(policy) = saved.policy {
             inner.data.restore_policy(ino, policy);
         }

@@ -64,6 +64,7 @@ async fn a_dropped_handle_is_stored_and_released() {
     let ino = InodeNo(file.stat().await.expect("stat").ino);
     file.write_at(0, b"kept").await.expect("write");
     assert!(client.is_open(ino));
+
     std::thread::spawn(move || drop(file)).join().expect("a drop outside the runtime");
     let released = async {
         while client.is_open(ino) {
@@ -94,6 +95,7 @@ async fn pages_list_each_name_once() {
     for name in &names {
         fs.mkdir(format!("/{name}"), 0o755).await.expect("mkdir");
     }
+
     let mut found = Vec::new();
     let mut cursor = None;
     loop {
@@ -106,6 +108,7 @@ async fn pages_list_each_name_once() {
             break;
         }
     }
+
     found.sort();
     assert_eq!(found, names);
 }

@@ -72,10 +72,12 @@ impl Cluster {
         for id in 1..=shape.masters {
             peers.insert(id, loopback_address());
         }
+
         let mut master_cables = BTreeMap::new();
         for (id, address) in peers.iter().filter(|_| shape.has_cables) {
             master_cables.insert(*id, Cable::to(address.clone()).await);
         }
+
         let mut cluster = Self {
             dir,
             masters: BTreeMap::new(),
@@ -85,6 +87,7 @@ impl Cluster {
             peers,
             shape,
         };
+
         for id in 1..=cluster.shape.masters {
             cluster.start_master(id).await;
         }
@@ -99,6 +102,7 @@ impl Cluster {
         let networks = ["127.0.0.0/8", "::1/128"].into_iter().filter(|_| self.shape.squash);
         let mut peers = self.peers.clone();
         peers.extend(self.master_cables.iter().map(|(id, cable)| (*id, cable.address.clone())));
+
         let config = dfs_master::Config {
             audit: Default::default(),
             telemetry: Default::default(),
@@ -135,6 +139,7 @@ impl Cluster {
             raft_election_ms: 500,
             storage: Storage::Disk,
         };
+
         let master = dfs_master::start(Env::real(), config).await.expect("a master");
         self.masters.insert(id, Some(master));
     }
@@ -153,6 +158,7 @@ impl Cluster {
             listen = loopback_address();
             self.cables.push(Cable::to(listen.clone()).await);
         }
+
         let config = dfs_chunkd::Config {
             listen,
             advertise: self.cables.get(at).map(|cable| cable.address.clone()),

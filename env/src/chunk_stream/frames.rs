@@ -104,6 +104,7 @@ impl Reader {
         while header == *KEEP_ALIVE {
             self.fill(&mut header[..]).await?;
         }
+
         let mut lengths = &header[..];
         let length = lengths.get_u32() as usize;
         let payload_length = lengths.get_u32() as usize;
@@ -113,6 +114,7 @@ impl Reader {
                 format!("a frame exceeds {MESSAGE_MAX} bytes"),
             ));
         }
+
         // Separate buffers, so that a cached token does not keep a payload in memory.
         let mut message = T::decode(self.read(length).await?)?;
         match message.payload() {

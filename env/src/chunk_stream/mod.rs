@@ -115,6 +115,7 @@ pub async fn open<T: Request>(env: &Env, address: &str) -> io::Result<(Sender<T>
         return Ok((Sender::Framed(sender), replies));
     }
     drop(stream);
+
     // This also yields the reason of a daemon that refuses the caller.
     let channel = rpc::connect(env, address, Tuning::default()).await?;
     let client = ChunkClient::new(channel)

@@ -45,6 +45,7 @@ async fn bad_input_and_a_dead_peer_end_the_stream() {
         (b"\0\0\0\x01\0\0\0\0\xff", "decode"),
         (&FRAME[..9], "no progress"),
     ];
+
     for (input, cause) in inputs {
         let (near, mut far) = duplex(64);
         let (sender, mut requests) = frames::split::<ReadRequest>(Box::new(near));

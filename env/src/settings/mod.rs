@@ -89,6 +89,7 @@ impl Overrides {
             };
             let cause = error.message();
             let span = error.span().unwrap_or_default();
+
             if let Some((unknown, known)) = unknown_key(cause) {
                 let mut full = UNITS.iter().map(|(suffix, _)| format!("{unknown}{suffix}"));
                 match full.find(|key| known.contains(&key.as_str())) {
@@ -168,6 +169,7 @@ impl<'t> Source<'t> {
         let mut top = DeTable::parse(self.text)
             .map_err(|error| self.error(&error.span().unwrap_or_default(), error.message()))?;
         *top.get_mut() = self.normalized(std::mem::take(top.get_mut()), None)?;
+
         for (number, (name, text)) in self.variables.iter().enumerate() {
             let span = self.text.len() + 1 + number..self.text.len() + 2 + number;
             let typed = DeValue::parse(text).ok().filter(|_| !self.strings.contains(&span));
@@ -179,10 +181,12 @@ impl<'t> Source<'t> {
                 );
                 value = DeValue::Table([entry].into_iter().collect());
             }
+
             if let DeValue::Table(table) = value {
                 merge(top.get_mut(), self.normalized(table, Some(&span))?);
             }
         }
+
         Ok(top)
     }
 
@@ -204,6 +208,7 @@ impl<'t> Source<'t> {
                 }
                 key = full.clone().into();
             }
+
             if let Some(((_, unit_ms), text)) =
                 UNITS.iter().find(|(suffix, _)| key.ends_with(suffix)).zip(value.get_ref().as_str())
             {
@@ -211,6 +216,7 @@ impl<'t> Source<'t> {
                     .map_err(|cause| self.error(&span, &format!("`{key}`: {cause}")))?;
                 *value.get_mut() = values::integer(number);
             }
+
             if new
                 .insert(Spanned::new(span.clone(), key.clone()), self.normalized_value(value, variable)?)
                 .is_some()
@@ -218,6 +224,7 @@ impl<'t> Source<'t> {
                 return Err(self.error(&span, &format!("duplicate key `{key}`")));
             }
         }
+
         Ok(new)
     }
 

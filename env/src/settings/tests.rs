@@ -74,6 +74,7 @@ fn an_error_names_the_line_or_the_variable() {
         let error = parse(text, &[]).unwrap_err();
         assert!(error.starts_with(expected), "{error}");
     }
+
     assert_eq!(
         parse("", &[("X__RAKC", "a")]).unwrap_err(),
         "X__RAKC: unknown field `rakc`; did you mean `rack`?"

@@ -18,6 +18,7 @@ pub(super) fn duration(text: &str, unit_ms: u32) -> Result<u64, String> {
     if let Ok(number) = text.trim().parse() {
         return Ok(number);
     }
+
     let parsed = humantime::parse_duration(text.trim())
         .map_err(|_| format!("{text:?} is not a duration such as 10s, 5m or 12h"))?;
     let nanos = parsed.as_nanos();

@@ -77,18 +77,22 @@ impl Authorities {
         let uri = Subject { authorities: self.row.version, ..subject.clone() }.uri();
         let mut params = params()?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
         if subject.role.is_node() {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         } else {
             params.subject_alt_names.clear();
         }
+
         params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(io::Error::other)?));
         params.distinguished_name.push(DnType::CommonName, &subject.name);
         params.not_after =
             date_time_ymd(1970, 1, 1) + Duration::from_millis(subject.expires_ms.min(FOREVER_MS));
+
         let serial = [&[1][..], &subject.id.to_be_bytes(), &subject.issued_ms.to_be_bytes()].concat();
         params.serial_number = Some(serial.into());
         params.use_authority_key_identifier_extension = true;
+
         let mut issued =
             Certificates { cluster_id: self.cluster_id.clone(), masters, ..Certificates::default() };
         for (certificate, issuer) in &self.issuers {
@@ -150,6 +154,7 @@ pub(super) fn authority(
 ) -> io::Result<(rcgen::Certificate, Issuer<'static, KeyPair>)> {
     // RFC 8410: an Ed25519 key in PKCS #8 is its 32 bytes after this prefix.
     const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+
     let secret = key.secret(&format!("tls authority{}", hex::encode(seed)));
     let der = PrivatePkcs8KeyDer::from([PKCS8.as_slice(), &secret].concat());
     let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(io::Error::other)?;
@@ -157,11 +162,13 @@ pub(super) fn authority(
     if !seed.is_empty() {
         name = format!("{name} {:016x}", id_of_key(pair.public_key_raw()));
     }
+
     let mut params = params()?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.serial_number = Some(SerialNumber::from(1));
+
     let certificate = params.self_signed(&pair).map_err(io::Error::other)?;
     Ok((certificate, Issuer::new(params, pair)))
 }

@@ -83,6 +83,7 @@ impl Credential {
         if *first.subject_public_key_info() != key.0.subject_public_key_info() {
             return Err(invalid("its key does not match its certificate"));
         }
+
         let subject = first
             .valid_uri_names()
             .find_map(Subject::parse)
@@ -122,6 +123,7 @@ impl Credential {
                 file.credential_format
             )));
         }
+
         let key = KeyPair::from_pkcs8_pem_and_sign_algo(&file.key, &PKCS_ED25519)
             .map_err(|_| invalid("`key` is damaged"))?;
         let File { cluster: cluster_id, masters, authorities, certificates, .. } = file;

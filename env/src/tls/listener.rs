@@ -53,6 +53,7 @@ impl Authenticating {
             }
             sleep(PAUSE).await;
         }
+
         let (open, evicted) = oneshot::channel();
         let now = Instant::now();
         all.push_back((now, open));
@@ -106,6 +107,7 @@ async fn handshake(
     } else {
         (Box::new(stream), Vec::new())
     };
+
     let verified_ms = tls.clock.system_ms();
     let identified = match verify::client(&chain, &current.credential.authorities, verified_ms) {
         Identified::Anonymous if !is_tls && !tls.allows_plaintext => {
@@ -113,6 +115,7 @@ async fn handshake(
         }
         identified => identified,
     };
+
     let is_accepted = match identity.get_or_init(|| identified) {
         Identified::As { .. } => true,
         Identified::Anonymous => tls.allows_anonymous,
@@ -178,11 +181,13 @@ impl Connection {
                 self.probation = None;
             }
         }
+
         if let State::Open(open) = &mut self.state
             && open.lost_trust()
         {
             self.state = State::Closed;
         }
+
         Poll::Ready(match &mut self.state {
             State::Open(open) => Ok(Pin::new(&mut open.stream)),
             State::Handshake(_) | State::Closed => Err(io::ErrorKind::ConnectionAborted.into()),

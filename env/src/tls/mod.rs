@@ -90,6 +90,7 @@ impl Tls {
         let own = KeyPair::generate().map_err(io::Error::other)?;
         let mut certificate = params()?;
         certificate.use_authority_key_identifier_extension = true;
+
         let certificate = certificate.signed_by(&own, &signer).map_err(io::Error::other)?;
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
         let config = ServerConfig::builder_with_provider(provider())
@@ -98,6 +99,7 @@ impl Tls {
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], private)
             .map_err(io::Error::other)?;
+
         let acceptor = Some(TlsAcceptor::from(Arc::new(config)));
         Ok(Self { net, connector: connector(authority.der().clone())?, acceptor })
     }
@@ -195,6 +197,7 @@ impl Listener for Accepting {
         let (stream, peer) = self.listener.accept().await?;
         let accept = self.acceptor.accept(buffered(stream));
         let from = peer.clone();
+
         // The handshake runs when the stream is read, so a slow peer delays no other connection.
         let handshake = async move {
             accept.await.inspect_err(|error| {
@@ -297,13 +300,16 @@ mod tests {
         let daemon = Tls::of_cluster(Arc::new(Tcp), &ours).expect("a certificate");
         let pem = authority_pem(&ours).expect("a certificate");
         assert_eq!(pem, authority_pem(&ours).expect("a certificate"), "everybody makes the same one");
+
         let client = Tls::of_client(Arc::new(Tcp), pem.as_bytes()).expect("a certificate");
         for net in [&daemon as &dyn Net, &client] {
             assert_eq!(ask(net, &address).await.expect("served"), b"hello");
         }
+
         let stranger = Tls::of_cluster(Arc::new(Tcp), &other).expect("a certificate");
         let error = ask(&stranger, &address).await.expect_err("it is of another cluster").to_string();
         assert!(error.contains("no TLS with this cluster") && error.contains("certificate"), "{error}");
+
         let answer = ask(&Tcp, &address).await.ok();
         assert_ne!(answer.as_deref(), Some(b"hello".as_slice()), "nobody is served without TLS");
         assert!(client.listen("127.0.0.1:0").await.is_err());
@@ -321,6 +327,7 @@ mod tests {
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.expect("written");
             stream
         });
+
         assert!(client.dial(&address).await.is_err());
         drop(serving.await);
         let address = echo(&ours).await;

@@ -65,6 +65,7 @@ impl Keys {
             .with_client_cert_verifier(verifier())
             .with_single_cert(credential.chain.clone(), key())
             .map_err(io::Error::other)?;
+
         // A resumed session would carry an outdated certificate.
         (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
         Ok(Arc::new(Self {

@@ -65,7 +65,9 @@ impl Renewer {
             if !is_needed() {
                 return;
             }
+
             static FAILED: LogRateLimit = LogRateLimit::new();
+
             if let Err(error) = self.renew().await
                 && (self.is_due() || !self.stored)
                 && let Some(unsaid) = FAILED.now()
@@ -111,8 +113,10 @@ impl Renewer {
                 }
                 Err(error) => cause = error,
             }
+
             at += 1;
         }
+
         Err(cause)
     }
 

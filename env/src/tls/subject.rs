@@ -62,6 +62,7 @@ impl Subject {
         else {
             return None;
         };
+
         Some(Self {
             id: u64::from_str_radix(id, 16).ok()?,
             name: check_name(name).ok()?,

@@ -37,6 +37,7 @@ fn check(
     let leaves = leaves.map_err(|_| Invalid::Foreign)?;
     let key = leaves.first().ok_or(Invalid::Foreign)?.subject_public_key_info();
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
+
     let mut invalid = Invalid::Foreign;
     for leaf in leaves.iter().filter(|leaf| leaf.subject_public_key_info() == key) {
         match leaf.verify_for_usage(&[webpki::aws_lc_rs::ED25519], &anchors, &[], now, usage, None, None) {
@@ -57,6 +58,7 @@ pub(super) fn client(
     if chain.is_empty() {
         return Identified::Anonymous;
     }
+
     match check(chain, authorities, KeyUsage::client_auth(), now_ms) {
         // RFC 8410: the key ends its SubjectPublicKeyInfo.
         Ok((uri, key)) => match (uri.as_deref().and_then(Subject::parse), key.last_chunk::<32>()) {
@@ -175,10 +177,12 @@ mod tests {
             matches!(client(&admin.chain, trusted, NOW + 100_000), Identified::Refused(why) if why.contains("expired"))
         );
         assert_eq!(client(&other.chain, trusted, NOW), Identified::Refused(FOREIGN));
+
         let issuer = crate::tls::credential::tests::authorities("a");
         let posing = issuer.issue(&admin.subject, other.key.public(), Vec::new()).unwrap();
         let posing = crate::tls::Credential::new(posing, other.key.clone()).unwrap();
         assert!(matches!(client(&posing.chain, trusted, NOW), Identified::Refused(_)));
+
         let borrowed = [other.chain[0].clone(), admin.chain[0].clone()];
         assert_eq!(client(&borrowed, trusted, NOW), Identified::Refused(FOREIGN));
     }

@@ -42,6 +42,7 @@ impl Call<'_> {
                 })
                 .ok_or("expected UID:GID, as in 1000:1000")
         };
+
         let user = form.parsed("user", parse_user)?;
         let role =
             if form.has("admin") { Role::Admin } else { user.as_ref().map_or(Role::Machine, |_| Role::User) };
@@ -54,12 +55,14 @@ impl Call<'_> {
             user,
             ..IdentityRow::default()
         };
+
         let credential = admin
             .create_identity(
                 rule,
                 form.parsed("expires", seconds)?.map_or(0, |seconds| seconds.max(1).saturating_mul(1000)),
             )
             .await?;
+
         let mut created = self.access_key().await?;
         created["credential"] = credential.into();
         Ok(created)
@@ -85,6 +88,7 @@ impl Call<'_> {
             json!({"name": text(&path), "path": http::encode(path), "bytes": usage.bytes, "files": usage.files + usage.directories,
                 "bytes_limit": quota.bytes, "files_limit": quota.files})
         };
+
         let quotas: Value = dir.query_tree(Topic::Quotas).await?.usages.iter().map(quota).collect();
         Ok(
             json!({"replicas": attr.replicas, "min_replicas": attr.min_replicas, "versions": attr.versions, "trash": own.trash_s, "quotas": quotas,
@@ -110,6 +114,7 @@ impl Call<'_> {
             erasure: form.parsed("erasure", str::parse)?,
             ..SetAttr::default()
         };
+
         let trash =
             form.parsed("trash", seconds)?.map(|seconds| Op::SetTrash(SetTrash { seconds: Some(seconds) }));
         for retention in [trash, form.number("versions")?.map(Op::SetVersions)].into_iter().flatten() {

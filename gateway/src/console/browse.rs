@@ -59,6 +59,7 @@ impl Call<'_> {
                     inode.attr().mtime.unwrap_or_default().seconds.into()
                 }
             };
+
             all.sort_by_key(|(_, inode)| {
                 (inode.is_file(), if descends { -value(inode) } else { value(inode) })
             });
@@ -75,6 +76,7 @@ impl Call<'_> {
                 .collect();
             children(&dir, shown).await?
         };
+
         let entries: Value =
             page.iter().map(|(name, inode)| self.entry(name, inode, inode.attr().size)).collect();
         Ok(json!({"entries": entries, "total": names.len(), "page": PAGE}))
@@ -87,11 +89,13 @@ impl Call<'_> {
             .map(|(name, inode)| async move { (bytes_below(&inode).await, name, inode) });
         let mut all: Vec<_> = measured.buffered(PARALLEL).collect().await;
         all.sort_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
+
         let largest: Value = all
             .iter()
             .take(LARGEST_SHOWN)
             .map(|(bytes, name, inode)| self.entry(name, inode, *bytes))
             .collect();
+
         let usage = tree.usage.unwrap_or_default();
         let free = dir.space().await?.free_bytes;
         Ok(
@@ -124,6 +128,7 @@ impl Call<'_> {
         if self.path().iter().all(|byte| *byte == b'/') {
             return Err(Failure::bad_request("The root cannot be deleted."));
         }
+
         // Refuse before the tree is emptied.
         self.fs.inode(files::split(self.path()).0).await?.check_writable().await?;
         let mut pending = vec![self.path().to_vec()];
@@ -135,6 +140,7 @@ impl Call<'_> {
                 self.fs.remove(&path).await?;
                 continue;
             }
+
             let below = |is_dir| {
                 entries
                     .iter()
@@ -142,6 +148,7 @@ impl Call<'_> {
                     .map(|entry| join(&path, &entry.name))
                     .collect::<Vec<_>>()
             };
+
             futures::stream::iter(below(false))
                 .map(|file| self.fs.remove(file))
                 .buffer_unordered(PARALLEL)
@@ -150,6 +157,7 @@ impl Call<'_> {
             pending.push(path.clone());
             pending.extend(below(true));
         }
+
         Ok(())
     }
 }

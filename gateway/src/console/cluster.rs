@@ -25,6 +25,7 @@ impl Call<'_> {
             let actor = alert.actor.clone().unwrap_or_default();
             json!({"id": alert.id, "rule": alert.rule().name(), "identity": actor.identity, "address": actor.address, "time": alert.raised_ms, "path": text(&alert.path)})
         };
+
         let repair = status.repair.unwrap_or_default();
         let storage = status.storage.clone().unwrap_or_default();
         let form = |usage: &v1::FormUsage| json!({"name": usage.name(), "data": usage.logical_bytes, "local": usage.local_bytes, "tier": usage.tier_bytes});
@@ -33,6 +34,7 @@ impl Call<'_> {
             json!({"name": name, "waiting": job.waiting_bytes, "converted": job.converted_bytes, "error": job.error})
         };
         let jobs = [("Erasure coding", storage.coding), ("Tiering", storage.tiering)].map(job);
+
         Ok(json!({
             "health": format!("{:?}", verdicts.first().unwrap_or(&Health::Healthy)), "problems": problems, "warnings": status.warnings,
             "files": status.files, "chunks": status.chunks, "data": status.live_bytes, "total": status.total_bytes, "free": status.free_bytes,
@@ -76,6 +78,7 @@ impl Call<'_> {
             }
         });
         search.await?;
+
         let records = newest.iter().map(|(time, actor, record)| {
             json!({"time": time, "identity": actor.identity, "uid": actor.uid, "op": record.op, "path": text(&record.path),
                 "new_path": text(&record.new_path), "detail": record.detail, "error": record.error})

@@ -28,6 +28,7 @@ async fn send(inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Respons
         .and_then(|range| Range::parse(range).ok()?.check(size).ok())
         .filter(|range| !range.is_empty());
     let range = part.clone().unwrap_or(0..size);
+
     let image = mime_guess::from_path(&*name).first_raw().filter(|kind| kind.starts_with("image/"));
     let mut response =
         http::response(image.unwrap_or("application/octet-stream"), files::download(file, range.clone()));
@@ -40,6 +41,7 @@ async fn send(inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Respons
     http::set(headers, header::CONTENT_LENGTH, &(range.end - range.start).to_string());
     http::set(headers, header::ACCEPT_RANGES, "bytes");
     http::set(headers, header::ETAG, &etag);
+
     if part.is_some() {
         http::set(headers, header::CONTENT_RANGE, &format!("bytes {}-{}/{size}", range.start, range.end - 1));
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;

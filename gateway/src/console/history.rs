@@ -35,6 +35,7 @@ impl Call<'_> {
             json!({"id": entry.key.unwrap_or_default().number, "name": text(&entry.path), "path": http::encode(&entry.path),
                 "dir": attr.kind() == Kind::Dir, "size": attr.size, "deleted": millis(entry.deleted)})
         };
+
         let entries: Value = all
             .iter()
             .rev()

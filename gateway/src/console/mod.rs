@@ -108,10 +108,12 @@ async fn route(caller: &Caller, request: Request) -> Result<Response> {
         http::set(response.headers_mut(), header::CONTENT_SECURITY_POLICY, POLICY);
         return Ok(response);
     }
+
     let is_foreign = text_header(&head.headers, "sec-fetch-site").is_some_and(|site| site != "same-origin");
     if method != "GET" && (is_foreign || !head.headers.contains_key(CSRF_HEADER)) {
         return Err(Failure::new(StatusCode::FORBIDDEN, "This request did not come from the console."));
     }
+
     let parameters = match method {
         "POST" => Parameters::parse(&String::from_utf8_lossy(&http::small_body(&mut body).await?)),
         _ => Parameters::parse(head.uri.query().unwrap_or_default()),
@@ -123,11 +125,13 @@ async fn route(caller: &Caller, request: Request) -> Result<Response> {
         ("GET", "/share") => return content::shared(caller, &parameters, &head.headers).await,
         _ => {}
     }
+
     let name = path
         .strip_prefix("/api/")
         .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, "There is no such page."))?;
     let tenant = session::tenant(caller, &head.headers).await?;
     let call = Call { fs: tenant.fs().await?, tenant: &tenant, parameters };
+
     let value = match (method, name) {
         ("GET", "content") => return call.download(&head.headers).await,
         ("PUT", "content") => call.upload(body).await,
@@ -176,6 +180,7 @@ impl Call<'_> {
             "clear-alert" => self.admin()?.clear_alert(self.parameters.number("id")?.unwrap_or(0)).await?,
             _ => return Err(Failure::new(StatusCode::NOT_FOUND, "There is no such call.")),
         }
+
         Ok(Value::Null)
     }
 }

@@ -24,6 +24,7 @@ impl Store<'_> {
         else {
             refuse!(InvalidArgument, "max-buckets must be between 1 and {PAGE_MAX}.");
         };
+
         let prefix = input.prefix.as_deref().unwrap_or_default();
         let after = input.continuation_token.unwrap_or_default();
         let is_wanted = |name: &[u8]| {
@@ -33,6 +34,7 @@ impl Store<'_> {
         let mut names: Vec<_> =
             self.tenant.dirs.names(&root).await?.iter().filter(|name| is_wanted(name)).cloned().collect();
         names.sort_by(|a, b| bare(a).cmp(bare(b)));
+
         let is_truncated = names.len() > limit as usize;
         names.truncate(limit as usize);
         let continuation_token = names
@@ -44,6 +46,7 @@ impl Store<'_> {
             creation_date: Some(time(dir.attr().btime)),
             ..Default::default()
         };
+
         let buckets = Some(children(&root, names).await?.into_iter().map(bucket).collect());
         Ok(dto::ListBucketsOutput {
             buckets,
@@ -69,6 +72,7 @@ impl Store<'_> {
             }
             crate::files::make_dirs(self.fs, path.as_bytes()).await?;
         }
+
         let dir = self.fs.inode(&path).await?;
         if !dir.is_dir() || dir.check_writable().await.is_err() {
             refuse!(BucketAlreadyExists);

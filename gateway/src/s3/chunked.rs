@@ -44,11 +44,13 @@ impl State {
                     line.extend(input.split_to(
                         input.iter().position(|byte| *byte == b'\n').map_or(input.len(), |at| at + 1),
                     ));
+
                     if line.len() > LINE_MAX {
                         return Err(malformed());
                     } else if !line.ends_with(b"\n") {
                         break;
                     }
+
                     let digits = str::from_utf8(line).ok().and_then(|line| line.split([';', '\r']).next());
                     let size = digits
                         .and_then(|digits| usize::from_str_radix(digits, 16).ok())
@@ -56,6 +58,7 @@ impl State {
                     if is_signed && size > SIGNED_CHUNK_MAX {
                         return Err(io::Error::other("a signed chunk may have at most 8 MiB"));
                     }
+
                     output.extend((is_signed || size == 0).then(|| std::mem::take(line).into()));
                     if size == 0 { Self::Trailers(4 * LINE_MAX) } else { Self::Data(size) }
                 }
@@ -81,6 +84,7 @@ impl State {
                 }
             };
         }
+
         Ok(output)
     }
 }

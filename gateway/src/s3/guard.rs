@@ -32,6 +32,7 @@ pub fn access_key(request: &Request) -> S3Result<String> {
             "The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256."
         ));
     }
+
     // The library would hold the whole file in memory.
     let is_form = |value: &header::HeaderValue| {
         String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase().contains("multipart/form-data")
@@ -39,6 +40,7 @@ pub fn access_key(request: &Request) -> S3Result<String> {
     if request.method() == Method::POST && headers.get_all(header::CONTENT_TYPE).iter().any(is_form) {
         return Err(s3_error!(NotImplemented, "Uploads by POST are not supported: use a presigned PUT."));
     }
+
     let (credential, signed) =
         match (query.has("X-Amz-Signature"), headers.get_all(header::AUTHORIZATION).iter().count()) {
             (true, 0)
@@ -63,6 +65,7 @@ pub fn access_key(request: &Request) -> S3Result<String> {
                 .ok_or_else(|| s3_error!(AuthorizationHeaderMalformed))?,
             _ => return Err(s3_error!(InvalidArgument, "Only one authentication mechanism is allowed.")),
         };
+
     for (name, value) in headers {
         // The payload's hash is part of the signature anyway. The library leaves a value that is not UTF-8
         // out of it.
@@ -75,6 +78,7 @@ pub fn access_key(request: &Request) -> S3Result<String> {
             return Err(s3_error!(AccessDenied, "The header {name} is not signed."));
         }
     }
+
     Ok(credential.split('/').next().unwrap_or_default().to_owned())
 }
 
@@ -112,12 +116,14 @@ impl S3Access for Verified {
         if let Some((name, _)) = unsupported {
             return Err(s3_error!(NotImplemented, "The header {name} is not supported."));
         }
+
         // The library takes a call that it does not know for the plain PUT or DELETE.
         let is_plain = matches!(
             context.s3_op().name(),
             "PutObject" | "CopyObject" | "DeleteObject" | "CreateBucket" | "DeleteBucket"
         );
         let is_known = |name: &str| name == "versionId" || name.to_ascii_lowercase().starts_with("x-");
+
         if is_plain
             && !Parameters::parse(context.uri().query().unwrap_or_default())
                 .0

@@ -66,6 +66,7 @@ impl Encoding {
                 }),
             }
         }
+
         (Some(objects), Some(prefixes))
     }
 }
@@ -79,6 +80,7 @@ impl Store<'_> {
             .page(&input.bucket, &Selection { prefix, delimiter, after, limit: limit(input.max_keys)? })
             .await?;
         let (contents, common_prefixes) = encoding.split(&page, Some(&self.owner()));
+
         Ok(dto::ListObjectsOutput {
             contents,
             common_prefixes,
@@ -108,6 +110,7 @@ impl Store<'_> {
         else {
             refuse!(InvalidArgument, "The continuation token is invalid.");
         };
+
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let after = if token.is_empty() { start } else { &resumed };
         let page = self
@@ -115,6 +118,7 @@ impl Store<'_> {
             .await?;
         let (contents, common_prefixes) =
             encoding.split(&page, Some(&self.owner()).filter(|_| input.fetch_owner == Some(true)));
+
         Ok(dto::ListObjectsV2Output {
             contents,
             common_prefixes,
@@ -141,6 +145,7 @@ impl Store<'_> {
                 .map(|value| text(value.as_ref()));
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = limit(input.max_keys)?;
+
         let mut page = self.page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
         if !after_id.is_empty()
             && after.starts_with(prefix)
@@ -148,6 +153,7 @@ impl Store<'_> {
         {
             page.entries.insert(0, (after.to_owned(), Some(object)));
         }
+
         // Each row is a key, and unless it is a common prefix, a version's position, id and inode.
         let mut rows = Vec::new();
         for (key, object) in &page.entries {
@@ -161,6 +167,7 @@ impl Store<'_> {
                     let is_older = |id: &str| number(id) < number(after_id);
                     let versions =
                         found(object.versions().await)?.unwrap_or_default().into_iter().enumerate();
+
                     rows.extend(
                         versions
                             .filter(|(_, (id, _))| key != after || is_older(id))
@@ -169,6 +176,7 @@ impl Store<'_> {
                 }
             }
         }
+
         let is_truncated = limit > 0 && (rows.len() > limit || page.next.is_some());
         rows.truncate(limit);
         let last = rows.last().filter(|_| is_truncated);
@@ -188,6 +196,7 @@ impl Store<'_> {
             encoding_type: input.encoding_type,
             ..Default::default()
         };
+
         for (key, version) in rows {
             let Some((position, (id, inode))) = version else {
                 output
@@ -196,6 +205,7 @@ impl Store<'_> {
                     .push(dto::CommonPrefix { prefix: encoding.key(key) });
                 continue;
             };
+
             let version = Object::of(inode).await?.map(|object| dto::ObjectVersion {
                 key: encoding.key(key),
                 version_id: Some(id),
@@ -209,6 +219,7 @@ impl Store<'_> {
             });
             output.versions.get_or_insert_default().extend(version);
         }
+
         Ok(output)
     }
 }

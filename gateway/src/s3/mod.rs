@@ -73,12 +73,14 @@ async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
     if let Some(response) = guard::invalid_region(&request) {
         return Ok(response);
     }
+
     // The library checks the signature, before it calls the service.
     let tenant = caller.authenticate(&access_key, |_| true).await.map_err(|refusal| match refusal {
         Refusal::Denied => s3_error!(InvalidAccessKeyId, "The access key is unknown, revoked or expired."),
         Refusal::Throttled => s3_error!(SlowDown, "Too many failed authentications."),
         Refusal::Unavailable => s3_error!(ServiceUnavailable, "The cluster is unavailable."),
     })?;
+
     let auth = SimpleAuth::from_single(access_key, tenant.delegation.access_key().secret_key);
     let is_verified = Arc::new(AtomicBool::new(false));
     let mut builder = S3ServiceBuilder::new(service::Service {
@@ -91,6 +93,7 @@ async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
     builder.set_auth(auth);
     builder.set_access(guard::Verified(Arc::clone(&is_verified)));
     builder.set_validation(key::AnyDirectory);
+
     let response =
         builder.build().call(chunked::bounded(request)).await.map_err(|_| s3_error!(InternalError))?;
     if response.status() == StatusCode::FORBIDDEN && !is_verified.load(Ordering::Relaxed) {

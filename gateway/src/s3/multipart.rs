@@ -53,6 +53,7 @@ impl Upload {
         if !listed.is_sorted_by(|a, b| a.part_number < b.part_number) {
             refuse!(InvalidPartOrder);
         }
+
         let mut parts = Vec::new();
         for listed in listed {
             let sums = [
@@ -62,6 +63,7 @@ impl Upload {
                 &listed.checksum_sha1,
                 &listed.checksum_sha256,
             ];
+
             let is_listed = |part: &Object| {
                 Some(part.etag()) == listed.e_tag
                     && sums
@@ -69,6 +71,7 @@ impl Upload {
                         .flatten()
                         .all(|sum| checksum(part).is_some_and(|(_, stored)| stored == sum))
             };
+
             parts.push(
                 self.part(listed.part_number.unwrap_or(0))
                     .await?
@@ -76,6 +79,7 @@ impl Upload {
                     .ok_or_else(|| s3_error!(InvalidPart))?,
             );
         }
+
         if parts.iter().rev().skip(1).any(|part| part.size() < PART_BYTES_MIN) {
             refuse!(EntityTooSmall, "Every part but the last needs at least 5 MiB.");
         }
@@ -116,6 +120,7 @@ async fn verified_checksum(
             );
         }
     }
+
     let Some(sum) = hasher.finish().filter(|sum| sent.split('-').next() == Some(sum)) else {
         refuse!(BadDigest, "The checksum does not match the parts.")
     };
@@ -185,15 +190,18 @@ impl Store<'_> {
             }
             Some(_) => refuse!(InvalidArgument, "The range must have the form bytes=FIRST-LAST."),
         };
+
         // The data is not read, so the ETag only identifies it.
         let etag = hex::encode(Md5::checksum(format!("{} {range:?}", source.etag().value()).as_bytes()));
         let etag = Some(source.etag().into_value())
             .filter(|md5| md5.len() == 32 && range == (0..source.size()))
             .unwrap_or(etag);
+
         let mut draft = upload.draft(input.part_number).await?;
         if let Some(file) = &file {
             draft.append_range(file, range).await?;
         }
+
         let content = Content { etag, source: Some(Permissions::of(&source.inode)), ..Content::default() };
         let e_tag = upload.add(input.part_number, &draft, content).await?;
         let result = dto::CopyPartResult {
@@ -201,6 +209,7 @@ impl Store<'_> {
             last_modified: Some(std::time::SystemTime::now().into()),
             ..Default::default()
         };
+
         Ok(S3Response::new(dto::UploadPartCopyOutput {
             copy_part_result: Some(result),
             ..Default::default()
@@ -220,6 +229,7 @@ impl Store<'_> {
                 .as_ref()
                 .is_some_and(|content| !content.upload.is_empty() && content.upload == input.upload_id)
         };
+
         let object = match self.find(&input.bucket, &input.key).await?.filter(is_done) {
             Some(object) => object,
             None => self.join_parts(&input, &headers).await?,
@@ -227,6 +237,7 @@ impl Store<'_> {
         if let Err(error) = Staging::new(self.fs, &input.bucket).remove(&input.upload_id).await {
             tracing::warn!(%error, "the parts of a completed upload stay until they expire");
         }
+
         Ok(S3Response::new(dto::CompleteMultipartUploadOutput {
             e_tag: Some(object.etag()),
             checksum_crc32: checksum_by(&object, "crc32"),
@@ -255,11 +266,13 @@ impl Store<'_> {
             .as_ref()
             .and_then(|upload| upload.parts.as_deref())
             .filter(|parts| !parts.is_empty());
+
         let parts = upload
             .parts(listed.ok_or_else(|| s3_error!(MalformedXML, "The request names no part."))?)
             .await?;
         let mut draft = self.draft(&input.bucket, &input.key).await?;
         let mut md5 = Md5::new();
+
         for part in &parts {
             draft
                 .append_range(
@@ -272,9 +285,11 @@ impl Store<'_> {
             }
             md5.update(&hex::decode(part.etag().value()).unwrap_or_default());
         }
+
         if input.mpu_object_size.is_some_and(|size| size.try_into() != Ok(draft.size)) {
             refuse!(InvalidRequest, "The parts do not have the announced size.");
         }
+
         let runs: Vec<_> = parts
             .chunk_by(|a, b| a.size() == b.size())
             .map(|run| (run[0].size(), run.len() as u16))
@@ -286,6 +301,7 @@ impl Store<'_> {
             upload: input.upload_id.clone(),
             ..Content::default()
         };
+
         self.commit(
             (&input.bucket, &input.key),
             &draft,
@@ -315,6 +331,7 @@ impl Store<'_> {
             .filter_map(|name| str::from_utf8(name).ok()?.parse().ok())
             .filter(|number| *number > after)
             .collect();
+
         let mut parts = Vec::new();
         for &number in numbers.iter().take(limit) {
             parts.extend(upload.part(number).await?.map(|part| dto::Part {
@@ -329,6 +346,7 @@ impl Store<'_> {
                 checksum_sha256: checksum_by(&part, "sha256"),
             }));
         }
+
         Ok(dto::ListPartsOutput {
             is_truncated: Some(limit > 0 && numbers.len() > limit),
             part_number_marker: Some(after),
@@ -354,6 +372,7 @@ impl Store<'_> {
                 .map(|value| text(value.as_ref()));
         let selection = Selection { prefix, delimiter, after, limit: limit(input.max_uploads)? };
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
+
         // By key and id. A common prefix has no id.
         let mut rows = std::collections::BTreeMap::new();
         for (id, dir) in Staging::new(self.fs, &input.bucket).all().await? {
@@ -364,6 +383,7 @@ impl Store<'_> {
                 rows.insert((key.to_owned(), id), time(dir.attr().btime));
             }
         }
+
         let mut output = dto::ListMultipartUploadsOutput {
             is_truncated: Some(selection.limit > 0 && rows.len() > selection.limit),
             max_uploads: selection.limit.try_into().ok(),
@@ -375,6 +395,7 @@ impl Store<'_> {
             encoding_type: input.encoding_type,
             ..Default::default()
         };
+
         for ((key, id), initiated) in rows.into_iter().take(selection.limit) {
             let key = encoding.key(&key);
             let owner = self.owner();
@@ -383,6 +404,7 @@ impl Store<'_> {
                 output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });
                 continue;
             }
+
             output.uploads.get_or_insert_default().push(dto::MultipartUpload {
                 key,
                 upload_id: Some(id),
@@ -396,6 +418,7 @@ impl Store<'_> {
                 ..Default::default()
             });
         }
+
         Ok(output)
     }
 }

@@ -62,9 +62,11 @@ pub async fn receive(
     let Some(length) = length.and_then(|length| length.parse::<u64>().ok()) else {
         refuse!(MissingContentLength)
     };
+
     if length > BYTES_MAX {
         refuse!(EntityTooLarge, "One request may upload at most 5 GiB: use a multipart upload.");
     }
+
     let decode = |md5| {
         BASE64_STANDARD.decode(md5).ok().filter(|md5| md5.len() == 16).ok_or_else(|| s3_error!(InvalidDigest))
     };
@@ -73,6 +75,7 @@ pub async fn receive(
     let mut md5 = Md5::new();
     let mut hasher = Hasher::new(&name);
     let mut pieces = futures::stream::iter(body).flatten();
+
     while draft.size <= length
         && let Some(piece) = pieces.next().await
     {
@@ -81,9 +84,11 @@ pub async fn receive(
         hasher.0.update(&piece);
         draft.append(&piece).await?;
     }
+
     if draft.size != length {
         refuse!(IncompleteBody, "The body does not have the announced length.");
     }
+
     let md5 = md5.finalize();
     let checksum = hasher.finish();
     let trailers = trailers.and_then(TrailingHeaders::take).unwrap_or_default();

@@ -36,6 +36,7 @@ pub fn is_wanted(object: &Object, headers: &HeaderMap, prefix: &str) -> Result<b
                 .ok()?,
         )
     };
+
     if tag("if-match").or(is_older("if-unmodified-since")) == Some(false) {
         refuse!(PreconditionFailed);
     }
@@ -60,6 +61,7 @@ fn part(object: &Object, number: &str) -> Result<(Range<u64>, usize)> {
     let end_of = |number: usize| {
         sizes[..number].iter().fold(0, |sum: u64, size| sum.saturating_add(*size)).min(object.size())
     };
+
     match number.parse() {
         Ok(1) if sizes.is_empty() => Ok((0..object.size(), 0)),
         Ok(number @ 1..) if number <= sizes.len() => Ok((end_of(number - 1)..end_of(number), sizes.len())),
@@ -137,6 +139,7 @@ impl Store<'_> {
             error.set_headers(headers);
             return Err(error.into());
         }
+
         let is_current = request
             .get(header::IF_RANGE)
             .is_none_or(|validator| headers.values().any(|own| own == validator));
@@ -155,20 +158,24 @@ impl Store<'_> {
             (None, number) => part(&object, number).map(|(range, parts)| (Some(range), parts))?,
             (Some(_), _) => refuse!(InvalidRequest, "A request cannot have both a range and a part number."),
         };
+
         if range.is_none() && request.contains_key("x-amz-checksum-mode") {
             headers.extend(payload::confirmation(object.record.content.as_ref()));
         }
+
         let version = if version.is_some() {
             version.map(str::to_owned)
         } else {
             found(object.version_id().await)?.flatten()
         };
+
         let content_range = range
             .as_ref()
             .filter(|range| !range.is_empty())
             .map(|range| format!("bytes {}-{}/{size}", range.start, range.end - 1));
         let range = range.unwrap_or(0..size);
         let count = |count: usize| (count > 0).then(|| count.to_string());
+
         let own = [
             ("accept-ranges", Some("bytes".to_owned())),
             ("content-length", Some((range.end - range.start).to_string())),
@@ -181,6 +188,7 @@ impl Store<'_> {
             ("x-amz-mp-parts-count", count(parts)),
             ("x-amz-tagging-count", count(object.record.tags.len())),
         ];
+
         let own = own.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?)));
         let stored = object.record.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let overrides = STORED_HEADERS

@@ -79,6 +79,7 @@ impl Record {
                 .map(|value| String::from_utf8_lossy(value.as_bytes()))
                 .collect::<Vec<_>>()
                 .join(",");
+
             if name == "content-encoding" && value.contains("aws-chunked") {
                 value = value
                     .split(',')
@@ -87,15 +88,18 @@ impl Record {
                     .collect::<Vec<_>>()
                     .join(", ");
             }
+
             if !value.is_empty() || name.as_str().starts_with(USER_PREFIX) {
                 record.headers.insert(name.to_string(), value);
             }
         }
+
         if record.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
             > HEADER_BYTES_MAX
         {
             refuse!(MetadataTooLarge, "An object's metadata may have at most 8 KiB.");
         }
+
         let tags = Parameters::parse(text_header(headers, "x-amz-tagging").unwrap_or_default()).0;
         record.set_tags(
             tags.into_iter().map(|(key, value)| (key, String::from_utf8_lossy(&value).into_owned())),
@@ -126,6 +130,7 @@ impl Record {
             Err(error) if error.code == ErrorCode::ErrorAccess => None,
             stored => stored?,
         };
+
         let mut record: Self = stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         record
             .headers
@@ -184,6 +189,7 @@ impl Object {
             if live.versions > 0 && self.inode.is_file() { self.inode.history().await? } else { Vec::new() };
         let current = kept
             .pop_if(|(_, newest)| (newest.attr().btime, state(newest.attr())) == (live.btime, state(live)));
+
         // Numbers start again when a file is deleted and put again.
         let id = |number, inode: &Inode| {
             let born = inode.attr().btime.unwrap_or_default();

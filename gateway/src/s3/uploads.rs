@@ -65,12 +65,14 @@ impl<'s> Staging<'s> {
                         }
                     }
                 }
+
                 if self.dir().await?.attr().nlink >= UPLOADS_MAX + 2 {
                     return Err(FsError::new(
                         ErrorCode::ErrorQuota,
                         format!("{UPLOADS_MAX} uploads are in progress"),
                     ));
                 }
+
                 self.fs.mkdir(self.path_of(&id), 0o700).await?;
                 record.store(&self.fs.inode(self.path_of(&id)).await?).await
             };
@@ -78,6 +80,7 @@ impl<'s> Staging<'s> {
                 return Ok(id);
             }
         }
+
         Err(ErrorCode::ErrorBusy.into())
     }
 
@@ -109,6 +112,7 @@ impl<'s> Staging<'s> {
                 .buffer_unordered(PARALLEL_REMOVALS)
                 .try_collect::<Vec<_>>()
                 .await?;
+
             match found(self.fs.remove(format!("{path}/")).await) {
                 Err(error) if error.code == ErrorCode::ErrorNotEmpty => {}
                 removed => {
@@ -117,6 +121,7 @@ impl<'s> Staging<'s> {
                 }
             }
         }
+
         Err(ErrorCode::ErrorBusy.into())
     }
 
@@ -168,6 +173,7 @@ async fn sweep(gateway: &Gateway) -> FsResult<()> {
         let user = if identity.root_squash { user.squashed() } else { user };
         roots.insert((String::from_utf8_lossy(&identity.path).into_owned(), user.uid));
     }
+
     // As root, because a confined user need not be able to search the directories above its own.
     let fs = FileSystem::connect(gateway.config.client()).await?.as_user(Cred::default());
     for (root, uid) in roots {

@@ -63,6 +63,7 @@ impl Store<'_> {
             }
             lock => found(lock)?,
         };
+
         let current = self.object(bucket, key, None).await?;
         if current.inode.attr().ino != inode.attr().ino || !read::matches(etags, &current) {
             if let Some(lock) = lock {
@@ -88,6 +89,7 @@ impl Store<'_> {
             refuse!(InvalidArgument, "A key that ends with '/' is a directory, and cannot have content.");
         }
         seal(draft, &mut record, content).await?;
+
         let _lock = match text_header(request, header::IF_MATCH) {
             Some(etags) => self.lock_matching(bucket, key, etags).await?,
             None => None,
@@ -97,6 +99,7 @@ impl Store<'_> {
         {
             refuse!(PreconditionFailed);
         }
+
         let dir = &path.as_bytes()[..path.rfind('/').unwrap_or(0)];
         for _ in 0..ATTEMPTS {
             self.bucket(bucket).await?;
@@ -111,6 +114,7 @@ impl Store<'_> {
                 draft.file.publish(&path, unless != Some("*")).await?;
                 draft.file.inode().await
             };
+
             match attempt.await {
                 Ok(inode) => return Ok(Object { inode, record }),
                 Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
@@ -123,6 +127,7 @@ impl Store<'_> {
                 }
             }
         }
+
         refuse!(SlowDown, "The object's directory is being removed too often.")
     }
 
@@ -169,6 +174,7 @@ impl Store<'_> {
             Some("REPLACE") => Ok(false),
             Some(_) => Err(s3s::s3_error!(InvalidArgument, "{directive} must be COPY or REPLACE.").into()),
         };
+
         if copies("x-amz-metadata-directive")? {
             if matches!(&input.copy_source, dto::CopySource::Bucket { bucket, key, version_id: None } if **bucket == input.bucket && **key == input.key)
             {
@@ -176,25 +182,30 @@ impl Store<'_> {
             }
             record.headers.clone_from(&source.record.headers);
         }
+
         if copies("x-amz-tagging-directive")? {
             record.tags.clone_from(&source.record.tags);
         }
+
         let mut draft = self.draft(&input.bucket, &input.key).await?;
         if let Some(file) = &file {
             draft.append_range(file, 0..source.size()).await?;
             Permissions::of(&source.inode).restrict(&draft.file.inode().await?).await?;
         }
+
         let content = Content {
             etag: source.etag().into_value(),
             upload: String::new(),
             ..source.record.content.unwrap_or_default()
         };
+
         let copy = self.commit((&input.bucket, &input.key), &draft, record, content, &headers).await?;
         let result = dto::CopyObjectResult {
             e_tag: Some(copy.etag()),
             last_modified: Some(copy.modified()),
             ..Default::default()
         };
+
         Ok(S3Response::new(dto::CopyObjectOutput {
             copy_object_result: Some(result),
             version_id: copy.version_id().await?,
@@ -219,6 +230,7 @@ impl Store<'_> {
             }
             return Ok(());
         };
+
         if let Some(version) = version {
             match &object.versions().await?[..] {
                 all if all.iter().all(|(id, _)| id != version) => return Ok(()),
@@ -226,6 +238,7 @@ impl Store<'_> {
                 _ => refuse!(NotImplemented, "One of several versions cannot be deleted."),
             }
         }
+
         let _lock = match etags {
             Some(etags) => self.lock_matching(bucket, key, etags).await?,
             None => None,
@@ -236,6 +249,7 @@ impl Store<'_> {
         } else {
             found(self.fs.remove(&path).await)?;
         }
+
         self.prune(&path.as_bytes()[..path.rfind('/').unwrap_or(0)]).await;
         Ok(())
     }
@@ -262,6 +276,7 @@ impl Store<'_> {
             && dir.attr().uid == self.fs.cred().uid
             && policy(dir.attr()) == policy(&parent);
         (is_plain && self.fs.list(path, None, 1).await.ok()?.entries.is_empty()).then_some(())?;
+
         let quota = dir.query_tree(Topic::Usage).await.ok()?.usages.pop()?.quota.unwrap_or_default();
         quota.bytes.or(quota.files).is_none().then_some(())?;
         // With the slash, it removes no file that has taken the name.
@@ -292,6 +307,7 @@ impl Store<'_> {
         if objects.iter().any(|object| object.size.is_some() || object.last_modified_time.is_some()) {
             refuse!(NotImplemented, "Conditions on the size or the time are not supported.");
         }
+
         let delete = |object: dto::ObjectIdentifier| async move {
             (
                 self.delete(
@@ -305,6 +321,7 @@ impl Store<'_> {
                 object.version_id,
             )
         };
+
         let mut deleted = Vec::new();
         let mut errors = Vec::new();
         for (result, key, version_id) in
@@ -320,6 +337,7 @@ impl Store<'_> {
                 }),
             }
         }
+
         Ok(dto::DeleteObjectsOutput {
             deleted: (quiet != Some(true)).then_some(deleted),
             errors: Some(errors),

@@ -55,6 +55,7 @@ fn check_headers(headers: &mut HeaderMap) -> Result<(), Failure> {
     if has_lone_quote || !headers.get_all("if").iter().all(is_balanced) {
         return Err(Failure::bad_request("A conditional header is malformed."));
     }
+
     // It would permit a listing of unbounded depth.
     headers.remove("x-litmus");
     // The range's length would overflow.
@@ -94,12 +95,14 @@ impl Share {
             }
             _ => {}
         }
+
         let body = http::small_body(request.body_mut()).await?;
         if !is_tame(&body) {
             return Err(Failure::bad_request(format!(
                 "XML may have no document type, and at most {XML_DEPTH_MAX} levels."
             )));
         }
+
         *request.body_mut() = body.into();
         Ok(())
     }

@@ -85,6 +85,7 @@ impl Share {
         if files::found(self.fs.stat(path).await)?.is_none() {
             self.fs.open(path, OpenOptions::new().write(true).create(true)).await?;
         }
+
         let mut pending = vec![self.fs.inode(path).await?];
         let mut locked = Vec::new();
         let mut entries = 0;
@@ -100,6 +101,7 @@ impl Share {
                 pending.extend(children(&inode, names.to_vec()).await?.into_iter().map(|(_, inode)| inode));
             }
         }
+
         Ok(locked)
     }
 
@@ -112,6 +114,7 @@ impl Share {
             (table.len() < LOCKS_MAX && !table.iter().any(|held| conflicts(&held.lock))).then_some(())
         };
         admits(&lock(&self.tenant.locks.0))?;
+
         let files = self.lock_files(wanted).await.ok()?;
         let mut table = lock(&self.tenant.locks.0);
         admits(&table)?;

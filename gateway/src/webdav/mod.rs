@@ -81,10 +81,12 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
             "Give the access key as the user, and the secret key as the password.",
         )
     })?;
+
     let tenant = caller.authenticate(access_key, |key| key.has_secret(secret)).await?;
     let share = Share { fs: tenant.fs().await?.clone(), tenant, dry_run: None };
     let path = guard::parse_path(request.uri())?;
     share.check_request(&path, &mut request).await?;
+
     match request.method().as_str() {
         "PUT" => share.put(bytes(&path), request).await,
         "COPY" | "MOVE" => share.transfer(path, request.into_parts().0).await,

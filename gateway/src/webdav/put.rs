@@ -15,22 +15,26 @@ impl Share {
         if let Some(refusal) = self.refusal(&head).await {
             return Ok(refusal);
         }
+
         let mut draft = Draft::new(self.parent(path).await?).await?;
         let interrupted = || Failure::bad_request("The upload was interrupted.");
         while let Some(piece) = body.next().await {
             draft.append(&piece.map_err(|_| interrupted())?).await?;
         }
+
         // macOS announces the length of a chunked body.
         if text_header(&head.headers, "x-expected-entity-length")
             .is_some_and(|size| size.parse() != Ok(draft.size))
         {
             return Err(interrupted());
         }
+
         draft.file.sync().await?;
         let old = found(self.fs.inode(path).await)?;
         if let Some(refusal) = self.refusal(&head).await {
             return Ok(refusal);
         }
+
         // The library takes a failed lookup for a missing file.
         let old = old.filter(|_| text_header(&head.headers, header::IF_NONE_MATCH) != Some("*"));
         let is_conditional = CONDITIONS.into_iter().any(|name| head.headers.contains_key(name));
@@ -48,6 +52,7 @@ impl Share {
                     _ => error.into(),
                 }
             })?;
+
         let mut response = stored(old.is_some());
         http::set(response.headers_mut(), header::ETAG, &format!("\"{}\"", files::etag(&attr)));
         Ok(response)
@@ -69,6 +74,7 @@ impl Share {
                 file.overwrite_with(&draft.file).await?;
                 return file.stat().await;
             }
+
             // The lock excludes other conditional requests, also through other gateways.
             if is_conditional {
                 lock = Some(old.try_lock(false).await?);
@@ -78,6 +84,7 @@ impl Share {
             }
             found(properties::copy(old, &draft.file).await)?;
         }
+
         draft.file.publish(path, !is_conditional || lock.is_some()).await?;
         draft.file.stat().await
     }

@@ -32,15 +32,18 @@ impl Share {
         if files::is_within(bytes(&from), bytes(&to)) || files::is_within(bytes(&to), bytes(&from)) {
             return Err(Failure::new(StatusCode::FORBIDDEN, "The source and the destination overlap."));
         }
+
         http::set(&mut head.headers, HeaderName::from_static("destination"), &http::encode(to.as_bytes()));
         if let Some(refusal) = self.refusal(&head).await {
             return Ok(refusal);
         }
+
         let overwrites =
             text_header(&head.headers, "overwrite").is_none_or(|flag| flag.eq_ignore_ascii_case("T"));
         let old = found(self.fs.inode(bytes(&to)).await)?.filter(|_| overwrites);
         let deep = text_header(&head.headers, "depth") != Some("0");
         let action = if head.method == "MOVE" { Action::Move } else { Action::Copy { deep } };
+
         // In a task, so that a disconnection does not stop it halfway.
         let task = tokio::spawn(async move {
             self.replace(&head, action, bytes(&from), bytes(&to), old.as_ref()).await?;
@@ -80,6 +83,7 @@ impl Share {
                     }
                     self.displace(&staged, to, old.is_some()).await
                 };
+
                 let result = steps.await;
                 self.discard(&staged).await;
                 result
@@ -119,16 +123,19 @@ impl Share {
         if !top.is_dir() {
             return self.copy_file(&top, &to, false).await;
         }
+
         let mut pending = vec![(top, to)];
         while let Some((dir, to)) = pending.pop() {
             if guard::is_too_deep(&to) {
                 return Err(ErrorCode::ErrorNameTooLong.into());
             }
+
             self.fs.mkdir(&to, DIR_MODE).await?;
             Permissions::of(&dir).restrict(&self.fs.inode(&to).await?).await?;
             if !deep {
                 break;
             }
+
             for name in self.tenant.dirs.names(&dir).await?.iter() {
                 let child = dir.child(bare(name)).await?;
                 let to = files::join(&to, bare(name));
@@ -139,6 +146,7 @@ impl Share {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -156,6 +164,7 @@ impl Share {
                 self.remove_unlocked(&path).await?;
             }
         }
+
         for dir in dirs.iter().rev() {
             self.remove_emptied(dir).await?;
         }

@@ -73,6 +73,7 @@ impl AccessControl {
             }
             _ => None,
         };
+
         if let Some(seeds) = seeds {
             self.change(|row, _| {
                 let authorities = row.authorities.as_mut().filter(|now| **now == current);
@@ -84,6 +85,7 @@ impl AccessControl {
             })
             .await?;
         }
+
         let authorities = u32::try_from(self.authorities()?.row.seeds.len()).unwrap_or(u32::MAX);
         Ok(ChangeAuthorityReply {
             authorities,
@@ -110,6 +112,7 @@ impl AccessControl {
             .iter()
             .zip(replies)
             .find(|(_, reply)| !reply.as_ref().is_ok_and(|reply| reply.authorities >= version));
+
         match lacking {
             Some((member, _)) => Err(Status::unavailable(format!(
                 "master {} is down, or lacks the new authority: start or remove it",

@@ -39,6 +39,7 @@ impl AccessControl {
             identity.ok_or_else(|| Status::not_found("the access key is unknown, revoked or expired"))?;
         let authorities = self.authorities()?;
         let now_ms = self.now_ms();
+
         let subject = Subject {
             id: identity.id,
             name: identity.name.clone(),
@@ -49,11 +50,13 @@ impl AccessControl {
             self_registering: false,
             delegated: true,
         };
+
         let mut reply = DelegateReply {
             identity: Some(identity),
             authorities: subject.authorities,
             ..DelegateReply::default()
         };
+
         if !request.public_key.is_empty() {
             reply.key = Some(self.key_of(subject.id)?);
             let issued = authorities.issue(&subject, &request.public_key, self.master.node.voters());

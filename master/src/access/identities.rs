@@ -65,6 +65,7 @@ fn check_rule(rule: &IdentityRow) -> Result<(), String> {
     if is_valid && rule.path.len() <= PATH_MAX {
         return Ok(());
     }
+
     Err(format!(
         "the rule does not fit the role {}: only machines and users have restrictions, and a user has at most {GROUPS_MAX} groups",
         rule.role().name()
@@ -124,6 +125,7 @@ impl AccessControl {
             }
             None => {}
         }
+
         let authorities = self.authorities()?.row.version;
         let row = IdentityRow { id, created_ms: now_ms, revoked_ms: 0, authorities, ..rule };
         let certificates = self.certify(&row, public_key, false)?;
@@ -141,11 +143,13 @@ impl AccessControl {
             root.filter(|root| root.kind() == Kind::Dir && root.nlink > 0)
                 .ok_or_else(|| Status::failed_precondition("the identity's root is not a directory"))?;
         }
+
         if rule.root != 0 || rule.user.is_some() {
             self.need_parent_index().await?;
         }
         rule.expires_ms =
             if request.lifetime_ms == 0 { 0 } else { self.now_ms().saturating_add(request.lifetime_ms) };
+
         let name = rule.name.clone();
         let role = rule.role().name();
         let certificates = self.change(|_, changed| self.add(rule, &request.public_key, changed)).await?;
@@ -162,6 +166,7 @@ impl AccessControl {
             if changed.is_empty() {
                 return Err(Status::not_found(format!("there is no identity {name}")));
             }
+
             changed.retain(|row| row.revoked_ms == 0);
             if changed.iter().any(|row| row.role() == Role::Admin) {
                 super::join::cancel_tokens(access);
@@ -171,6 +176,7 @@ impl AccessControl {
             }
             Ok(u32::try_from(changed.len()).unwrap_or(u32::MAX))
         };
+
         let count = self.change(revoke).await?;
         tracing::info!(name, "an identity was revoked");
         Ok(count)
@@ -186,6 +192,7 @@ impl AccessControl {
         if subject.role == Role::Master || subject.delegated {
             return Ok(None);
         }
+
         let identity = recognise(&self.master, subject, true)?;
         if stored && subject.authorities > identity.authorities {
             self.change(|_, changed| {
@@ -197,6 +204,7 @@ impl AccessControl {
             })
             .await?;
         }
+
         let is_due = subject.is_due(self.now_ms())
             || subject.authorities < self.authorities()?.row.version
             || subject.lifetime_ms() > millis(self.master.settings.certificate_lifetime);

@@ -71,11 +71,13 @@ impl AccessControl {
                 "a join token lasts at most {LIFETIME_MAX_DAYS} days"
             )));
         }
+
         let expires_ms = (now_ms + request.lifetime_ms).min(if creator.expires_ms == 0 {
             u64::MAX
         } else {
             creator.expires_ms
         });
+
         self.change(|AccessRow { join_tokens: tokens, .. }, _| {
             tokens.retain(|token| now_ms < token.expires_ms + DAY_MS);
             if tokens.len() >= TOKENS_MAX {
@@ -87,11 +89,13 @@ impl AccessControl {
                     Status::resource_exhausted(format!("{TOKENS_MAX} join tokens are unused"))
                 })?);
             }
+
             let hash = digest(&secret).to_vec().into();
             tokens.push(JoinTokenRow { hash, role: role.into(), expires_ms, ..JoinTokenRow::default() });
             Ok(())
         })
         .await?;
+
         let token = JoinToken {
             role,
             authority: self.authorities()?.fingerprint(),
@@ -109,6 +113,7 @@ impl AccessControl {
             request.host.chars().filter(|character| is_name_character(*character)).take(HOST_MAX).collect();
         let name = format!("{}-{:06x}@{host}", role.name(), id_of_key(&request.public_key) >> 40);
         let rule = IdentityRow { name: name.clone(), role: role.into(), ..IdentityRow::default() };
+
         let join = |row: &mut AccessRow, changed: &mut _| {
             let members = self.master.node.status().members;
             let next_master =
@@ -118,6 +123,7 @@ impl AccessControl {
             if request.role() != Role::Master {
                 return Ok(JoinReply { certificates, ..JoinReply::default() });
             }
+
             config::check_address("the address", &request.address)
                 .map_err(|error| Status::invalid_argument(error.0))?;
             if let Some(member) = members.iter().find(|member| member.address == request.address) {
@@ -126,9 +132,11 @@ impl AccessControl {
                     member.id
                 )));
             }
+
             if token.master == 0 {
                 (token.master, token.address) = (next_master, request.address.clone());
             }
+
             let master = token.master;
             row.last_master = row.last_master.max(master);
             let wrapping_key = self
@@ -137,6 +145,7 @@ impl AccessControl {
                 .config
                 .wrapping_key_file_contents(&self.master.env)
                 .map_err(|error| Status::failed_precondition(error.to_string()))?;
+
             let cluster_key = self.master.key.expose().to_vec().into();
             Ok(JoinReply {
                 certificates,
@@ -147,6 +156,7 @@ impl AccessControl {
                 ..JoinReply::default()
             })
         };
+
         let reply = self.change(join).await?;
         tracing::info!(name, role = request.role().name(), "a machine joined");
         Ok(reply)
@@ -163,6 +173,7 @@ impl AccessControl {
                 .await
                 .map_err(|error| Status::unavailable(format!("{error:?}")))?;
         }
+
         self.change(|row, _| {
             for token in row.join_tokens.iter_mut().filter(|token| token.address == joined.address) {
                 token.address.clear();

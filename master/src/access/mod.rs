@@ -117,6 +117,7 @@ impl AccessControl {
             self_registering: self_registering || identity.role() == Role::Chunkd,
             delegated: false,
         };
+
         authorities
             .issue(&subject, public_key, self.master.node.voters())
             .map_err(|error| Status::invalid_argument(error.to_string()))

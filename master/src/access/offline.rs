@@ -48,6 +48,7 @@ pub fn credential(
     if masters.is_empty() {
         masters.push(config.advertised().to_owned());
     }
+
     let issued = authorities.issue_offline(
         name,
         role,
@@ -55,6 +56,7 @@ pub fn credential(
         millis(config.certificate_lifetime),
         masters,
     );
+
     issued
         .and_then(|credential| PrivateFile::create(out)?.commit(credential.to_text().as_bytes()))
         .map_err(|error| StartError::Failed(format!("{}: {error}", out.display())))?;

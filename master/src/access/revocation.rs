@@ -65,6 +65,7 @@ impl BackgroundJob for Revoker {
                 }
                 Ok(())
             });
+
             if let Err(error) = refreshed {
                 store_failed("reading the identities", &error);
             }

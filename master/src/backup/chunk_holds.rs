@@ -28,6 +28,7 @@ pub async fn begin(backups: &Backups, keep_s: u64) -> Result<Option<BackupHold>,
             "a backup holds chunks for at most {BACKUP_KEEP_MAX_S} s"
         )));
     }
+
     let until =
         Timestamp::from_system(backups.leader.master.env.clock.system() + Duration::from_secs(keep_s));
     let begin = system::Op::BeginHold(v1::BeginHold { until: Some(until) });
@@ -77,10 +78,12 @@ async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
         store_failed("reading the holds of backups", &error);
         Vec::new()
     });
+
     // Checked after the holds were read: a free permit then shows that their backups have ended.
     if backups.permit.available_permits() == 0 {
         return Ok(());
     }
+
     let now = Timestamp::from_system(backups.leader.master.env.clock.system());
     for BackupHold { id, until, chunk_bound, .. } in holds {
         // A command that fails is repeated at the next tick.

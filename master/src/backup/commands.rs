@@ -64,6 +64,7 @@ pub async fn backup_and_keep(
     if out.try_exists().map_err(|error| failed(format!("{shown}: {error}")))? {
         return Err(StartError::Usage(format!("{shown} exists already: a backup overwrites nothing")));
     }
+
     let keys = config.encryption.source.load(env).await?;
     let draft = Draft::new(env, out)?;
     let begin = async |mut master: AdminClient<Channel>, now_ms, proof| {
@@ -79,9 +80,11 @@ pub async fn backup_and_keep(
         })?;
         Ok((now_ms, parts.into_inner()))
     };
+
     let purpose = keep_s.map_or(("backup", 0), |keep_s| ("backup and keep", keep_s));
     let (address, (now_ms, mut parts)) = order(env, config, purpose, begin).await?;
     let mut at = 0;
+
     // It appears only on a terminal, and disappears when it is dropped.
     let progress = indicatif::ProgressBar::new_spinner();
     while let Some(part) = next_part(&mut parts, &address).await? {
@@ -90,6 +93,7 @@ pub async fn backup_and_keep(
                 "{address}: a part of the backup has an invalid signature: check the cluster key"
             )));
         }
+
         draft.add(env, &part.data).await?;
         at += part.data.len() as u64;
         progress.set_message(format!(
@@ -97,6 +101,7 @@ pub async fn backup_and_keep(
             if part.last { "verifying" } else { "received" },
             dfs_proto::units::format_bytes(at)
         ));
+
         if part.last {
             let cluster = config.key.cluster_id();
             let index = draft.finish(env, out, cluster, keys).await?;
@@ -104,6 +109,7 @@ pub async fn backup_and_keep(
             return Ok(format!("{shown}: {at} bytes, everything up to log entry {index}; {kept}"));
         }
     }
+
     Err(failed(format!("{address}: the backup ended before its last part")))
 }
 
@@ -179,6 +185,7 @@ impl Draft {
             if found != cluster {
                 return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
             }
+
             // A hard link does not overwrite a file that was created meanwhile.
             let named = fs::hard_link(&path, &out);
             named.map_err(|error| {
@@ -229,6 +236,7 @@ pub async fn restore(
         Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
         Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
     };
+
     Ok(format!(
         "{}: {} files and {} chunks as of log entry {}; this master is a group of one; {checked}",
         config.data.display(),
@@ -259,9 +267,11 @@ pub async fn restore_from_bucket(
     let description = backup.describe(env.clock.system_ms());
     let unreadable = |error: dfs_proto::FsError| unusable(error.during(&description));
     let download = Draft::new(env, &std::env::temp_dir().join("dfs-backup"))?;
+
     for number in 0..store.parts(&backup).await.map_err(unreadable)? {
         download.add(env, &store.part(&backup, number).await.map_err(unreadable)?).await?;
     }
+
     let summary = restore(env, config, &download.path, discard_newer).await?;
     Ok(format!("{description}; {summary}"))
 }
@@ -289,6 +299,7 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
         let text = "changes that only the other masters have will be lost permanently, and those masters must never run again with their data: confirm with --others-are-lost";
         return Err(StartError::Usage(text.to_owned()));
     }
+
     let restore = restore_of(env, config, Path::new(""), false);
     let done = quorum_recovery::recover(env, restore, config.state_cache_bytes).await?;
     Ok(format!(
@@ -328,6 +339,7 @@ async fn order<T>(
         let now_ms = env.clock.system_ms();
         let proof = config.key.proof(what, number, now_ms, challenge).to_vec().into();
         tries += 1;
+
         match timeout(ANSWER, call(client, now_ms, proof)).await {
             Ok(Ok(answer)) => return Ok((address, answer)),
             // The leader changed, or another caller sent the same command in the same millisecond: sign it
@@ -357,12 +369,14 @@ async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
     todo.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
     // A master may name another one, which is asked next. Each is asked once.
     todo.reverse();
+
     let mut asked = Vec::new();
     let mut causes = Vec::new();
     while let Some(address) = todo.pop() {
         if asked.contains(&address) {
             continue;
         }
+
         asked.push(address.clone());
         match timeout(ANSWER, ask(env, &address)).await {
             Ok(Ok((status, client))) if !status.cluster_id.is_empty() => {
@@ -373,6 +387,7 @@ async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
             Err(_) => causes.push(format!("{address}: no answer within {ANSWER:?}")),
         }
     }
+
     Err(failed(format!("no master leads ({})", causes.join("; "))))
 }
 
@@ -397,6 +412,7 @@ mod tests {
         let (Ok(first), Ok(second)) = (Draft::new(&env, &out), Draft::new(&env, &out)) else {
             panic!("no draft");
         };
+
         for (draft, data) in [(&first, "one"), (&second, "two"), (&first, "three"), (&second, "four")] {
             draft.add(&env, &bytes::Bytes::from_static(data.as_bytes())).await.map_err(drop).unwrap();
         }

@@ -29,10 +29,12 @@ impl Export {
         let wrapping_key = || master.keys.wrapping_key(&*master.node.kv());
         let key = wrapping_key()?;
         let backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
+
         // One key must open both the file and the keyring in it.
         if wrapping_key()?.map(|key| key.fingerprint()) != key.as_ref().map(WrappingKey::fingerprint) {
             return Err(Status::aborted("the wrapping key has just changed: repeat the backup"));
         }
+
         Ok(Self {
             encoder: key.or(fallback).map(|key| Encoder::new(&key, random_key(&env))),
             backup: Some(backup),

@@ -64,11 +64,13 @@ impl BackupStore {
             let (data, last) =
                 export.next().await.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
             unsent.extend_from_slice(&data);
+
             while unsent.len() >= if last { 1 } else { OBJECT_PAYLOAD as usize } {
                 let part = unsent.split_to(unsent.len().min(OBJECT_PAYLOAD as usize));
                 self.bucket.put_verified(&self.name(backup, &format!("part{parts}")), part.freeze()).await?;
                 parts += 1;
             }
+
             if last {
                 return self
                     .bucket
@@ -116,6 +118,7 @@ impl BackupStore {
         newest.extend(
             self.complete().await?.into_iter().filter(matches).map(|found| (found.history.clone(), found)),
         );
+
         if newest.len() > 1 {
             let all: Vec<_> = newest
                 .iter()
@@ -127,6 +130,7 @@ impl BackupStore {
             );
             return Err(FsError::new(ErrorCode::ErrorConflict, text));
         }
+
         let missing = || {
             format!(
                 "{} has no such backup: check the prefix, the cluster key, --backup and --history",

@@ -56,6 +56,7 @@ impl Inventory {
                 _ => {}
             }
         }
+
         Ok(inventory)
     }
 }

@@ -37,6 +37,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
         StartError::Failed(format!("data directory {}: {error}", dir.display()).replace('\n', " "))
     };
     let before = dir.join(BEFORE);
+
     // Once IDENTITY has been moved, RECOVERY holds everything that is needed.
     if dir.join("IDENTITY").exists() {
         if before.exists() && !dir.join(RECOVERY).exists() {
@@ -46,6 +47,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
             );
             return Err(StartError::Usage(text));
         }
+
         write_recovery(env, &restore, cache_bytes).await?;
         let lock = identity::lock(&dir)?;
         let from = dir.clone();
@@ -62,9 +64,11 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
     } else if !dir.join(RECOVERY).exists() {
         return Err(StartError::Usage(format!("data directory {}: it holds no master data", dir.display())));
     }
+
     if !dir.join(RESTORING).exists() {
         move_away(&dir, &before).map_err(failed)?;
     }
+
     let file = dir.join(RECOVERY);
     let restored = Restore { file: file.clone(), ..restore }.run(env).await?;
     fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
@@ -83,12 +87,14 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
     let opened =
         env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, cache_bytes, 0))).await;
     let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
+
     if opened.joining.active() {
         return Err(StartError::Usage(format!(
             "data directory {}: its master had not caught up with the others: recover another master, or restore a backup",
             restore.dir.display()
         )));
     }
+
     let store = Arc::clone(&opened.store);
     let log = opened.log.clone();
     let lock = opened.lock;
@@ -101,9 +107,11 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
         opened.disk_reserve,
         u64::MAX,
     );
+
     let shared = Arc::new(shared.map_err(|error| failed(&error))?);
     let (_, last) = log.ends().map_err(|error| failed(&error))?;
     replay(log.clone(), &shared, last).await.map_err(|error| failed(&error))?;
+
     let path = restore.dir.join(RECOVERY);
     let written = env
         .blocking(move || {

@@ -102,6 +102,7 @@ impl Restore {
             );
             return Err(StartError::Usage(text));
         }
+
         let lock = identity::lock(&self.dir)?;
         let failed =
             |error: io::Error| StartError::Failed(format!("data directory {}: {error}", self.dir.display()));
@@ -109,6 +110,7 @@ impl Restore {
         if unfinished {
             clear(&self.dir).map_err(failed)?;
         }
+
         if let Some(name) = identity::foreign(&self.dir).map_err(failed)? {
             let dir = self.dir.display();
             let text =
@@ -125,6 +127,7 @@ impl Restore {
         let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
         let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
         let this = self.clone();
+
         env.blocking(move || {
             log.close();
             saved?;
@@ -152,6 +155,7 @@ impl Restore {
         let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);
         let mut rows = Vec::with_capacity(ROWS);
         let mut cluster = None;
+
         for row in RowIter::from(reader) {
             let (key, value) = row?;
             if let Some(value) = restoring.row(&key, value)? {
@@ -164,11 +168,13 @@ impl Restore {
                 }
                 rows.push((key, value));
             }
+
             if rows.len() == ROWS {
                 writer.block(&rows)?;
                 rows.clear();
             }
         }
+
         writer.block(&rows)?;
         snapshots.keep(writer.finish()?, &self.cluster)?;
         cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))
@@ -202,12 +208,14 @@ fn clear(dir: &Path) -> io::Result<()> {
     if dir.join("IDENTITY").exists() {
         return Err(io::Error::other("a master has started to use it"));
     }
+
     for name in ["snapshots", "log"] {
         match fs::remove_dir_all(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
+
     for name in [RESTORING, "RESTORING.tmp"] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

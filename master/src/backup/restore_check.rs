@@ -47,6 +47,7 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
         let mut answered = answered.await.into_iter();
         answering.retain(|_| answered.next() == Some(Ok(Some(()))));
     }
+
     let mut chunks = inventory.chunks.len();
     let mut found = check.found.take();
     for (chunk, form) in &inventory.coded {
@@ -54,6 +55,7 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
         found.extend((fragments >= form.data as usize).then_some(*chunk));
         chunks = (chunks + 1).saturating_sub(form.width());
     }
+
     let local =
         summary(chunks, chunks.saturating_sub(found.len()), inventory.daemons.len() - answering.len());
     match (inventory.tiered, chunks) {
@@ -72,12 +74,14 @@ impl Check<'_> {
         if chunks.peek().is_none() {
             return Some(());
         }
+
         let channel = timeout(SILENCE, connect(self.env, address, Tuning::default())).await.ok()?.ok()?;
         let mut client = ChunkClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
         let (requests, outgoing) = mpsc::channel(WINDOW);
         let mut replies =
             timeout(SILENCE, client.read(ReceiverStream::new(outgoing))).await.ok()?.ok()?.into_inner();
         let mut in_flight = 0;
+
         loop {
             for needed in chunks.by_ref().take(WINDOW - in_flight) {
                 requests.send(self.last_byte(needed)).await.ok()?;
@@ -86,6 +90,7 @@ impl Check<'_> {
             if in_flight == 0 {
                 return Some(());
             }
+
             let reply = timeout(SILENCE, replies.message()).await.ok()?.ok()??;
             in_flight -= 1;
             match reply.failure.map(|failure| failure.code()) {

@@ -88,6 +88,7 @@ async fn send(
         if data.is_empty() && !last {
             continue;
         }
+
         let length = data.len() as u64;
         let proof = prove(&backups.leader.master.key, call_ms, offset, last, &data);
         let part = BackupPart { data, last, proof, hold: hold.filter(|_| last) };
@@ -99,6 +100,7 @@ async fn send(
                 return Err(Status::deadline_exceeded(format!("the receiver read nothing for {bound:?}")));
             }
         }
+
         if last {
             return Ok(offset + length);
         }

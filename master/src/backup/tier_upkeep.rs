@@ -46,12 +46,14 @@ async fn pass(backups: &Backups) -> JobResult {
             sweep::dropped(manager, id, None).await?;
             continue;
         };
+
         if tier.owner == 0
             || !manager.tiers.is_reachable(id)
             || manager.now() < manager.tiers.with(id, |state| state.retry_at)
         {
             continue;
         }
+
         let error = match keep_up(backups, tier).await {
             Err(JobError::Refused(error)) => {
                 tracing::warn!(tier = tier.name, %error, "the upkeep of a tier failed and will be retried");
@@ -61,6 +63,7 @@ async fn pass(backups: &Backups) -> JobResult {
         };
         manager.tiers.with(id, |state| (state.upkeep_error, state.retry_at) = (error, manager.now() + REST));
     }
+
     Ok(())
 }
 
@@ -68,12 +71,14 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
     let manager = &*backups.chunks;
     let bucket = bucket(manager, tier)?;
     let store = BackupStore::new(bucket.clone(), &backups.leader.master.cluster_id);
+
     // A stale copy must not publish the newest backup.
     if manager.tiers.with(tier.id, |state| state.swept_version == 0)
         && yields_to_a_copy(backups, tier, &store).await?
     {
         return Ok(());
     }
+
     // A full bucket fails the backup, and must still be swept.
     let backed_up = match back_up_if_due(backups, tier, &store).await {
         Err(JobError::Refused(error)) => Err(error.during("backing up the metadata")),
@@ -81,6 +86,7 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
     };
     let row = tiers::read(&*manager.kv())?;
     let Some(tier) = row.get(tier.id) else { return Ok(()) };
+
     if manager.tiers.with(tier.id, |state| state.swept_version) != row.version {
         if yields_to_a_copy(backups, tier, &store).await? {
             return Ok(());
@@ -88,6 +94,7 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
         store.sweep(|backup| is_expired(tier, row.last_backup, backup)).await?;
         manager.tiers.with(tier.id, |state| state.swept_version = row.version);
     }
+
     sweep::dropped(manager, tier.id, Some(&bucket)).await?;
     let now = manager.now();
     let settled = backups.leader.elected + SETTLED_AFTER;
@@ -139,6 +146,7 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
     let settings = tier.settings();
     let now_ms = master.env.clock.system_ms();
     let newest = tier.backups.iter().rfind(|backup| backup.chunk_bound.is_some() && !backup.is_interim);
+
     // If the clock was set back, the age comes from this leader's own timer.
     let since_ms = || {
         manager
@@ -148,25 +156,30 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
             )
             .as_millis() as u64
     };
+
     let is_old = |backup: &TierBackup| {
         now_ms.saturating_sub(backup.taken_ms).max(since_ms()) / 1000 >= settings.backup_every_s
     };
+
     // A restored copy must not displace the original's backups as the newest.
     if tier.awaits_adoption {
         return Ok(());
     }
+
     let began = manager.now();
     let is_scheduled = settings.backup_every_s > 0;
     let unfinished = tier.backups.last().filter(|last| last.chunk_bound.is_none());
     let is_interim = !(manager.tiers.with(tier.id, |state| std::mem::take(&mut state.wants_backup))
         || unfinished.is_some_and(|last| !last.is_interim)
         || (is_scheduled && newest.is_none_or(is_old)));
+
     // Earlier backups refer to the local chunks of newly uploaded data, and these are about to be deleted.
     let is_outdated =
         is_scheduled && manager.tiers.with(tier.id, |state| !state.is_backed_up && state.interim_at <= began);
     if is_interim && !is_outdated && unfinished.is_none() {
         return Ok(());
     }
+
     let backup = change_one(manager, tier.id, |tier, last_backup| {
         *last_backup += 1;
         let taken_ms = now_ms.max(tier.backups.last().map_or(0, |last| last.taken_ms + 1));
@@ -177,6 +190,7 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
         backup
     })
     .await?;
+
     manager.tiers.with(tier.id, |state| state.is_backed_up = true);
     let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key))).await;
     let chunk_bound = Some(master.cluster()?.next_chunk);
@@ -186,6 +200,7 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
             export.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?,
         )
         .await?;
+
     change_one(manager, tier.id, |tier, _| {
         tier.backups.iter_mut().filter(|own| **own == backup).for_each(|own| own.chunk_bound = chunk_bound);
         tier.backups.retain(|other| !other.is_interim || other.id == backup.id);
@@ -193,6 +208,7 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
         tier.backups.drain(..tier.backups.len().saturating_sub(kept));
     })
     .await?;
+
     let now = manager.now();
     manager.tiers.with(tier.id, |state| {
         state.interim_at = now + INTERIM_PAUSE.max(now.saturating_sub(began) * INTERIM_FACTOR);
@@ -200,6 +216,7 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
             state.backed_up_at = now;
         }
     });
+
     tracing::info!(tier = tier.name, backup = backup.id, "a backup was stored in a tier");
     Ok(())
 }

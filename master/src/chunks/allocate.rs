@@ -16,12 +16,14 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
     alloc.count = alloc.count.clamp(1, ALLOC_CHUNKS_MAX);
     let replicas =
         if alloc.replicas == 0 { manager.leader.replicas } else { alloc.replicas.min(REPLICAS_MAX) };
+
     // Not logged: a master of level 1 does not know the field.
     let own = std::mem::take(&mut alloc.min_replicas);
     let capacity = ByteLen(if alloc.chunk_size == 0 { manager.leader.chunk_size } else { alloc.chunk_size });
     let mut candidates = await_candidates(manager, replicas as usize, capacity).await;
     let quorum = write_quorum::required(manager, own, replicas);
     let replicas = replicas as usize;
+
     alloc.placements.clear();
     for _ in 0..alloc.count {
         let mut random = || manager.leader.master.env.random();
@@ -35,11 +37,13 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
             (Ok(places), _) => return Err(no_quorum(manager, &candidates, places.len(), quorum, capacity)),
             (Err(error), None) => return Err(no_place(manager, error, 1, capacity)),
         };
+
         for candidate in candidates.iter_mut().filter(|candidate| places.contains(&candidate.node)) {
             candidate.free = ByteLen(candidate.free.get().saturating_sub(capacity.get()));
         }
         alloc.placements.push(v1::Placement { nodes: places.iter().map(|node| node.get()).collect() });
     }
+
     alloc.count = u32::try_from(alloc.placements.len()).unwrap_or(1);
     Ok(())
 }
@@ -103,6 +107,7 @@ async fn await_candidates(manager: &ChunkManager, replicas: usize, capacity: Byt
     if let Some(sample) = sample.filter(|sample| sample.suffices(replicas)) {
         return sample.candidates;
     }
+
     let mut links = manager.nodes.links();
     loop {
         links.borrow_and_update();

@@ -84,6 +84,7 @@ impl ChunkManager {
         let append = appends == Appends::All;
         let token_key = master.token_key();
         let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
+
         // A chunk that the session appends to has only its own data.
         let ranges = (holder.is_restricted && !append).then(|| ranges_of(slices));
         for access in chunks {
@@ -107,6 +108,7 @@ impl ChunkManager {
                 // A token of version 1 cannot be restricted.
                 (None, Some(_)) => {}
             }
+
             if let Some(key) = &mut access.key {
                 self.complete_key(key, append);
             }
@@ -114,6 +116,7 @@ impl ChunkManager {
                 self.complete_form(access);
                 continue;
             }
+
             let mut healths: Vec<(Health, v1::Replica)> = std::mem::take(&mut access.replicas)
                 .into_iter()
                 .map(|mut replica| (self.nodes.locate(&mut replica), replica))
@@ -136,6 +139,7 @@ impl ChunkManager {
             .into_iter()
             .map(|node| v1::Replica { node: node.get(), ..v1::Replica::default() })
             .collect();
+
         for replica in &mut access.replicas {
             self.nodes.locate(replica);
         }
@@ -172,6 +176,7 @@ impl ChunkManager {
         stats.total_bytes = total.max(stats.live_bytes).max(LEAST_TOTAL);
         stats.free_bytes = free.min(stats.total_bytes);
         stats.used_bytes = stats.total_bytes - stats.free_bytes;
+
         // Coded and tiered data does not take `replicas` times its size.
         let summary = self.scan_summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let others = summary.forms.iter().filter(|usage| !usage.form.unwrap_or_default().has_replicas());

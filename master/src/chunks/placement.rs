@@ -148,10 +148,12 @@ impl Placement for Spread {
         if up.is_empty() {
             return Err(NoPlace::NoNodes);
         }
+
         up.retain(|c| c.free >= min_free_space(capacity));
         if up.is_empty() {
             return Err(NoPlace::Full);
         }
+
         let mut chosen: Vec<&Candidate> = Vec::with_capacity(replicas);
         while chosen.len() < replicas.max(1) && !up.is_empty() {
             let taken: Vec<&Domain> = beside.iter().chain(chosen.iter().map(|c| &c.domain)).collect();
@@ -160,6 +162,7 @@ impl Placement for Spread {
             let trusted = |at: &usize| up[*at].health == Health::Up;
             let open = |at: &usize| up[*at].is_open();
             let too_few_copies = beside.len() + chosen.len() < COPIES_MIN;
+
             let choices: [&dyn Fn(&usize) -> bool; 7] = [
                 &|at| trusted(at) && host(at) && rack(at),
                 &|at| trusted(at) && host(at),
@@ -169,12 +172,14 @@ impl Placement for Spread {
                 &open,
                 &|_| too_few_copies,
             ];
+
             let pools = choices.into_iter().map(|fits| (0..up.len()).filter(fits).collect::<Vec<_>>());
             let Some(pool) = pools.into_iter().find(|pool| !pool.is_empty()) else { break };
             let at =
                 weighted(&pool, |at| up[at].free.get() - up[at].free.get() / 100 * up[at].penalty, random());
             chosen.push(up.remove(at));
         }
+
         if chosen.is_empty() {
             return Err(NoPlace::NoNodes);
         }
@@ -220,6 +225,7 @@ fn weighted(pool: &[usize], weight: impl Fn(usize) -> u64, random: u64) -> usize
     if total >> 32 == 0 {
         point = (u128::from(random) * total) >> 64;
     }
+
     for at in pool {
         let w = weight(at);
         if point < w {
@@ -285,6 +291,7 @@ mod tests {
             .zip(1..)
             .map(|(host, node)| candidate(node, host, GIB, Health::Up))
             .collect();
+
         for (node, rack) in nodes.iter_mut().zip(["left", "left", "left", "right"]) {
             rack.clone_into(&mut node.domain.rack);
         }
@@ -296,6 +303,7 @@ mod tests {
             let third = Spread.place(&nodes[1..3], &beside, 1, CHUNK, &mut numbers(seed)).expect("a place");
             assert!([NodeId(2), NodeId(3)].contains(&third[0]));
         }
+
         nodes[3].draining = true;
         assert!(!place(&nodes, 4, 1).expect("there is space").contains(&NodeId(4)), "it is drained");
     }
@@ -318,12 +326,14 @@ mod tests {
             candidate(2, "b", GIB, Health::Degraded),
             candidate(3, "c", GIB, Health::Up),
         ];
+
         for seed in 0..50 {
             let two = place(&nodes, 2, seed).expect("there is space");
             assert!(!two.contains(&NodeId(2)), "{two:?}");
             let three = place(&nodes, 3, seed).expect("there is space");
             assert_eq!(three[2], NodeId(2), "last, so that it leads no chain");
         }
+
         nodes.truncate(2);
         nodes[0].health = Health::Dead;
         assert_eq!(place(&nodes, 3, 1), Ok(vec![NodeId(2)]));
@@ -337,13 +347,16 @@ mod tests {
             candidate(3, "c", GIB, Health::Up),
         ];
         assert_eq!(place(&nodes, 3, 1).map(|places| places.len()), Ok(2));
+
         nodes[2].health = Health::Suspect;
         assert_eq!(place(&nodes, 3, 1), Ok(vec![NodeId(1), NodeId(2)]));
         assert_eq!(place(&nodes, 1, 1), Ok(vec![NodeId(1)]), "one is wanted");
+
         let beside = [nodes[2].domain.clone()];
         assert_eq!(Spread.place(&nodes, &beside, 2, CHUNK, &mut numbers(1)), Ok(vec![NodeId(1)]));
         nodes[0].health = Health::Dead;
         assert_eq!(place(&nodes, 3, 1), Ok(vec![NodeId(2)]));
+
         let two = [nodes[0].domain.clone(), nodes[2].domain.clone()];
         assert_eq!(Spread.place(&nodes, &two, 1, CHUNK, &mut numbers(1)), Err(NoPlace::NoNodes));
     }
@@ -402,6 +415,7 @@ mod tests {
             health: Health::Up,
             draining: false,
         };
+
         for (count, most) in [(3, (1, 1)), (6, (1, 2)), (12, (2, 4))] {
             let nodes = place_fragments((0..18).map(daemon).collect(), count, &Spread, &mut || u64::MAX / 2)
                 .expect("enough daemons");

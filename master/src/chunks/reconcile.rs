@@ -29,11 +29,13 @@ pub(super) async fn reconcile_replica(
     if !manager.nodes.is_attached(node) {
         return Ok(After::Done);
     }
+
     let again = After::Another(Job::Reconcile { node, chunk: id });
     let Some(claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
         return Ok(again);
     };
     let Some(chunk) = read(manager, id) else { return Ok(After::Done) };
+
     let listed = chunk.nodes.contains(&node.get());
     match chunk.phase() {
         // Closing it at the length in this state would cut off bytes that are kept for a newer backup.
@@ -52,9 +54,11 @@ pub(super) async fn reconcile_replica(
         }
         Phase::Open | Phase::Fenced => return Ok(After::Done),
     }
+
     if !listed && is_whole(manager, &chunk) {
         return Ok(After::Another(Job::Delete { node, chunk: id }));
     }
+
     let length = ByteLen(chunk.committed);
     match cut_one(manager, id, Epoch(chunk.epoch), length, node).await {
         Ok(_) if listed => manager.repairs.is_there(id, node),
@@ -76,6 +80,7 @@ pub(super) async fn reconcile_replica(
             return Ok(again);
         }
     }
+
     repair::consider(manager, id);
     Ok(After::Done)
 }
@@ -123,10 +128,12 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
     if !manager.nodes.is_attached(node) || !is_garbage(manager, node, id) || replicas::is_kept(manager, id) {
         return After::Done;
     }
+
     // A restored state may list daemons whose replicas moved to this one long ago.
     if !others_confirm_replicas(manager, node, id).await {
         return After::Another(Job::Reconcile { node, chunk: id });
     }
+
     let op = order::Op::Delete(v1::DeleteOrder { chunk: id.get() });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
         Ok(_) | Err(OrderError::Away) => After::Done,
@@ -204,6 +211,7 @@ pub fn evaluate(
             Report::Unknown
         };
     };
+
     let listed = chunk.nodes.contains(&node.get());
     // A replica that was short when the report began may have been filled and sealed since, so the daemon is
     // asked again.

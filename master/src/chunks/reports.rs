@@ -74,6 +74,7 @@ impl ReportQueue {
             reconciler.confirm().await?;
             return reconciler.reconcile(&part, false);
         }
+
         reconciler.backlog.fetch_add(1, Ordering::AcqRel);
         let deferred = self.deferred.get_or_insert_with(|| {
             let (sender, parts) = mpsc::channel(DEFERRED_MAX);
@@ -81,6 +82,7 @@ impl ReportQueue {
             sender
         });
         deferred.send(part).await.ok()?;
+
         // The stream may have many more messages to decode.
         tokio::task::yield_now().await;
         Some(())
@@ -126,6 +128,7 @@ impl Reconciler {
                 };
                 let this = Arc::clone(&self);
                 let slice = Part::next(slice, &mut after);
+
                 self.manager
                     .leader
                     .master
@@ -135,6 +138,7 @@ impl Reconciler {
                     .ok()??;
                 tokio::time::sleep(PAUSE).await;
             }
+
             self.backlog.fetch_sub(1, Ordering::AcqRel);
         }
     }
@@ -176,6 +180,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
         .map_err(|error| store_failed("reading the cluster's counters", &error))
         .ok()?
         .unwrap_or_default();
+
     let mut unknown = 0;
     for replica in found {
         let id = ChunkId(replica.chunk);
@@ -191,6 +196,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
                 continue;
             }
         };
+
         match evaluate(node, replica, chunk.as_ref(), &cluster) {
             // A write may have been lost while the disk hung. An order checks that the whole replica is
             // durable.
@@ -222,6 +228,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
             }
         }
     }
+
     Some(unknown)
 }
 
@@ -247,5 +254,6 @@ fn find_missing(
         }
         after = listed.get(MISSING_PAGE - 1).copied().unwrap_or(ChunkId(upto));
     }
+
     Some(())
 }

@@ -82,6 +82,7 @@ pub async fn reserve<'t>(
         );
         return Ok(Err(RewriteError::NoPlace));
     };
+
     if !defect::has(Defect::QuorumIgnored)
         && !write_quorum::satisfies_files(manager, what.sources, what.replicas, nodes.len()).await
     {
@@ -91,6 +92,7 @@ pub async fn reserve<'t>(
         );
         return Ok(Err(RewriteError::NoPlace));
     }
+
     let nodes = nodes.iter().map(|node| node.get()).collect();
     reserve_placed(
         manager,
@@ -138,6 +140,7 @@ impl RewrittenChunk<'_> {
                 .map(ChunkId::get)
                 .collect(),
         };
+
         if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await? {
             tracing::warn!(chunk = %self.id, %error, "a reserved chunk id was not released");
         }
@@ -177,15 +180,18 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
         if chunk.form.is_some() {
             return write_quorum::required(manager, what.replicas, what.replicas);
         }
+
         let holders = manager.nodes.holders(chunk);
         let faults = manager.repairs.faults(ChunkId(chunk.chunk));
         // Replicas on draining daemons count as good until they are replaced.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !faults.contains_key(&holder.node);
+
         // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So
         // the new chunk needs the write quorum, however few replicas the source lists.
         let quorum = write_quorum::required(manager, 0, what.replicas);
         holders.iter().filter(is_good).count().max(quorum)
     };
+
     let mut random = || manager.leader.master.env.random();
     compact::plan::targets(
         &ChunkState { wanted_replicas: what.replicas, ..first.clone() },
@@ -208,6 +214,7 @@ pub fn gather_order(manager: &ChunkManager, id: ChunkId, what: &Rewrite<'_>, lim
         let addresses = nodes.into_iter().filter_map(|node| manager.nodes.address(node)).collect();
         v1::GatherSource { chunk: chunk.chunk, addresses, locator }
     };
+
     let wait = repair::transfer_timeout(what.length, limit)
         + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
     v1::GatherOrder {
@@ -232,6 +239,7 @@ pub async fn build_replicas(made: &RewrittenChunk<'_>, order: v1::GatherOrder) -
     let orders = nodes.iter().map(|node| repair::order_within(manager, *node, &op, wait));
     let mut alike: Option<OrderDone> = None;
     let mut end = Ok(());
+
     for (node, done) in nodes.iter().zip(futures::future::join_all(orders).await) {
         match done {
             Ok(done) => {
@@ -250,5 +258,6 @@ pub async fn build_replicas(made: &RewrittenChunk<'_>, order: v1::GatherOrder) -
             }
         }
     }
+
     end
 }

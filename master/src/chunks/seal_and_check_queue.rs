@@ -86,6 +86,7 @@ impl Jobs {
         if inner.known[queue_kind].contains(&job) {
             return;
         }
+
         if inner.known[queue_kind].len() >= JOBS_MAX {
             static FULL: Seldom = Seldom::new();
             if let Some(unsaid) = FULL.now() {
@@ -96,6 +97,7 @@ impl Jobs {
             }
             return;
         }
+
         inner.known[queue_kind].insert(job);
         if urgent {
             inner.queues[queue_kind].push_front(job);
@@ -202,6 +204,7 @@ mod tests {
         }
         jobs.add(Job::Reconcile { node: NodeId(2), chunk: ChunkId(1) }, false);
         assert!(!jobs.wants_report(NodeId(2)), "the queue is still full");
+
         while jobs.is_backlogged() {
             let job = jobs.next(QueueKind::Replicas).await.expect("a job");
             jobs.done(job);

@@ -62,6 +62,7 @@ impl Stripe {
         } else {
             part.form.map(|_| part.clone())?
         };
+
         // A fragment without a row counts as lost.
         let fragments = chunk
             .form()

@@ -26,6 +26,7 @@ impl BackgroundJob for QueueWorker {
         let mut running = FuturesUnordered::new();
         let mut retry = tokio::time::interval(PARKED_RETRY);
         retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 job = manager.jobs.next(queue_kind), if running.len() < JOBS_AT_ONCE => {
@@ -54,6 +55,7 @@ async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeadin
         Job::Reconcile { node, chunk } => reconcile_replica(&manager, node, chunk).await?,
         Job::Delete { node, chunk } => delete(&manager, node, chunk).await,
     };
+
     manager.jobs.done(job);
     match after {
         // Check after the job is marked done: a task that hides inodes from here on queues a new job.

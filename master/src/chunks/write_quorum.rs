@@ -43,6 +43,7 @@ pub async fn satisfies_files(
     if copies >= required(manager, replicas, replicas) {
         return true;
     }
+
     let mut budget = SOURCE_FILES_MAX;
     for source in sources {
         match highest_setting(&*manager.kv(), ChunkId(source.chunk), budget) {
@@ -55,8 +56,10 @@ pub async fn satisfies_files(
                 return false;
             }
         }
+
         tokio::task::yield_now().await;
     }
+
     true
 }
 
@@ -79,11 +82,13 @@ pub fn check_copy(manager: &ChunkManager, copy: &v1::CopyRange) -> FsResult<()> 
     let source = state::layout(&*kv, InodeNo(copy.from), copy.from_offset, copy.length, LAYOUT_SLICES_MAX);
     // The state machine refuses what else is wrong with the copy.
     let (Some(target), Ok(source)) = (target, source.map_err(failed)?) else { return Ok(()) };
+
     let replicas = if target.replicas == 0 { manager.leader.replicas } else { target.replicas };
     let required = required(manager, target.min_replicas, replicas);
     if source.chunks.iter().all(|chunk| chunk.form.is_some() || chunk.replicas.len() >= required) {
         return Ok(());
     }
+
     let text =
         format!("the source has fewer than the {required} replicas that the target needs (min_replicas)");
     Err(FsError::new(ErrorCode::ErrorNotSupported, text))
@@ -127,6 +132,7 @@ mod tests {
             let Some(Body::Failure(failure)) = answer.body else { panic!("not a failure") };
             failure.code()
         };
+
         let refusal = || write_quorum::commit_refusal(2, 3);
         let start = Duration::ZERO;
         for _ in 1..RETRIES {

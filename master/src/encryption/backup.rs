@@ -71,10 +71,12 @@ impl<R: Read> Read for Decoder<R> {
                     "it fails authentication: it is damaged or truncated",
                 )
             })?;
+
             self.index += 1;
             self.ended = plaintext.len() < SEGMENT;
             self.segment = io::Cursor::new(plaintext);
         }
+
         self.segment.read(buffer)
     }
 }
@@ -91,6 +93,7 @@ pub fn decode(
     if magic != *MAGIC {
         return Ok(Box::new(io::Cursor::new(magic).chain(from)));
     }
+
     from.read_exact(&mut fingerprint)?;
     from.read_exact(&mut salt)?;
     let needed = Fingerprint(u64::from_be_bytes(fingerprint));
@@ -100,6 +103,7 @@ pub fn decode(
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     };
+
     let cipher = Cipher::new(&key.0, PURPOSE, &salt);
     Ok(Box::new(Decoder { from, cipher, index: 0, segment: io::Cursor::default(), ended: false }))
 }

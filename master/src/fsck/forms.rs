@@ -25,6 +25,7 @@ pub async fn check(
         let Some(last) = page.last() else { break };
         after = ChunkId(last.chunk);
         page.retain(|chunk| chunk.form.is_some() && chunk.live > 0);
+
         let mut checks = futures::stream::iter(page)
             .map(|chunk| check_chunk(manager, chunk, deep))
             .buffer_unordered(AT_ONCE);
@@ -33,6 +34,7 @@ pub async fn check(
             lost.extend(loss);
         }
     }
+
     Ok(())
 }
 
@@ -51,10 +53,12 @@ async fn check_chunk(
             .and_then(|chunk| Stripe::of(manager, &chunk))
     };
     let Some(stripe) = current() else { return (None, None) };
+
     let is_local = stripe.is_readable_from(|holder| manager.nodes.is_attached(holder.node));
     let is_damaged = objects
         .as_ref()
         .is_err_and(|error| matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorCorrupt));
+
     let mut problem = objects.as_ref().err().map(|error| {
         format!(
             "chunk {id}: its objects {}: {}",
@@ -62,14 +66,17 @@ async fn check_chunk(
             error.message
         )
     });
+
     if !is_local && objects != Ok(true) {
         return (problem, Some((id, stripe.is_readable_from(|_| true) || (objects.is_err() && !is_damaged))));
     }
+
     if is_damaged {
         let mut queue = manager.conversions.queue();
         queue.damaged.insert(id);
         queue.reexamine(id);
     }
+
     let server = stripe.servers(manager).into_iter().find(|node| manager.nodes.is_attached(*node));
     if let Some(node) = server.filter(|_| deep && !chunk.form().has_replicas())
         && !reencrypt::is_authentic(manager, id, node).await
@@ -87,12 +94,14 @@ async fn check_objects(manager: &ChunkManager, chunk: &ChunkState, deep: bool) -
     if !manager.tiers.is_reachable(tier.id) {
         return Err(FsError::new(ErrorCode::ErrorUnavailable, format!("tier {} is unreachable", tier.name)));
     }
+
     let objects = ChunkObjects {
         history: manager.leader.history.clone(),
         owner: chunk.owner,
         chunk: chunk.chunk,
         length: chunk.committed,
     };
+
     let bucket = tiers::bucket(manager, tier)?;
     for offset in objects.blocks() {
         let end = objects.stored_range(offset).end;

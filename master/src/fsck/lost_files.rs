@@ -24,6 +24,7 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
         if waiting.is_empty() && state::chunk_state(kv, *chunk)?.is_none_or(|state| state.live == 0) {
             continue;
         }
+
         let found = if files.len() < PROBLEMS_MAX {
             let mut found = state::files_in(kv, *chunk, PROBLEMS_MAX)?;
             found.extend(waiting.into_iter().map(|(ino, _)| ino));
@@ -32,6 +33,7 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
             BTreeSet::new()
         };
         incomplete += u64::from(found.is_empty() || found.len() >= PROBLEMS_MAX);
+
         for ino in found {
             let worst = files.entry(ino).or_insert((*chunk, *may_return));
             if !may_return {
@@ -39,6 +41,7 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
             }
         }
     }
+
     let paths = state::paths(kv, &files.keys().copied().collect())?;
     let mut lines = Vec::with_capacity(files.len() + 1);
     for (ino, (chunk, may_return)) in files {
@@ -49,6 +52,7 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
             Some(attr) if attr.nlink == 0 && !state::is_orphan(kv, ino)? => " in the trash".to_owned(),
             _ => name,
         };
+
         let what = if may_return {
             format!(
                 "may lack bytes: no available chunk daemon has all of chunk {chunk}; they are lost unless one returns"
@@ -60,6 +64,7 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
         };
         lines.push(format!("file{name} (inode {ino}) {what}"));
     }
+
     if incomplete > 0 {
         lines.push(format!("the file list is incomplete for {incomplete} more lost or unavailable chunks"));
     }

@@ -57,6 +57,7 @@ pub async fn run(
         _ = ended.wait_for(|ended| *ended) => Err(Stop::NotLeading),
         () = replies.closed() => return,
     };
+
     let last = match result {
         Ok(()) => return,
         Err(Stop::NotLeading) => {
@@ -64,6 +65,7 @@ pub async fn run(
         }
         Err(Stop::Failed(error)) => Status::internal(error.to_string()),
     };
+
     // The requester may have disconnected.
     drop(replies.send(Err(last)).await);
 }
@@ -96,9 +98,11 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
     if repair {
         repair::repair_state(namespace, replies, &mut reply).await?;
     }
+
     let findings = check_state(&namespace.leader, &mut reply).await?;
     reply.problems = shortened(findings.problems);
     send(replies, &mut reply).await?;
+
     let mut faulty = Vec::new();
     let mut lost = Lost::new();
     let mut after = ChunkId(0);
@@ -106,6 +110,7 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
         let page = state::chunks(&*namespace.kv(), after, PAGE)
             .map_err(|error| store_failed("reading the chunks", &error))?;
         let Some(last) = page.last() else { break };
+
         after = ChunkId(last.chunk);
         let found = check_chunks(&namespace.chunks, &page, deep, replies, &mut reply, &mut lost).await?;
         if repair {
@@ -115,9 +120,11 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
             report(replies, &mut reply, &problems).await?;
         }
     }
+
     forms::check(&namespace.chunks, deep, replies, &mut reply, &mut lost).await?;
     let left = repair::await_replicas(&namespace.chunks, replies, faulty, &mut reply, &mut lost).await?;
     report(replies, &mut reply, &left).await?;
+
     if !lost.is_empty() {
         let kv = namespace.kv();
         let files = namespace.leader.master.env.blocking(move || lost_files::report(&*kv, &lost)).await;
@@ -125,6 +132,7 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
             files.map_err(|error| store_failed("finding files with lost or unavailable data", &error))?;
         report(replies, &mut reply, &files).await?;
     }
+
     reply.done = true;
     send(replies, &mut reply).await
 }
@@ -155,11 +163,13 @@ async fn check_chunks(
             lost.extend((chunk.form.is_none() && !chunk.is_fragment()).then_some((id, false)));
         }
     }
+
     let mut asked = futures::stream::iter(replicas)
         .map(|(chunk, length, node)| async move {
             (chunk, length, node, check_replica(manager, chunk, length, node, deep).await)
         })
         .buffer_unordered(AT_ONCE);
+
     let mut faulty = Vec::new();
     while let Some((chunk, length, node, found)) = asked.next().await {
         reply.replicas += 1;
@@ -169,6 +179,7 @@ async fn check_chunks(
             // Other replicas may have the bytes that are corrupt in this one.
             Replica::Whole | Replica::Faulty(..) => None,
         };
+
         if let Some(may_return) = may_return {
             if let Some(before) = lost.get_mut(&chunk) {
                 *before |= may_return;
@@ -176,6 +187,7 @@ async fn check_chunks(
         } else {
             lost.remove(&chunk);
         }
+
         match found {
             Replica::Whole => reply.replicas_checked += 1,
             Replica::Away => reply.away += 1,
@@ -184,10 +196,12 @@ async fn check_chunks(
                 faulty.push(repair::FaultyReplica { chunk, length, node, problem });
             }
         }
+
         if reply.replicas.is_multiple_of(PROGRESS) {
             send(replies, reply).await?;
         }
     }
+
     // Lost chunks have no source for re-replication.
     faulty.retain(|faulty| !lost.contains_key(&faulty.chunk));
     Ok(faulty)
@@ -234,11 +248,13 @@ async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Fi
             .await
             .map_err(|error| store_failed("reading the state", &error))?;
         check = back;
+
         if !more {
             break;
         }
         tokio::task::yield_now().await;
     }
+
     (reply.files, reply.chunks) = check.seen();
     Ok(leader.master.env.blocking(move || Ok(check.findings())).await?)
 }
@@ -270,6 +286,7 @@ async fn check_replica(
     if !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead {
         return Replica::Away;
     }
+
     let mut whole = replicas::is_there(manager, id, node).await;
     if whole && deep {
         let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
@@ -278,9 +295,11 @@ async fn check_replica(
         whole = replicas::confirms_replica(manager, id, node, verified.map(drop))
             && chunks::reencrypt::is_authentic(manager, id, node).await;
     }
+
     if whole && !manager.repairs.faults(id).contains_key(&node) {
         return Replica::Whole;
     }
+
     chunks::repair::consider(manager, id);
     // The replica may have been dropped or moved, or its daemon may have disconnected, during the check.
     let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
@@ -291,6 +310,7 @@ async fn check_replica(
                 ReplicaFault { away: true, .. } => "on a stalled disk",
                 ReplicaFault { .. } => "damaged",
             };
+
             let whole = replicas::read(manager, id)
                 .filter(ChunkState::is_fragment)
                 .map(|fragment| fragment.fragment_of);

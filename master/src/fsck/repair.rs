@@ -36,6 +36,7 @@ pub async fn repair_state(
         let findings = check_state(&namespace.leader, reply).await?;
         let mut seen = findings.mended;
         let mut any = false;
+
         // New names get commands of their own, because snapshots must not see them.
         let adds_name = |fault: &v1::Fault| matches!(fault.what, Some(What::Nameless(_)));
         let groups = findings.faults.chunk_by(|a, b| adds_name(a) == adds_name(b));
@@ -46,6 +47,7 @@ pub async fn repair_state(
             let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
             let repaired = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
             let Some(lines) = repaired else { continue };
+
             seen += 1;
             for line in &lines {
                 tracing::warn!("repaired: {line}");
@@ -54,10 +56,12 @@ pub async fn repair_state(
             reply.mended = lines;
             send(replies, reply).await?;
         }
+
         if !any {
             break;
         }
     }
+
     Ok(())
 }
 
@@ -83,9 +87,11 @@ async fn repair_faults(
             faults.push(fault);
         }
     }
+
     if faults.is_empty() {
         return Ok(None);
     }
+
     let claim = tokio::time::timeout(CLAIM_WAIT, Claim::by_leader(namespace, &touched)).await;
     let Ok(claim) = claim else { return Ok(None) };
     let claim = claim.map_err(|_| Stop::NotLeading)?;
@@ -93,6 +99,7 @@ async fn repair_faults(
     let answer =
         namespace.leader.master.system(system::Op::Mend(op)).await.map_err(|_| Stop::NotLeading)??;
     drop(claim);
+
     let system_answer::Body::Mended(v1::Mended { lines }) = answer else { return Ok(Some(Vec::new())) };
     // The chunk jobs find chunks through rows that this repair may only just have restored.
     for what in faults.iter().filter_map(|fault| fault.what.as_ref()) {
@@ -106,6 +113,7 @@ async fn repair_faults(
             }
         }
     }
+
     Ok(Some(lines))
 }
 
@@ -159,14 +167,17 @@ pub async fn await_replicas(
             send(replies, reply).await?;
             end = Instant::now() + patience;
         }
+
         if faulty.is_empty() || Instant::now() >= end {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let (damaged, unrecoverable): (Vec<_>, Vec<_>) =
         faulty.into_iter().partition(|faulty| faulty.has_others(manager));
     lost.extend(unrecoverable.into_iter().map(|faulty| (faulty.chunk, true)));
+
     let stripes =
         damaged.iter().filter_map(|faulty| Stripe::of(manager, &replicas::read(manager, faulty.chunk)?));
     lost.extend(

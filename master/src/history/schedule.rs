@@ -48,6 +48,7 @@ async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
         let page = usage::policies(&Tx::new(&*kv), after, PAGE)?;
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
+
         for (dir, row) in page {
             let (Some(schedule), now) = (row.schedule, unix_seconds(namespace)) else { continue };
             let mut next =
@@ -67,8 +68,10 @@ async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
                     }
                 }
             }
+
             due.insert(dir, (schedule, next));
         }
+
         tokio::task::yield_now().await;
     }
 }
@@ -81,6 +84,7 @@ fn plan(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op>
         (Period::Daily, "daily", DAY, schedule.daily),
         (Period::Weekly, "weekly", 7 * DAY, schedule.weekly),
     ];
+
     let mut ops = Vec::new();
     for (period, prefix, length, keep) in periods.into_iter().filter(|(.., keep)| *keep > 0) {
         let own = || {
@@ -88,6 +92,7 @@ fn plan(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op>
                 .iter()
                 .filter(|row| row.period() == period && (schedule.uid == 0 || row.uid == schedule.uid))
         };
+
         let start = now.saturating_sub((now + SINCE_MONDAY) % length);
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(start)).to_string();
         let name = format!(
@@ -102,10 +107,12 @@ fn plan(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op>
                 period: period.into(),
             }));
         }
+
         let surplus =
             own().skip(keep as usize - usize::from(is_due)).filter(|row| seconds_of(row.locked_until) < now);
         ops.extend(surplus.map(|row| Op::DeleteSnapshot(row.name.clone())));
     }
+
     ops
 }
 
@@ -155,6 +162,7 @@ mod tests {
                 }
             }
         }
+
         let names: Vec<_> = rows.iter().map(|row| String::from_utf8_lossy(&row.name)).collect();
         assert_eq!(
             names.join(" "),

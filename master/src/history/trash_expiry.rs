@@ -73,6 +73,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
     let shortage = shortage(namespace, cluster.live_bytes, purged);
     let expires = !cluster.pauses_expiry();
     let Some(tree) = cluster.tree.filter(|tree| tree.trash_entries > 0) else { return Ok(()) };
+
     // Until the reclaim gate opens, a purge frees nothing, and the shortage would take the whole trash.
     namespace.reclaimed().await?;
     let mut bytes = shortage.min(tree.trash_bytes);
@@ -82,6 +83,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
     {
         tracing::warn!(limit = ENTRIES_MAX, suppressed, "the trash has too many entries; purging the oldest");
     }
+
     let gives_way = bytes > 0;
     if gives_way {
         tracing::warn!(bytes, "the chunk daemons are nearly full; purging the oldest trash entries");
@@ -89,6 +91,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
         let settings = &namespace.leader.master.settings;
         purged.push((bytes, namespace.now() + settings.session_ttl.max(settings.keep_deleted) + EXPEDITE));
     }
+
     let kv = namespace.kv();
     let now = unix_seconds(namespace);
     let mut heads = heads(namespace).await?;
@@ -106,6 +109,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
                     .map(|next| (next.0.number, next)),
             );
         }
+
         if keys.len() == PURGE_MAX || (heads.is_empty() && !keys.is_empty()) {
             if gives_way {
                 namespace.chunks.coming.expect(namespace.now());
@@ -113,5 +117,6 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
             step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys: std::mem::take(&mut keys) })).await?;
         }
     }
+
     Ok(())
 }

@@ -43,6 +43,7 @@ impl MasterAuthority {
             }
             Err(error) => return Err(failed(&error)),
         };
+
         let authorities = Authorities::new(&config.key, row)?;
         let tls = MutualTls::new(&env, own_credential(&env, &authorities)?, None)?
             .with_settings(config.authentication, config.tls);

@@ -35,6 +35,7 @@ pub fn warnings(masters: &[MasterStatus], nodes: &[NodeStatus], sessions: &[Sess
         let client = format!("client {} on {}", session.session, session.host.escape_debug());
         skew_warning(&client, session.clock_offset_ms?)
     });
+
     let mut lines: Vec<String> = masters.chain(nodes).chain(clients.by_ref().take(CLIENTS_NAMED)).collect();
     let more = clients.count();
     if more > 0 {

@@ -40,12 +40,14 @@ pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError
     if keys.unlock(&*node.kv()).is_ok() {
         return Ok(());
     }
+
     let sets_known_key = |command: &v1::Command| match &command.body {
         Some(v1::command::Body::System(v1::System { op: Some(system::Op::SetKeyring(op)) })) => {
             op.keyring.as_ref().is_some_and(|row| keys.wrapping_key_of(row).is_ok())
         }
         _ => false,
     };
+
     match node.has_unapplied(sets_known_key).await {
         Ok(true) => Ok(()),
         // A sole voter may have applied the rotation meanwhile.
@@ -68,15 +70,18 @@ pub async fn begin_term(
         keys.fail(error.clone());
         return Ok(Err(error.into()));
     }
+
     if !keys.config.encrypt || cluster.data_key != 0 {
         return Ok(Ok(()));
     }
+
     if cluster.next_chunk > 1 || FeatureLevel::of(cluster.format) < FeatureLevel::V3 {
         tracing::warn!(
             "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys enable`"
         );
         return Ok(Ok(()));
     }
+
     match newest_wrapping_key(master)
         .await
         .and_then(|key| successor(master, KeyringRow::default(), &key, true))
@@ -114,6 +119,7 @@ pub fn successor(
             created,
         });
     }
+
     row.version += 1;
     row.wrapping_key = wrapping.fingerprint().0;
     Ok(system::Op::SetKeyring(v1::SetKeyring { keyring: Some(row) }))
@@ -147,6 +153,7 @@ async fn check_master(master: &MasterContext, address: &str, key: Fingerprint) -
             .map(drop)
             .map_err(|status| status.message().to_owned())
     };
+
     let checked = tokio::time::timeout(CHECK_TIMEOUT, call).await;
     let checked = checked.unwrap_or_else(|_| Err(format!("no answer within {CHECK_TIMEOUT:?}")));
     checked.map_err(|cause| {

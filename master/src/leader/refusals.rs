@@ -70,6 +70,7 @@ impl Refusals {
                 (&old.actor, &old.error, &old.detail) == (&new.actor, &new.error, &new.detail)
             })
         };
+
         if waiting.len() >= WAITING_MAX && find(&record).is_none() {
             (record.actor, record.detail) = (None, "too many to list".to_owned());
         }

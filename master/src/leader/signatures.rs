@@ -37,6 +37,7 @@ impl UsedSignatures {
         if now_ms.abs_diff(at_ms) > PROOF_MS {
             return Err(Bad::OtherTime);
         }
+
         // The floor keeps evicted signatures invalid, even if the clock is set back.
         while let Some((oldest, _)) = self.used.first()
             && (oldest.saturating_add(PROOF_MS) < now_ms || self.used.len() >= PROOFS_MAX)
@@ -44,6 +45,7 @@ impl UsedSignatures {
             self.floor_ms = self.floor_ms.max(*oldest);
             self.used.pop_first();
         }
+
         if at_ms <= self.floor_ms || !self.used.insert((at_ms, proof)) {
             return Err(Bad::Used);
         }

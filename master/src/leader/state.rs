@@ -97,11 +97,13 @@ pub async fn load_or_init_cluster(master: &MasterContext) -> Result<FsResult<v1:
         if let Err(error) = master.system(system::Op::Init(init)).await? {
             return Ok(Err(error.during("initialising the new cluster's settings")));
         }
+
         cluster = match state::cluster_row(&*kv) {
             Ok(row) => row,
             Err(error) => return Ok(Err(read("reading the cluster's settings", error))),
         };
     }
+
     let Some(cluster) = cluster else {
         return Ok(Err(FsError::new(ErrorCode::ErrorIo, "the cluster has no settings after Init")));
     };

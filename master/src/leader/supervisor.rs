@@ -87,17 +87,20 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
         if *stopping.borrow_and_update() {
             return;
         }
+
         let (leading, number) = {
             let now = leadership.borrow_and_update();
             (now.leading, now.term)
         };
         let term = if leading { begin::<T>(master, number).await } else { None };
+
         let mut work = JobSet(JoinSet::new());
         if let Some(term) = &term {
             tracing::info!(term = number, "leading");
             supervisor.current.send_replace(Some(Arc::clone(term)));
             term.spawn_jobs(&mut work);
         }
+
         let retry = leading && term.is_none();
         let changed = tokio::select! {
             // Only who leads in which term matters; other news of the group must not end a term.
@@ -114,11 +117,13 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
                 true
             }
         };
+
         if let Some(term) = term {
             tracing::info!(term = number, "no longer the leader");
             supervisor.current.send_replace(None);
             term.end();
         }
+
         work.0.shutdown().await;
         if !changed {
             return;

@@ -115,6 +115,7 @@ pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
         // A lower level would store plain data, and a master that is too old refuses this setting anyway.
         return wanted;
     }
+
     let mut found = survey(master).await;
     for _ in 1..FIRST_SURVEYS {
         if found.values().all(Result::is_ok) {
@@ -123,6 +124,7 @@ pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
         tokio::time::sleep(FIRST_PAUSE).await;
         found = survey(master).await;
     }
+
     // A master that is too old to authenticate could never join.
     let oldest = if master.requires_authentication() { FeatureLevel::V3 } else { FeatureLevel::V1 };
     let levels = found.values().map(|answer| answer.as_ref().map_or(oldest, |of| of.max_level));
@@ -185,6 +187,7 @@ pub async fn raise(
     let master = &leader.master;
     let _changing = leader.upgrades.changing.lock().await;
     master.confirm().await.map_err(|_| redirect_to_leader())?;
+
     let previous = master.level().map_err(internal)?;
     let target = FeatureLevel::NEWEST;
     if previous < target {
@@ -195,11 +198,13 @@ pub async fn raise(
                 blockers.join("; ")
             )));
         }
+
         let op = system::Op::RaiseLevel(v1::RaiseLevel { level: target.get() });
         let raised = master.system(op).await.map_err(|_| redirect_to_leader())?;
         raised.map_err(|error| Status::failed_precondition(error.message))?;
         tracing::info!(%previous, level = %target, "the feature level was raised");
     }
+
     Ok(UpgradeReply { previous_level: previous.get(), level: target.get() })
 }
 

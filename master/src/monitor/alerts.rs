@@ -36,6 +36,7 @@ fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
     if row.alerts.iter().any(|old| old.open && is_recent(old) && source(old) == source(&new)) {
         return None;
     }
+
     new.id = row.alerts.last().map_or(1, |last| last.id + 1);
     if row.alerts.iter().filter(|old| old.rule == new.rule).count() >= ALERTS_MAX {
         let has_effect = |old: &Alert| !old.snapshot.is_empty() || (old.open && old.read_only);
@@ -47,6 +48,7 @@ fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
             .min_by_key(|(_, old)| old.open)?;
         row.alerts.remove(oldest);
     }
+
     if row.alerts.iter().filter(|old| !old.snapshot.is_empty()).count() >= SNAPSHOTS_MAX {
         new.snapshot.clear();
     }
@@ -93,11 +95,13 @@ impl Monitor {
         let actor = alert.actor.clone().unwrap_or_default();
         (alert.open, alert.raised_ms, alert.until_ms) =
             (true, self.now_ms(), self.now_ms() + settings.hold_s * 1000);
+
         if alert.rule() == Rule::MassChange {
             // No client can take a random name in advance.
             alert.snapshot = format!("alert-{:012x}", self.master.env.random() >> 16);
             alert.read_only = settings.make_read_only && !actor.identity.is_empty();
         }
+
         let raised = self.change_alerts(|row| {
             row.examined = block + 1;
             insert(row, alert)
@@ -114,6 +118,7 @@ impl Monitor {
                 "intrusion alert"
             );
         }
+
         Ok(())
     }
 
@@ -178,6 +183,7 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
             read::seek(&*kv, monitor.now_ms().saturating_sub(WINDOW_MS))?.max(read::alerts(&*kv)?.examined),
         ),
     };
+
     let end = read::state(&*kv)?.next;
     while *cursor < end {
         let page = read::page(&*kv, *cursor)?;
@@ -189,9 +195,11 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
                 }
             }
         }
+
         *cursor = page.next;
         tokio::task::yield_now().await;
     }
+
     Ok(())
 }
 
@@ -219,6 +227,7 @@ async fn keep(monitor: &Monitor) -> JobResult {
             result = result.and(monitor.take_snapshot(&alert).await);
         }
     }
+
     result
 }
 
@@ -241,6 +250,7 @@ mod tests {
             assert_eq!(insert(&mut row, alert.clone()).unwrap().id, number + 1);
             assert_eq!(insert(&mut row, alert), None);
         }
+
         let with_snapshot: Vec<_> =
             row.alerts.iter().filter(|alert| !alert.snapshot.is_empty()).map(|alert| alert.id).collect();
         assert_eq!((row.alerts.len(), with_snapshot), (ALERTS_MAX, (1..=16).collect()));

@@ -76,9 +76,11 @@ impl Detector {
             UNAUTHENTICATED => (Rule::FailedAuthentication, FAILED_AUTHENTICATIONS),
             _ => (Rule::Denials, DENIALS),
         };
+
         let key = hash((rule, record.actor.as_ref().map(|actor| (&actor.identity, &actor.address))));
         let source = self.sources.get_or_insert_mut(key, Source::default);
         while source.events.pop_front_if(|event| event.time_ms + WINDOW_MS < time_ms).is_some() {}
+
         let mut event = Event { time_ms, count: record.repeats.saturating_add(1), ino: 0, unlinked: None };
         if let Some(loss) = record.loss {
             let counts = loss.age_s >= self.settings.new_file_s || source.completes_pair(loss);
@@ -92,6 +94,7 @@ impl Detector {
             source.events.retain(|event| event.unlinked != created);
             return None;
         }
+
         source.events.push_back(event);
         let count = source.events.iter().map(|event| event.count).fold(0, u64::saturating_add);
         (count >= limit).then(|| {
@@ -124,6 +127,7 @@ mod tests {
                 ino,
                 age_s,
             });
+
             detector.examine(
                 ino * pause_ms,
                 &AuditRecord {

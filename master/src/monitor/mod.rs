@@ -79,9 +79,11 @@ impl Monitor {
                 .map(|daemon| daemon.node)
                 .collect(),
         };
+
         if *self.directives.borrow() != directives {
             self.directives.send_replace(directives);
         }
+
         let restricting =
             read::alerts(&*kv)?.alerts.into_iter().filter(|alert| alert.open && alert.read_only);
         self.read_only.send_replace(restricting.filter_map(|alert| Some(alert.actor?.identity)).collect());

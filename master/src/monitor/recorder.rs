@@ -48,6 +48,7 @@ impl Monitor {
         if records.is_empty() || !self.is_recording() {
             return Ok(());
         }
+
         // A stream is not polled while its client does not read. Waiting there would keep places of the queue
         // from all other callers.
         let mut task = JoinSet::new();
@@ -83,6 +84,7 @@ impl Monitor {
             from = page.next;
             tokio::task::yield_now().await;
         }
+
         Ok(())
     }
 }
@@ -92,11 +94,13 @@ pub struct Recorder(pub Arc<Monitor>);
 impl BackgroundJob for Recorder {
     async fn run(self) {
         static REFUSED: LogRateLimit = LogRateLimit::new();
+
         let Self(monitor) = self;
         let Some(mut queue) = monitor.queue.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
         else {
             return;
         };
+
         let mut recorded = LruCache::new(REMEMBERED);
         let mut batch = Vec::new();
         let mut unreported = 0_u64;
@@ -112,6 +116,7 @@ impl BackgroundJob for Recorder {
                 repeats,
                 ..AuditRecord::default()
             }));
+
             match monitor.step(audit_step::Op::Append(AuditRecords { records })).await {
                 Ok(()) => unreported = 0,
                 Err(JobError::Refused(error)) => {
@@ -123,6 +128,7 @@ impl BackgroundJob for Recorder {
                 }
                 Err(_) => return,
             }
+
             for caller in callers {
                 let _may_have_gone = caller.send(());
             }

@@ -104,11 +104,13 @@ impl RequestObserver {
             request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }) => open.write,
             _ => false,
         };
+
         let is_applied = || {
             let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([self.link.session]);
             matches!(op, request::Op::Mutation(_))
                 && state::is_answered(&*self.link.namespace.kv(), sessions, seq).unwrap_or(false)
         };
+
         if changes && self.monitor.read_only.borrow().contains(&self.link.actor.identity) && !is_applied() {
             return Err(FsError::new(
                 ErrorCode::ErrorReadOnly,
@@ -125,6 +127,7 @@ impl RequestObserver {
         let mut unknown = request::Op::Hold(v1::Hold::default());
         let op = request.op.as_mut().unwrap_or(&mut unknown);
         let operation = Operation::begin(op.name(), request.trace);
+
         let mut uid = cred.uid;
         if let request::Op::Mutation(v1::Mutation { op: Some(op) }) = op {
             uid = self.link.author(op, cred).unwrap_or(uid);
@@ -133,11 +136,13 @@ impl RequestObserver {
             // The prefetched layouts would open the neighbouring files without a record.
             open.beside &= !self.monitor.directives.borrow().report_opens;
         }
+
         let target = Target::of(op);
         let same_number = self.pending.range((request.seq, 0)..=(request.seq, u64::MAX)).next();
         if same_number.is_some_and(|(_, other)| (other.op, &other.target) != (op.name(), &target)) {
             return None;
         }
+
         let span = operation.span().clone();
         let began = self.monitor.directives.borrow().report_activity.then(Instant::now);
         self.arrivals += 1;
@@ -172,6 +177,7 @@ impl RequestObserver {
                 Activity::of_one(began.elapsed()),
             );
         }
+
         let mode = request.target.opens;
         let record = match reply.answer.as_ref()?.body.as_ref()? {
             Body::Failure(failure) => self.denial(&request, failure.code()),
@@ -234,11 +240,13 @@ impl RequestObserver {
             }
             _ => return Ok(None),
         };
+
         let (path, ino) = paths::with(&*kv, |paths| match &request.target.name {
             Some(name) => (paths.of_name(ino, name), 0),
             None => (paths.of_inode(ino), ino.get()),
         });
         let detail = request.target.opens.unwrap_or_default().to_owned();
+
         Ok(Some(AuditRecord {
             op: request.op.to_owned(),
             path: path?,

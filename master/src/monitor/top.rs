@@ -114,18 +114,22 @@ impl Monitor {
             self.refresh()?;
             sleep(WARM_UP).await;
         }
+
         let running = self.watchers.begin()?;
         let began = self.namespace.now();
         sleep(interval).await;
+
         let Measurement { total, sessions, users, inodes, mut clients } =
             std::mem::take(&mut *lock(&running));
         let kv = self.namespace.kv();
         let elapsed_ms = millis(self.namespace.now() - began);
+
         let mut directories = Sums::default();
         for (ino, activity) in inodes.0 {
             directories.add(paths::with(&*kv, |paths| paths.directory_of(InodeNo(ino)))?.get(), activity);
             tokio::task::coop::consume_budget().await;
         }
+
         let named = |row: TopRow| {
             Ok(TopRow { name: paths::with(&*kv, |paths| paths.of_inode(InodeNo(row.id)))?, ..row })
         };

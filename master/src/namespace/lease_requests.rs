@@ -38,15 +38,18 @@ pub async fn take_lease(
     } else {
         None
     };
+
     if is_dir && kind == Kind::Write {
         let contenders = link.namespace.tables().leases.contenders(link.session, ino);
         if contenders > CONTENDERS_MAX || quotas::is_near(&link.namespace, ino) {
             return refused(ErrorCode::ErrorBusy.into());
         }
     }
+
     recall_guard::take(&link, ino, kind).await?;
     let credit = pass.filter(|_| !is_dir).and_then(|_| quotas::initial_credit(&link, ino));
     link.namespace.leader.master.confirm().await?;
+
     let seen = link.namespace.tables().leases.clock();
     let answer = attr(&link, ino).map_or_else(failed, |attr| {
         // No frame of this client is read before this response is on its way.
@@ -73,6 +76,7 @@ fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<
     if kind == Kind::Write && !attr.as_ref().is_ok_and(changes_names) && !opened(link, ino.get())?.write {
         return Err(not_opened(ino.get()));
     }
+
     let attr = attr?;
     if link.namespace.tables().leases.is_full(link.session, ino) {
         // Only the writer of a file cannot do without a lease, and retries.
@@ -80,6 +84,7 @@ fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<
         let code = if retries { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoLocks };
         return Err(FsError::new(code, "the lease table is full; recalling some leases"));
     }
+
     if !ino.is_leasable() {
         return Err(FsError::new(ErrorCode::ErrorNoLocks, "this inode cannot be cached"));
     }

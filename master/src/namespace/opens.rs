@@ -138,6 +138,7 @@ impl OpenTable {
                 now.insert(ino);
             }
         }
+
         let gone: Vec<InodeNo> = before.difference(&now).copied().collect();
         if !now.is_empty() {
             self.by_session.insert(session, now);
@@ -216,6 +217,7 @@ impl OpenTable {
                 taken.push(ino);
             }
         }
+
         taken
     }
 
@@ -385,6 +387,7 @@ mod tests {
         opens.orphaned(INO);
         opens.orphaned(InodeNo(8));
         opens.allow(A, InodeNo(8), Access { read: true, write: false });
+
         let none = Access::default();
         opens.assert_held(A, [(InodeNo(8), 2, Access { write: true, ..none }), (InodeNo(9), 1, none)]);
         assert_eq!(opens.access(A, InodeNo(8)), Some(Access { read: true, write: true }));

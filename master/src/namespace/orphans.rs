@@ -33,6 +33,7 @@ impl BackgroundJob for OrphanReaper {
         if namespace.reclaimed().await.is_err() {
             return;
         }
+
         let mut next_scan = namespace.now();
         let mut pace = Pace::default();
         loop {
@@ -41,6 +42,7 @@ impl BackgroundJob for OrphanReaper {
                 next_scan = now + ORPHAN_SCAN;
                 scan_orphans(&namespace).await;
             }
+
             let batch = {
                 let tables = &mut *namespace.tables();
                 tables.release_abandoned(now.saturating_sub(namespace.leader.master.settings.session_ttl));
@@ -49,6 +51,7 @@ impl BackgroundJob for OrphanReaper {
             if reap(&namespace, &batch).await.is_err() {
                 return;
             }
+
             if let Some(pause) = pace.pause_after(batch.len()) {
                 tokio::time::sleep(pause).await;
             }
@@ -85,6 +88,7 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
             tracing::error!(%error, "freeing unnamed inodes");
             break;
         }
+
         let kv = namespace.kv();
         left.retain(|ino| match state::is_orphan(&*kv, *ino) {
             Ok(is_orphan) => is_orphan,
@@ -93,11 +97,13 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
                 false
             }
         });
+
         if !left.is_empty() {
             // Leave half of the time to other commands.
             tokio::time::sleep((namespace.now() - began).min(REAP_REST_MAX)).await;
         }
     }
+
     namespace.tables().opens.reaped(batch);
     Ok(())
 }
@@ -113,12 +119,14 @@ async fn scan_orphans(namespace: &Namespace) {
                 return;
             }
         };
+
         {
             let mut tables = namespace.tables();
             for ino in &page {
                 tables.opens.orphaned(*ino);
             }
         }
+
         let Some(last) = page.last().filter(|_| page.len() == ORPHAN_PAGE) else { return };
         after = *last;
         tokio::task::yield_now().await;

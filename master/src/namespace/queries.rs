@@ -64,6 +64,7 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
     let phases: Vec<_> = reads.iter().map(|read| read.span.phase("raft")).collect();
     link.namespace.leader.master.confirm().await?;
     drop(phases);
+
     let mut replies = Vec::with_capacity(reads.len());
     let mut waiting = Vec::new();
     for (at, (read, opening)) in reads.into_iter().zip(opens.drain(..)).enumerate() {
@@ -85,6 +86,7 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
             }
         }
     }
+
     Ok(Done::Replies(replies, waiting))
 }
 
@@ -135,6 +137,7 @@ async fn read_after_flush(
         {
             return Ok(Done::Reply(reply(read.seq, answer)));
         }
+
         let _seen = recall_guard::see(&link, hidden).await?;
         let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let wait_policy = if left.is_zero() { WaitPolicy::Nothing } else { WaitPolicy::ForHints };
@@ -146,6 +149,7 @@ async fn read_after_flush(
                 let _in_time = tokio::time::timeout(left, noted.changed()).await;
             }
         }
+
         // Let a concurrent writer take its turn.
         tokio::task::yield_now().await;
     }
@@ -199,6 +203,7 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
         if reported.version < committed || (is_xattr && !settled) {
             continue;
         }
+
         let (mut answer, hidden) = query_with_directory(link, &read.cred, query);
         if hidden.is_some() {
             return None;
@@ -208,21 +213,25 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
             return (!state::changes_with_bytes(op, &read.cred, &answer)).then_some(answer);
         }
         let Some(Body::Entry(v1::Entry { attr: Some(attr), .. })) = &mut answer.body else { return None };
+
         // A name that now refers to another inode is looked up in the usual way.
         if attr.ino != ino.get()
             || (attr.ino, attr.generation, attr.kind) != (reported.ino, reported.generation, reported.kind)
         {
             return None;
         }
+
         // A holder cannot confer privileges that the master has not checked.
         let rights = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
         if reported.mode & PRIVILEGED != 0 && rights(&reported) != rights(attr) {
             return None;
         }
+
         // Anything committed after the holder's response is ordered after this query.
         *attr = reported;
         return Some(answer);
     }
+
     None
 }
 
@@ -242,6 +251,7 @@ fn look(
     if let Err(error) = allowed {
         return Ok(Shown::new(failed(error), seen));
     }
+
     match &read.op {
         ReadOp::Query(query) => {
             let (answer, seen) = query_if_current(link, &read.cred, query, seen)?;
@@ -271,6 +281,7 @@ fn query_if_current(
         if let Some(dir) = hidden {
             return Err(Unready::Hidden(dir));
         }
+
         let hides = query.op.as_ref().and_then(|op| state::shown_as_committed(op, &answer));
         let Some(ino) = hides else { return Ok((answer, seen)) };
         let tables = link.namespace.tables();
@@ -297,6 +308,7 @@ fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answ
     };
     let broken =
         |error| (failed(store_failed("finding the directories whose names a query returns", &error)), None);
+
     let mut before = match dirs() {
         Ok(before) => before,
         Err(error) => return broken(error),
@@ -306,6 +318,7 @@ fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answ
         if let Some(dir) = before.iter().find(hidden) {
             return (failed(ErrorCode::ErrorUnavailable), Some(*dir));
         }
+
         let answer = ask(link, cred, query);
         // A path may lead elsewhere by now.
         match dirs() {
@@ -314,6 +327,7 @@ fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answ
             Err(error) => return broken(error),
         }
     }
+
     // The directories on the path keep being renamed. This response is as good as any other at this moment.
     (ask(link, cred, query), None)
 }
@@ -324,6 +338,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
         Some(query::Op::GetChunks(chunks)) => opened(link, chunks.ino),
         _ => Ok(Access { read: true, write: false }),
     };
+
     let reads = match access {
         Ok(access) => access.read,
         Err(error) => return failed(error),
@@ -333,6 +348,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             if let Some(Body::Layout(layout)) = &answer.body {
                 link.namespace.chunks.notice(layout);
             }
+
             // A write-only open may see the file's layout (for lseek), but gets no token to read it.
             if reads {
                 add_tokens(link, query, &mut answer);
@@ -340,6 +356,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             if let (Some(query::Op::Tree(op)), Some(Body::StatFs(stats))) = (&query.op, &mut answer.body) {
                 quotas::limit_stats(&link.namespace, InodeNo(op.ino), stats);
             }
+
             if let (
                 Some(query::Op::Tree(op)),
                 Some(Body::Tree(v1::TreeReport { storage: Some(report), .. })),
@@ -384,6 +401,7 @@ fn lease_returned_inodes(
     wait_policy: WaitPolicy,
 ) -> Result<Vec<InodeNo>, Unready> {
     use query::Op;
+
     // The client is about to change this directory's entries one after another.
     let taken = match &query.op {
         Some(Op::ReadDir(read)) if read.take => {
@@ -391,6 +409,7 @@ fn lease_returned_inodes(
         }
         _ => None,
     };
+
     let mut tables = link.namespace.tables();
     let session = link.session;
     let dir = match &query.op {
@@ -398,6 +417,7 @@ fn lease_returned_inodes(
         Some(Op::ReadDir(read)) => Some(read.ino),
         _ => None,
     };
+
     let ino = match (&query.op, &answer.body) {
         (Some(Op::GetSlices(slices)), Some(Body::Layout(_))) => Some(slices.ino),
         (Some(Op::GetXattr(xattr)), Some(Body::Data(_))) => Some(xattr.ino),
@@ -408,6 +428,7 @@ fn lease_returned_inodes(
         (Some(Op::Access(access)), _) => Some(access.ino),
         _ => None,
     };
+
     let mut granted = Vec::new();
     let known = |body: &Body| match body {
         Body::Failure(failure) => failure.code() == ErrorCode::ErrorNotFound,
@@ -416,6 +437,7 @@ fn lease_returned_inodes(
     if answer.body.as_ref().is_some_and(known) {
         granted.extend(dir.into_iter().chain(ino).map(InodeNo));
     }
+
     if let Some(Body::DirPage(page)) = &answer.body {
         for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
             // The entry lacks other sessions' buffered changes: it is listed, but must not be cached.
@@ -425,11 +447,13 @@ fn lease_returned_inodes(
             }
         }
     }
+
     let now = link.namespace.now();
     granted.retain(|ino| !tables.shared.is_shared(*ino, now));
     let taken = taken
         .filter(|dir| !tables.shared.is_shared(*dir, now) || tables.leases.writer(*dir) == Some(session));
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
+
     // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);
     if serving && wait_policy == WaitPolicy::ForHints {
@@ -440,6 +464,7 @@ fn lease_returned_inodes(
             return Err(Unready::Unhinted(noted));
         }
     }
+
     // Another session that reads the directory first recalls its lease, and with it the leases on its
     // entries.
     let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
@@ -521,17 +546,20 @@ impl Opening {
         if self.link.namespace.tables().leases.is_hidden(session, self.ino) {
             return Err(Unready::Hidden(self.ino));
         }
+
         let attr = match state::check_open(&*kv, cred, open) {
             Ok(Ok(attr)) => attr,
             Ok(Err(error)) => return refused(error),
             Err(error) => return refused(store_failed("opening a file", &error)),
         };
+
         let buffers = open.write && !quotas::is_near(&self.link.namespace, self.ino);
         let mut leases = {
             let mut tables = self.link.namespace.tables();
             if tables.leases.is_hidden(session, self.ino) {
                 return Err(Unready::Hidden(self.ino));
             }
+
             self.granted.store(true, Ordering::Relaxed);
             let access = Access { read: open.read || open.exec, write: open.write };
             tables.opens.allow(session, self.ino, access);
@@ -541,12 +569,14 @@ impl Opening {
             if attr.nlink == 0 {
                 tables.opens.orphaned(self.ino);
             }
+
             let granted = tables.serves(session, self.link.generation)
                 && ((buffers && tables.leases.grant(session, self.ino, Kind::Write, seen))
                     || tables.leases.grant(session, self.ino, Kind::Read, seen));
             tables.dispatch();
             if granted { vec![self.ino] } else { Vec::new() }
         };
+
         let mut layout = None;
         if open.read && attr.kind() == v1::Kind::File && attr.size > 0 {
             match state::layout(&*kv, self.ino, 0, attr.size, OPEN_SLICES) {
@@ -561,12 +591,14 @@ impl Opening {
                 }
             }
         }
+
         let mut beside = Vec::new();
         if open.beside && open.read {
             let (layouts, granted) = self.prefetch_layouts(cred, seen);
             beside = layouts;
             leases.extend(granted);
         }
+
         let mut answer = answer(Body::Opened(v1::Opened { attr: Some(attr), layout, beside }));
         self.link.namespace.chunks.complete(self.link.holder(), &mut answer, Appends::None);
         Ok(Shown { answer, seen, leases })
@@ -587,6 +619,7 @@ impl Opening {
             granted.extend(grants.then_some(ino));
             grants || tables.leases.held(session, ino).is_some()
         };
+
         let layouts = state::prefetched_layouts(&*link.namespace.kv(), cred, self.ino, may_have);
         link.namespace.tables().dispatch();
         let layouts = layouts.unwrap_or_else(|error| {

@@ -75,6 +75,7 @@ impl Sampler {
             }
             _ => return,
         };
+
         let weight = weight.max(SAMPLE_BYTES / SAMPLE_FILES);
         if self.0.fetch_add(weight, Ordering::Relaxed) + weight >= SAMPLE_BYTES {
             // The operation that creates the inode may still be in flight. The next one is sampled then.
@@ -116,6 +117,7 @@ fn check(namespace: &Arc<Namespace>, ino: InodeNo, has_leases: bool) -> bool {
         let is_near = limit.free_bytes().is_some_and(|free| free < writers * BUFFERED_BYTES)
             || limit.free_files().is_some_and(|free| free < writers * BUFFERED_FILES);
         any |= is_near;
+
         let mut near = namespace.quotas.near.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_near {
             near.remove(&limit.dir);
@@ -132,6 +134,7 @@ fn check(namespace: &Arc<Namespace>, ino: InodeNo, has_leases: bool) -> bool {
             near.insert(limit.dir, recall.abort_handle());
         }
     }
+
     any
 }
 
@@ -148,6 +151,7 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
     let committed = |ino| state::attr(&*kv, ino).ok().flatten().map_or(0, |attr| attr.size);
     let mut credits = namespace.quotas.credits.lock().unwrap_or_else(PoisonError::into_inner);
     credits.retain(|ino, credit| namespace.tables().leases.held(credit.session, *ino) == Some(Kind::Write));
+
     // Sizes before usage: a commit in between counts twice, never not at all.
     let others = credits.iter().filter(|(other, _)| **other != ino);
     let unused: Vec<_> =
@@ -155,6 +159,7 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
     let size = committed(ino);
     let limits = limits(namespace, ino);
     let growth = wanted.unwrap_or(0).saturating_sub(size);
+
     let mut extra = u64::MAX;
     for limit in &limits {
         let Some((mut free, total)) = limit.free_bytes().zip(limit.quota.bytes) else { continue };
@@ -168,6 +173,7 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
         let left = (free / limit.names).checked_sub(growth).ok_or(rivals)?;
         extra = extra.min(left / FREE_SHARE).min(total / LIMIT_SHARE);
     }
+
     let held = wanted.and(credits.get(&ino)).map_or(0, |credit| credit.size);
     let size = (size + growth).saturating_add(extra).max(held);
     credits.insert(ino, Credit { session: link.session, size, limits });
@@ -200,6 +206,7 @@ pub fn limit_stats(namespace: &Namespace, ino: InodeNo, stats: &mut FsStats) {
         (stats.total_bytes, stats.used_bytes, stats.is_quota) = (total, used.min(total), true);
         stats.free_bytes = limits.iter().filter_map(Limit::free_bytes).fold(stats.free_bytes, u64::min);
     }
+
     if let Some((free, used)) = limits
         .iter()
         .filter_map(|limit| Some((limit.free_files()?, limit.usage.files + limit.usage.directories)))

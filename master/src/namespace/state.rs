@@ -153,6 +153,7 @@ impl Namespace {
             let text = format!("{SESSIONS_MAX} sessions are open");
             return Ok(Err(FsError::new(ErrorCode::ErrorBusy, text)));
         }
+
         let open = v1::OpenSession { nonce, client: client.to_owned(), host: host.to_owned() };
         let id = match self.leader.master.system(system::Op::OpenSession(open)).await? {
             Ok(system_answer::Body::Session(id)) => SessionId(id),
@@ -162,6 +163,7 @@ impl Namespace {
             }
             Err(error) => return Ok(Err(error)),
         };
+
         let row =
             SessionRow { nonce, client: client.to_owned(), host: host.to_owned(), ..SessionRow::default() };
         let now = self.now();

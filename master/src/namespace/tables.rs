@@ -78,10 +78,12 @@ impl SessionTables {
         self.sessions.get(&id).filter(|session| session.is_attachable())?;
         // The old stream cannot deliver the results that it waits for. The client resends those requests.
         self.leases.end_waiting(id, now);
+
         // Dispatch first: a `Take` of another session that has just passed is no longer a claim, and its task
         // must still be woken.
         self.dispatch();
         self.end_claimants();
+
         let session = self.sessions.get_mut(&id)?;
         session.seen = now;
         session.attached = true;
@@ -89,9 +91,11 @@ impl SessionTables {
         session.revoked.clear();
         session.asks.clear();
         session.surplus = 0;
+
         // Callbacks to the old stream are not resent. The waiting queries read again.
         self.callbacks.cancel(id);
         session.generation.send_modify(|generation| *generation += 1);
+
         let generation = session.generation.subscribe();
         let number = *generation.borrow();
         Some((number, generation))
@@ -293,12 +297,14 @@ impl SessionTables {
                 let _gone = sender.send(());
             }
         }
+
         for recall in recalls {
             if let Some(session) = self.sessions.get_mut(&recall.session) {
                 session.recalls.push(recall);
                 session.wake.notify_one();
             }
         }
+
         let noting = &self.hints.noting;
         self.hints.notes.extend(notes.into_iter().filter(|note| !noting.contains(note)));
         if !self.hints.notes.is_empty() {
@@ -335,6 +341,7 @@ impl SessionTables {
                 self.leases.noted(session, kind, bucket, now);
             }
         }
+
         for (session, kind, bucket) in std::mem::take(&mut self.hints.noting) {
             if done {
                 self.leases.noted(session, kind, bucket, now);
@@ -342,6 +349,7 @@ impl SessionTables {
                 self.hints.notes.insert((session, kind, bucket));
             }
         }
+
         self.hints.noted.send_modify(|times| *times += 1);
         self.dispatch();
     }
@@ -417,12 +425,14 @@ mod tests {
         let mut tables = SessionTables::new(sessions.to_vec(), BTreeMap::new(), now);
         let one = InodeNo(7);
         let other = InodeNo(8);
+
         for id in [comes_back, waits, holds] {
             tables.assert_held(id, [], &[], Some(Vec::new()), now);
             for kind in [Kind::Read, Kind::Write] {
                 tables.leases.noted(id, kind, bucket_of(one), now);
             }
         }
+
         assert!(tables.claim(holds, What::Take(Kind::Write), vec![other], now).1.is_none());
         let (_, change) = tables.claim(comes_back, What::Change, vec![one, other], now);
         let (_, lease) = tables.claim(waits, What::Take(Kind::Read), vec![one], now);

@@ -85,6 +85,7 @@ impl Pass {
             for ino in &inos {
                 *namespace.barriers.passes().entry(*ino).or_default() += 1;
             }
+
             let pass = Self { namespace: Arc::clone(namespace), inos: inos.clone() };
             let Phase::Draining(top) = *phase.borrow_and_update() else { return pass };
             if below(namespace, top, &inos).await.is_empty() {
@@ -142,6 +143,7 @@ impl Barrier {
                 sleep(PAUSE).await;
             }
         };
+
         match timeout(TOTAL, attempts).await {
             Ok(raised) => raised.map(Ok),
             Err(_) => Ok(Err(FsError::new(
@@ -185,6 +187,7 @@ impl Barrier {
         let namespace = &self.namespace;
         namespace.barriers.phase.send_replace(Phase::Draining(dir));
         namespace.tables().leases.pauses_write_grants = true;
+
         loop {
             // Passes first: one that ends in between has become a lease.
             let passes: Vec<InodeNo> = namespace.barriers.passes().keys().copied().collect();
@@ -248,6 +251,7 @@ pub async fn write_back(namespace: &Namespace, patience: Duration) -> bool {
         };
         writers.into_iter().map(call).collect()
     };
+
     let reaches_all = callbacks.iter().all(Option::is_some);
     let responses =
         timeout(patience + CALLBACK_WAIT, futures::future::join_all(callbacks.into_iter().flatten())).await;

@@ -31,6 +31,7 @@ pub(super) async fn snapshot_what_the_log_lacks(
     if applied <= newest {
         return Ok(());
     }
+
     if applied > last {
         tracing::warn!(
             ?applied,
@@ -38,6 +39,7 @@ pub(super) async fn snapshot_what_the_log_lacks(
             "the Raft log ends before the state store: its last entries were lost, but are already applied"
         );
     }
+
     if applied > last || newest < purged {
         shared.begin_snapshot().build().await?;
     }
@@ -55,6 +57,7 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
             let Ok(()) = due.changed().await else { return };
             continue;
         }
+
         disk_reserve.borrow_and_update();
         while !shared.has_space_for_checkpoint() {
             tracing::warn!("skipping the checkpoint because the disk is full: free space on it");
@@ -62,10 +65,12 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
                 return;
             }
         }
+
         if let Err(error) = raft.trigger().snapshot().await {
             tracing::debug!(%error, "the checkpoint failed");
             return;
         }
+
         // Raft ignores a trigger while it writes a checkpoint, so the next one may be too old. A failed
         // checkpoint is not retried until another is due.
         tokio::select! {
@@ -128,18 +133,21 @@ impl CheckpointBuilder {
         let begun = shared.env.clock.boot();
         let header = AppliedRow::of_snapshot(&self.meta, &shared.cluster);
         tracing::info!(snapshot = %self.meta.snapshot_id, "checkpoint started");
+
         let name = format!("build-{number}");
         let env = shared.env.clone();
         let mut writer = {
             let shared = Arc::clone(&shared);
             env.blocking(move || CheckpointWriter::new(shared.snapshots.draft(&name)?, &header)).await?
         };
+
         loop {
             let from = Arc::clone(&shared);
             let asked = env.clock.boot();
             let piece = move || from.write_piece(number, &mut writer).map(|next| (writer, next));
             let next;
             (writer, next) = env.blocking(piece).await?;
+
             match next {
                 Next::Continue => tokio::task::yield_now().await,
                 Next::Pause => {
@@ -150,6 +158,7 @@ impl CheckpointBuilder {
                 Next::GiveUp => return Ok(None),
             }
         }
+
         shared.exports.end(number);
         let keeper = Arc::clone(&shared);
         let keep = move || {
@@ -157,6 +166,7 @@ impl CheckpointBuilder {
             keeper.store.flush()?;
             keeper.snapshots.keep(writer.finish()?, &keeper.cluster)
         };
+
         let (kept, older) = env.blocking(keep).await?;
         shared.note_snapshot(&kept)?;
         let took_ms = (shared.env.clock.boot() - begun).as_millis();
@@ -183,6 +193,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             }
             Err(error) => Err(error),
         };
+
         built
             // An empty checkpoint is older than any that Raft knows.
             .map(|kept| kept.unwrap_or_else(|| (SnapshotMeta::default(), CheckpointData::empty())))

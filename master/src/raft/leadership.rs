@@ -71,6 +71,7 @@ impl LeadershipWatcher {
             // sole voter.
             let mut nodes = membership.nodes().map(|(id, _)| *id);
             self.sole_voter.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
+
             let leader = seen
                 .current_leader
                 .and_then(|id| membership.get_node(&id).map(|node| self.network.address(id, &node.addr)));
@@ -80,6 +81,7 @@ impl LeadershipWatcher {
             let leads = is_leader && !transferring;
             let leader = leader.filter(|_| !(is_leader && transferring));
             let known = self.lead.leads.borrow().clone();
+
             if leads && known.leading && known.term == term {
                 // The membership has changed, or the periodic majority check is due.
                 if self.majority_lost() {
@@ -107,11 +109,13 @@ impl LeadershipWatcher {
                 }
                 self.lead.publish(Leadership { leading: false, term, leader });
             }
+
             match timeout(MAJORITY_LOST / 4, metrics.changed()).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(_)) => break,
             }
         }
+
         self.lead.publish(Leadership::default());
         let running = self.raft.metrics().borrow().running_state.clone();
         let reason = match running {

@@ -267,6 +267,7 @@ impl Node {
         if !self.leadership.borrow().leading {
             return Err(self.not_leader(false));
         }
+
         self.catch_up().await?;
         // Callers pass in order of arrival: a client's lock requests rely on that.
         let is_first = Arc::strong_count(&self.waiting_readers) == 1;
@@ -276,6 +277,7 @@ impl Node {
         {
             return Ok(());
         }
+
         let _waiting = Arc::clone(&self.waiting_readers);
         let (reader, confirmed) = oneshot::channel();
         if self.readers.send(reader).await.is_err() {
@@ -377,6 +379,7 @@ impl Node {
             voter: voters.contains(id),
             matched: metrics.replication.as_ref().and_then(|r| r.get(id)).map_or(0, |id| index(*id)),
         });
+
         RaftStatus {
             id: self.id,
             term: metrics.current_term,
@@ -413,10 +416,12 @@ impl Node {
             Ok(Err(error)) => tracing::warn!(%error, "Raft stopped with an error"),
             Err(_) => tracing::warn!("Raft did not end within {STOP_TIME:?}"),
         }
+
         for task in tasks {
             // Aborted above, so an error only reports the cancellation.
             drop(task.await);
         }
+
         let log = self.log.clone();
         let store = Arc::clone(&self.shared.store);
         let marks = Arc::clone(&self.marks);
@@ -425,6 +430,7 @@ impl Node {
             log.close();
             store.close()
         });
+
         match timeout(CLOSE_TIME, closing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the state store was not closed cleanly"),
@@ -438,6 +444,7 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     if !config.peers.contains_key(&config.id) {
         return Err(StartError::Usage(format!("master {} is not among the peers", config.id)));
     }
+
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let least = millis(config.election.0);
     let most = millis(config.election.1);
@@ -446,6 +453,7 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     let part = most.saturating_sub(least) / config.peers.len() as u64;
     let rank = config.peers.keys().take_while(|id| **id < config.id).count() as u64;
     let election = least + rank * part + env.random() % part.max(1);
+
     let settings = Config {
         cluster_name: config.cluster_id.clone(),
         heartbeat_interval: millis(config.heartbeat),

@@ -92,6 +92,7 @@ impl Proposer {
                     waiting.extend(arrived.drain(..));
                 }
             }
+
             while under_way.len() < PIPELINE && !waiting.is_empty() {
                 let refuses = self.refuses();
                 if refuses == Refuses::Nothing {
@@ -106,9 +107,11 @@ impl Proposer {
                     // A waiting command may be a retry of one in flight, so it cannot be refused yet.
                     break;
                 }
+
                 if waiting.is_empty() {
                     break;
                 }
+
                 let proposed_at = self.env.clock.boot();
                 match self.pack(&mut waiting, &mut packer) {
                     Ok(None) => {}
@@ -165,6 +168,7 @@ impl Proposer {
             let refusal = self.not_leader(true);
             return refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
         }
+
         for proposal in std::mem::take(waiting) {
             match full_disk_refusal(&*self.kv, &proposal.command, everything) {
                 Some(refusal) => drop(proposal.answer.send(Ok(refusal))),
@@ -189,6 +193,7 @@ impl Proposer {
             refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
             return Ok(None);
         }
+
         let first = waiting.front().map(|first| &*first.command);
         let mut batch = packer.begin(&*self.kv, leadership.term, &*self.env.clock, first)?;
         let mut waiters = Vec::new();
@@ -202,6 +207,7 @@ impl Proposer {
                 }
             }
         }
+
         Ok((!waiters.is_empty()).then(|| (Payload(batch.finish()), waiters)))
     }
 }

@@ -77,6 +77,7 @@ mod tests {
             asks.try_send(reader).expect("the queue has capacity");
             confirmed
         };
+
         // A round ends when the test says so.
         let (begins, mut begun) = mpsc::unbounded_channel();
         let round = move || {
@@ -85,15 +86,18 @@ mod tests {
             async move { ended.await.expect("the test ends it") }
         };
         tokio::spawn(in_rounds(readers, round));
+
         let first: Vec<_> = (0..1000).map(|_| ask()).collect();
         let end = begun.recv().await.expect("a round");
         let mut late = ask();
         end.send(Ok(())).expect("it is waited for");
+
         let next = timeout(CONFIRM_TIME, begun.recv()).await.expect("who came late has another one");
         for mut confirmed in first {
             assert_eq!(confirmed.try_recv(), Ok(Ok(())));
         }
         assert!(late.try_recv().is_err(), "the first round does not cover this reader");
+
         next.expect("a round").send(Ok(())).expect("it is waited for");
         assert_eq!(late.await, Ok(Ok(())));
     }

@@ -28,6 +28,7 @@ pub async fn replay(mut log: LogStore, shared: &Arc<ReplicaState>, end: Option<L
     if end - next() >= MANY {
         tracing::info!(from = next(), to = end, "replaying the Raft log into the state store");
     }
+
     let mut machine = StateMachine(Arc::clone(shared));
     while next() <= end {
         let from = next();
@@ -63,5 +64,6 @@ pub async fn any_unapplied(
             }
         }
     }
+
     Ok(false)
 }

@@ -95,6 +95,7 @@ impl ReplicaState {
             None => (0, 0),
         };
         let last_snapshot = Mutex::new(last_snapshot);
+
         Ok(Self {
             env,
             cluster,
@@ -176,6 +177,7 @@ impl ReplicaState {
                 (writes, outcomes)
             }
         };
+
         let row = raft_meta::applied_row(Some(&entry.log_id), &members);
         writes.insert(applied_key().into(), Some(row.encode_to_vec()));
         self.exports.apply(&*self.store, writes)?;
@@ -260,6 +262,7 @@ impl ReplicaState {
             }
             self.snapshots.keep(draft, &self.cluster)?;
         }
+
         self.store.replace(Some(data))?;
         let applied = self.store.applied()?;
         *self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner) =

@@ -98,6 +98,7 @@ pub fn open_disk(
     // Opening writes, too.
     let disk_reserve = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
     disk_reserve.wait();
+
     let mut joining = Joining::of_dir(dir).map_err(&failed)?;
     let mut log = open_log(dir, &disk_reserve).map_err(&failed)?;
     let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
@@ -107,6 +108,7 @@ pub fn open_disk(
     let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&disk_reserve)).map_err(&failed)?));
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
     let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
+
     if let Some(hole) = hole.map_err(&failed)? {
         // A master that never voted would look empty, and all masters together might form a new cluster.
         let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
@@ -116,6 +118,7 @@ pub fn open_disk(
         joining = Joining::of_dir(dir).map_err(&failed)?;
         store.replace(None).map_err(&failed)?;
     }
+
     let log = LogStore::Disk(log);
     Ok(Opened { log, store, snapshots, joining, group, disk_reserve, lock: Some(lock) })
 }
@@ -138,6 +141,7 @@ pub fn open_sim(
     let hole = reconcile_store(&log, &snapshots, &store, Ok(()), false);
     hole.and_then(|hole| hole.map_or(Ok(()), |hole| Err(refusal(&hole))))
         .map_err(|error| StartError::Failed(error.to_string()))?;
+
     let joining = Joining::of_sim(storage);
     Ok(Opened {
         log,
@@ -178,6 +182,7 @@ fn reset_log(
     for (_, data) in snapshots.list()? {
         snapshots.put_aside(&data)?;
     }
+
     let place = dir.join(LOG);
     let next = dir.join(NEXT_LOG);
     let old = dir.join(OLD_LOG);
@@ -187,6 +192,7 @@ fn reset_log(
             _ => {}
         }
     }
+
     let fresh = DiskLog::open(&next, disk_reserve)?;
     // Save the vote as uncommitted: a former leader must not resume leading with an empty log.
     let vote = Vote::new(vote.leader_id().term, vote.leader_id().node_id);
@@ -218,6 +224,7 @@ fn reconcile_store(
         Ok((applied, _)) if applied < newest => "it is older than the newest checkpoint".to_owned(),
         Ok(_) => return Ok(None),
     };
+
     for (meta, data) in kept.iter().filter(|(meta, _)| meta.last_log_id >= purged) {
         match data.verify() {
             Ok(_) => {
@@ -231,6 +238,7 @@ fn reconcile_store(
             }
         }
     }
+
     let hole =
         format!("the state store cannot be used ({reason}) and no readable checkpoint reaches the log");
     if let Some(purged) = purged {
@@ -240,6 +248,7 @@ fn reconcile_store(
         // The state after a restore: the checkpoint was the only copy of the data.
         return Err(refusal(&hole));
     }
+
     if last.is_some() {
         tracing::info!(%reason, "rebuilding the state store from the log");
     }

@@ -53,6 +53,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             } else {
                 self.0.apply_entry(entry, batch)
             };
+
             match applied {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
@@ -60,9 +61,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     return Err(StorageIOError::apply(log_id, AnyError::new(&error)).into());
                 }
             }
+
             // Let the queries that arrived meanwhile run.
             tokio::task::yield_now().await;
         }
+
         Ok(answers)
     }
 

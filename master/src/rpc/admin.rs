@@ -53,6 +53,7 @@ async fn change_master(
             ));
         }
     };
+
     changed.map_err(|error| match error {
         ChangeError::Refused(reason) => Status::failed_precondition(reason),
         ChangeError::Elsewhere(_) => redirect_to_leader(),
@@ -88,6 +89,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Err(gone) = self.master.confirm().await {
             return elsewhere(gone);
         }
+
         gate::caller(&self.master)?;
         let mut reply = overview(&term)?;
         if request.get_ref().sessions {
@@ -189,6 +191,7 @@ impl v1::admin_server::Admin for AdminService {
         } else {
             self.authorize_admin("gc", 0, now_ms, proof).await?
         };
+
         self.master.confirm().await.map_err(|_| redirect_to_leader())?;
         let reply = gc::survey(&term.chunks).await.map_err(|error| Status::internal(error.to_string()))?;
         if !dry_run {
@@ -239,6 +242,7 @@ impl v1::admin_server::Admin for AdminService {
                 ));
             }
         };
+
         let term = self.authorize_admin(what, request.node, request.now_ms, request.proof).await?;
         let op = if change == Change::Remove {
             if !term.chunks.nodes.is_gone(node) {
@@ -252,11 +256,13 @@ impl v1::admin_server::Admin for AdminService {
         if let Err(error) = self.master.system(op).await.map_err(|_| redirect_to_leader())? {
             return Err(Status::failed_precondition(error.message));
         }
+
         match change {
             Change::Remove => term.chunks.nodes.remove(node),
             Change::Drain | Change::Undrain => term.chunks.nodes.set_draining(node, change == Change::Drain),
             Change::None => {}
         }
+
         tracing::info!(node = format_args!("{:016x}", node.get()), "{what}");
         Ok(Response::new(v1::ChangeNodeReply {}))
     }

@@ -94,6 +94,7 @@ async fn hello(
         Ok(Ok(None) | Err(_)) => return None,
         Err(_) => return Some((Err(Status::deadline_exceeded("no hello")), Stage::Over)),
     };
+
     let node = hello.node;
     Some(
         admit(&supervisor, peer, hello, inbound)
@@ -127,10 +128,12 @@ async fn admit(
         gate::identity(master, peer)?.map(|identity| (identity.id, term.access.policy.subscribe()));
     let id = NodeId(hello.node);
     manager.nodes.admit(id, hello.instance)?;
+
     let known = state::node(&*manager.kv(), id)
         .map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
     let admission = admission::check(&manager, &hello, known.is_some())
         .inspect_err(|error| manager.refusals.add(&hello, error, manager.now()))?;
+
     let mut frame = OrderFrame {
         welcome: Some(NodeWelcome { term: manager.leader.number, heartbeat_ms: HEARTBEAT_MS }),
         level: master.level()?.get(),
@@ -139,19 +142,23 @@ async fn admit(
         tokens: authenticated.as_mut().map(|(_, policy)| policy.borrow_and_update().clone()),
         ..OrderFrame::default()
     };
+
     if admission == Admission::AfterReport {
         return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
     }
+
     let row = register(&manager, &hello, known).await?;
     // Another process may have come in between.
     manager.nodes.admit(id, hello.instance)?;
     tracing::info!(node = nodes::hex(id), address = row.address, "a chunk daemon attached");
     manager.refusals.clear(&row.address, manager.now());
+
     let max_level = FeatureLevel::of(hello.max_level);
     let Attached { generation, orders } = manager.nodes.attach(row, hello.instance, max_level);
     let ended = manager.leader.ended();
     manager.repairs.returned(id);
     frame.masters = master.node.voters();
+
     let link = NodeLink {
         reports: ReportQueue::new(Arc::clone(&manager), id, generation),
         manager,
@@ -225,12 +232,14 @@ fn check(master: &MasterContext, hello: &NodeHello, peer: &IdentifiedPeer) -> Re
         let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     };
+
     if hello.cluster_id != master.cluster_id {
         return Err(FsError::new(
             ErrorCode::ErrorWrongCluster,
             format!("the daemon belongs to cluster {}, this is {}", hello.cluster_id, master.cluster_id),
         ));
     }
+
     let mut message = hello.node.to_le_bytes().to_vec();
     message.extend(hello.instance.to_le_bytes());
     if peer.subject(true).is_err() && !master.key.verify("node hello", &message, &hello.proof) {
@@ -300,6 +309,7 @@ impl NodeLink {
                 () = self.reports.failed() => return None,
                 frame = self.inbound.message() => frame,
             };
+
             match frame {
                 Ok(Some(frame)) => match self.accept(frame).await {
                     Ok(Some(heartbeat)) => {
@@ -313,11 +323,13 @@ impl NodeLink {
                             .ok()
                             .filter(|level| *level <= self.max_level)?
                             .get();
+
                         let masters = self.manager.leader.master.node.voters();
                         let tokens = self.authenticated.as_mut().and_then(|(_, policy)| {
                             let policy = policy.borrow_and_update();
                             policy.has_changed().then(|| policy.clone())
                         });
+
                         return Some(Ok(OrderFrame {
                             heartbeat,
                             masters,
@@ -350,16 +362,19 @@ impl NodeLink {
         if self.is_barred() {
             return Err(Over);
         }
+
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);
         if !self.manager.nodes.seen(self.node, self.generation, frame.heartbeat) {
             return Err(Over);
         }
+
         if let Some(done) = frame.done {
             self.manager.nodes.done(self.node, self.generation, done);
         }
         if let Some(report) = frame.report {
             self.reports.accept(report).await.ok_or(Over)?;
         }
+
         // A daemon sends a full chunk report only when it reconnects.
         if self.reports.is_complete() && self.manager.jobs.wants_report(self.node) {
             return Err(Over);

@@ -49,6 +49,7 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
         _ => master.requires_authentication(),
     };
     let Some(subject) = peer.subject(required)? else { return Ok(()) };
+
     // A master's certificate has no row, and Raft must not wait for the state.
     if subject.role != Role::Master {
         let term = supervisor.current();
@@ -59,6 +60,7 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
             tracing::debug!(error = status.message(), "an identity is not registered yet");
         }
     }
+
     match roles(service, method) {
         roles if roles.contains(&subject.role) => Ok(()),
         roles => Err(Status::permission_denied(format!(
@@ -151,7 +153,9 @@ where
                 return Ok(response);
             };
             note_refusal(&supervisor.master, &peer, &status);
+
             static REFUSED: LogRateLimit = LogRateLimit::new();
+
             if let Some(unsaid) = REFUSED.now() {
                 tracing::warn!(peer = peer.address, error = status.message(), unsaid, "a call was refused");
             }

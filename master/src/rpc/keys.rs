@@ -28,6 +28,7 @@ pub async fn run(term: &Subsystems, action: i32) -> Result<KeysReply, Status> {
     })?;
     let master = &term.leader.master;
     master.confirm().await.map_err(|_| redirect_to_leader())?;
+
     let changed = action != Action::List && change(term, action).await?;
     let row = read_keyring(term)?;
     let current = state::keyring::current(&row);
@@ -35,6 +36,7 @@ pub async fn run(term: &Subsystems, action: i32) -> Result<KeysReply, Status> {
     for key in &row.keys {
         usage.entry(key.id).or_default().created = key.created;
     }
+
     Ok(KeysReply {
         current,
         keys: usage.into_iter().map(|(id, usage)| KeyUsage { id, ..usage }).collect(),
@@ -63,12 +65,14 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
         }
         _ => {}
     }
+
     let wrapping = keyring::newest_wrapping_key(master).await?;
     if wrapping.fingerprint().0 != row.wrapping_key {
         keyring::check_masters(master, wrapping.fingerprint()).await?;
     } else if action == Action::Rewrap {
         return Ok(false);
     }
+
     if row.keys.len() > 1 {
         let used = usage(term).await?;
         row.keys.retain(|key| key.id == current || used.contains_key(&key.id));
@@ -77,10 +81,12 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
         // A client may have attached while the masters loaded their keys.
         check_levels(term)?;
     }
+
     let op = keyring::successor(master, row, &wrapping, action != Action::Rewrap)?;
     let applied = master.system(op).await.map_err(|_| redirect_to_leader())?;
     applied.map_err(|error| Status::failed_precondition(error.message))?;
     tracing::info!(?action, wrapping_key = %wrapping.fingerprint(), "the encryption keys were changed");
+
     // An old client that attached after the check would take ciphertext for file data.
     for client in old_clients(term) {
         term.namespace.tables().fence(SessionId(client.session));
@@ -101,12 +107,14 @@ fn check_levels(term: &Subsystems) -> Result<(), Status> {
     let supported =
         term.leader.master.level().and_then(|level| feature_level::require(level, FeatureLevel::V3, FEATURE));
     supported.map_err(|error| Status::failed_precondition(error.message))?;
+
     if let Some(absent) = sessions(term, |session| session.max_level.is_none()).first() {
         return Err(Status::failed_precondition(format!(
             "session {} on {} has not reconnected to this leader, so its version is unknown: try again, or evict it",
             absent.session, absent.host
         )));
     }
+
     let old = old_clients(term);
     let Some(first) = old.first() else { return Ok(()) };
     Err(Status::failed_precondition(format!(
@@ -132,6 +140,7 @@ async fn seal_outdated(term: &Subsystems) -> io::Result<()> {
                 waits = true;
             }
         }
+
         if !waits || Instant::now() >= deadline {
             return Ok(());
         }

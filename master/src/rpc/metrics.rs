@@ -35,18 +35,21 @@ impl Source for Supervisor<Subsystems> {
             "Log entries that are not applied yet",
             raft.last_log.saturating_sub(raft.applied),
         );
+
         scrape.counters(
             "master_cache_lookups",
             "Sampled reads of the metadata cache",
             "result",
             &[("hit", cache.hits), ("miss", cache.watched.saturating_sub(cache.hits))],
         );
+
         scrape.counter("master_lease_recalls", "Lease recalls sent to clients", RECALLS.get());
         scrape.counter(
             "master_authentication_failures",
             "Calls and certificates that were refused",
             master.refusals.count.get(),
         );
+
         if let Ok(space) = master.env.disk.space(&master.settings.data) {
             scrape.gauge(
                 "master_disk_free_bytes",
@@ -54,6 +57,7 @@ impl Source for Supervisor<Subsystems> {
                 space.free_bytes,
             );
         }
+
         scrape.certificate(&master.env);
         let Some(term) = term else { return };
         if let Ok(status) = overview(&term) {
@@ -61,6 +65,7 @@ impl Source for Supervisor<Subsystems> {
             storage(scrape, &status);
             super::storage::scrape(scrape, &status.storage.unwrap_or_default());
         }
+
         sessions(scrape, &term);
         if let Err(error) = quotas(scrape, &term).and_then(|()| audit(scrape, &term)) {
             store_failed("collecting metrics", &error);
@@ -76,12 +81,14 @@ fn members(scrape: &mut Scrape, status: &StatusReply, last_log: u64) {
         "master",
         masters().map(|master| (master.id, !master.silent)),
     );
+
     scrape.gauges(
         "cluster_raft_lag_entries",
         "Log entries that a master lacks",
         "master",
         masters().map(|master| (master.id, last_log.saturating_sub(master.matched))),
     );
+
     let nodes = |value: fn(&NodeStatus) -> bool| {
         status.nodes.iter().map(move |node| (format!("{:016x}", node.node), value(node)))
     };
@@ -91,6 +98,7 @@ fn members(scrape: &mut Scrape, status: &StatusReply, last_log: u64) {
         "node",
         nodes(|node| node.state == "up"),
     );
+
     scrape.gauges(
         "cluster_chunkd_disk_failed",
         "Whether a data directory of a chunk daemon has failed",
@@ -134,12 +142,14 @@ fn storage(scrape: &mut Scrape, status: &StatusReply) {
     ] {
         scrape.gauge(name, help, value);
     }
+
     scrape.counters(
         "cluster_repair_copies",
         "Copies of replicas under this leader",
         "result",
         &[("ok", repair.copied), ("failed", repair.failed)],
     );
+
     scrape.counter("cluster_repair_bytes", "Data copied for repair under this leader", repair.copied_bytes);
     scrape.counter(
         "cluster_compaction_bytes",
@@ -171,6 +181,7 @@ fn quotas(scrape: &mut Scrape, term: &Subsystems) -> io::Result<()> {
         of(limit.usage.bytes, limit.quota.bytes)
             .max(of(limit.usage.files + limit.usage.directories, limit.quota.files))
     };
+
     let mut limits = usage::quotas(&*term.leader.kv(), QUOTAS_READ)?;
     limits.sort_by(|one, other| ratio(other).total_cmp(&ratio(one)));
     limits.truncate(QUOTAS_EXPORTED);
@@ -180,12 +191,14 @@ fn quotas(scrape: &mut Scrape, term: &Subsystems) -> io::Result<()> {
         "inode",
         limits.iter().map(|limit| (limit.dir, ratio(limit))),
     );
+
     scrape.gauges(
         "cluster_quota_used_bytes",
         "The size of a directory that has a quota",
         "inode",
         limits.iter().map(|limit| (limit.dir, limit.usage.bytes)),
     );
+
     scrape.gauge(
         "cluster_trash_bytes",
         "The data of the files in the trash",

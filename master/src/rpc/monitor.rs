@@ -76,16 +76,19 @@ impl AuditReader {
             (true, true) => sleep(FOLLOW_POLL).await,
             (false, _) => tokio::task::yield_now().await,
         }
+
         let leader = &self.term.leader;
         if *leader.ended().borrow() {
             return Err(redirect_to_leader());
         }
+
         // A revocation ends the stream.
         gate::identity(&leader.master, &self.peer)?;
         let page = AuditPage {
             recording: self.term.monitor.is_recording(),
             ..read::page(&*leader.kv(), self.from).map_err(internal)?
         };
+
         (self.from, self.is_at_end) =
             (page.next, page.state.as_ref().is_none_or(|state| state.next == page.next));
         Ok(Some((page, self)))
@@ -181,6 +184,7 @@ pub async fn forward_refusals(supervisor: Arc<Supervisor<Subsystems>>) {
             sleep(REFUSAL_PAUSE * u32::try_from(records.len()).unwrap_or(1)).await;
         }
     };
+
     tokio::select! {
         () = master.stopped() => {}
         () = forward => {}

@@ -94,6 +94,7 @@ async fn hello(
     let Some(hello) = first.hello.take() else {
         return Some((Err(Status::invalid_argument("the first frame must be a hello")), Stage::Over));
     };
+
     // The rest of the first frame counts like any other's.
     let rest = ClientFrame { hello: None, ..first };
     let master = &supervisor.master;
@@ -142,12 +143,14 @@ async fn attach(
     let max_level = FeatureLevel::of(hello.max_level);
     // Followers refuse too: a client gives up only when every master has refused it.
     state::feature_level::check_client(&cluster, max_level)?;
+
     let term = supervisor.term().await?;
     let namespace = Arc::clone(&term.namespace);
     if !hello.history.is_empty() && hello.history != namespace.leader.history {
         let text = history::mismatch("client", &hello.history, &namespace.leader.history);
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text).into());
     }
+
     let identity = gate::identity(master, peer)?.unwrap_or_default();
     let rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
     let session = if hello.session == 0 {
@@ -157,11 +160,13 @@ async fn attach(
         resume(&namespace, session, hello.nonce).await?;
         session
     };
+
     let expired = || FsError::new(ErrorCode::ErrorSessionExpired, format!("session {session} has expired"));
     let predecessor = hello.predecessor.take_if(|_| hello.session == 0);
     if let Some(predecessor) = &predecessor {
         hello.locks.clone_from(&predecessor.locks);
     }
+
     let recalls =
         Confinement { namespace: &namespace, session, rule: &rule }.restrict_hello(&mut hello).await;
     let mut locks = held_locks(session, &hello.locks);
@@ -172,6 +177,7 @@ async fn attach(
     let mut readable: BTreeSet<u64> =
         opens.iter().filter(|(_, _, access)| access.read).map(|(ino, ..)| ino.get()).collect();
     readers.retain(|(ino, _)| readable.remove(ino));
+
     let now = namespace.now();
     let (link, last) = {
         let mut tables = namespace.tables();
@@ -181,25 +187,31 @@ async fn attach(
             attached.identity = (identity.id, identity.name.clone());
             attached.recalls.extend(recalls);
         }
+
         if let Some(predecessor) = &predecessor {
             locks = tables.inherited_locks(predecessor, hello.nonce, locks);
         }
+
         let last = tables.assert_held(session, opens, &locks, leases, now);
         for (ino, uid) in writers {
             tables.opens.set_writer(session, InodeNo(ino), uid);
         }
+
         let actor = refusals::actor_of(peer);
         (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
     };
     namespace.reclaim(last);
+
     if let Some(predecessor) = &predecessor {
         namespace.contest_inherited(predecessor, &locks).await?;
     }
+
     let observer = RequestObserver::new(Arc::clone(&term.monitor), Arc::clone(&link));
     observer.reclaimed(readers).await?;
     // Encryption may have been enabled since the first check, while this session's level was unknown.
     state::feature_level::check_client(&master.cluster()?, max_level)?;
     tracing::info!(%session, client = hello.client, host = hello.host, identity = identity.name, resumed = hello.session != 0, "attached");
+
     let inherited = locks.iter().filter(|_| predecessor.is_some());
     let kept_locks: BTreeSet<u64> = inherited.map(|(ino, _)| ino.get()).collect();
     let welcome = Welcome {
@@ -230,12 +242,14 @@ fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
         let text = format!("the client speaks protocol version {offered}, this master version {ours}");
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     };
+
     if !hello.cluster_id.is_empty() && hello.cluster_id != master.cluster_id {
         return Err(FsError::new(
             ErrorCode::ErrorWrongCluster,
             format!("the client expects cluster {}, this is {}", hello.cluster_id, master.cluster_id),
         ));
     }
+
     if hello.client.len() + hello.host.len() > NAMES_MAX {
         let text = format!("the client's name and host have more than {NAMES_MAX} bytes");
         return Err(FsError::new(ErrorCode::ErrorInvalid, text));

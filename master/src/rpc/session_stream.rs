@@ -113,12 +113,14 @@ impl Connection {
                     return Some(Ok(gone(why)));
                 }
             }
+
             if let Some(frame) = self.take_frame() {
                 return Some(Ok(frame));
             }
             if self.closing && self.running.is_empty() {
                 return self.leave().await;
             }
+
             tokio::select! {
                 biased;
                 () = async { drop(self.ended.wait_for(|ended| *ended).await) } => {
@@ -160,6 +162,7 @@ impl Connection {
         if self.unanswered + frame.requests.len() > 2 * SESSION_WINDOW {
             return Err(Status::resource_exhausted("too many requests that are not answered yet"));
         }
+
         self.link.confinement().restrict_frame(&mut frame);
         self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
         if frame.goodbye.is_some() {
@@ -173,18 +176,21 @@ impl Connection {
                 // The client reclaims what it holds on the stream that replaced this one.
                 return Ok(());
             }
+
             // Record the delegated locks before the return of the leases that delegated them.
             for file in &frame.locks {
                 let held = |lock| requests::held(self.link.session, lock);
                 let locks: Vec<Lock> = file.locks.iter().filter_map(held).collect();
                 tables.locks.assert_locks(InodeNo(file.ino), self.link.session, &locks);
             }
+
             for returned in &frame.returned {
                 let keep = match returned.keep() {
                     LeaseKind::LeaseNone => None,
                     LeaseKind::LeaseRead => Some(Kind::Read),
                     LeaseKind::LeaseWrite => Some(Kind::Write),
                 };
+
                 let ino = InodeNo(returned.ino);
                 if returned.flushing {
                     tables.leases.flushing(self.link.session, ino, returned.grant, now);
@@ -192,8 +198,10 @@ impl Connection {
                     tables.leases.returned(self.link.session, ino, returned.grant, keep, now);
                 }
             }
+
             tables.dispatch();
         }
+
         for told in frame.told {
             namespace.tables().callbacks.deliver(self.link.session, told);
         }
@@ -202,15 +210,18 @@ impl Connection {
         {
             session.clock_offset_ms = Some(offset);
         }
+
         if frame.keep_alive != 0 {
             if let Some(predecessor) = self.predecessor.take() {
                 namespace.tables().release_predecessor(&predecessor);
             }
             self.running.push(alive(Arc::clone(&self.link), frame.keep_alive).boxed());
         }
+
         self.unanswered += frame.requests.len();
         let mut reads = Vec::new();
         self.observer.reported(&frame.activity);
+
         for mut request in frame.requests {
             let link = Arc::clone(&self.link);
             let seq = request.seq;
@@ -228,6 +239,7 @@ impl Connection {
                 self.respond(reply::reply(seq, reply::failed(error)));
                 continue;
             }
+
             match request.op {
                 Some(request::Op::Mutation(mutation)) => {
                     let names_wanted = if request.wants_names { Names::Wanted } else { Names::Known };
@@ -241,6 +253,7 @@ impl Connection {
                         previous_rights: request.previous_rights,
                         names_wanted,
                     };
+
                     // A frame's mutations enter the log together. Otherwise some would need a log entry and a
                     // sync of their own.
                     self.running.push(
@@ -287,6 +300,7 @@ impl Connection {
                 None => self.respond(reply::not_understood(seq)),
             }
         }
+
         if !reads.is_empty() {
             self.running.push(queries::read(Arc::clone(&self.link), reads).boxed());
         }
@@ -327,11 +341,13 @@ impl Connection {
             if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
         let cluster =
             (self.keep_alive != 0).then(|| self.link.namespace.leader.master.cluster().ok()).flatten();
+
         let mut tables = self.link.namespace.tables();
         if !tables.serves(session, self.link.generation) {
             // Pending recalls and callbacks belong to the stream that replaced this one.
             return None;
         }
+
         let recalls = tables.take_recalls(session);
         let asks = tables.take_asks(session);
         let surplus = tables.take_surplus(session) as u64;
@@ -344,6 +360,7 @@ impl Connection {
         if self.replies.is_empty() && self.keep_alive == 0 && !news {
             return None;
         }
+
         let mut frame = MasterFrame {
             now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
@@ -356,9 +373,11 @@ impl Connection {
             directives,
             ..MasterFrame::default()
         };
+
         if frame.keep_alive != 0 {
             frame.wanted_locks.extend(tables.locks.table.take_wanted(session).into_iter().map(InodeNo::get));
         }
+
         let mut bytes = 0;
         while frame.replies.len() < FRAME_REQUESTS_MAX
             && bytes < FRAME_BYTES_MAX
@@ -374,9 +393,11 @@ impl Connection {
                     }
                 }
             }
+
             bytes += reply.encoded_len();
             frame.replies.push(reply);
         }
+
         // Add the recalls of leases that were claimed before this frame granted them.
         tables.dispatch();
         let late = tables.take_recalls(session);
@@ -385,6 +406,7 @@ impl Connection {
         if !frame.wanted_locks.is_empty() && write_quorum::daemons_are_away(&self.link.namespace.chunks) {
             frame.wanted_locks.clear();
         }
+
         RECALLS.add(frame.recalls.len() as u64);
         self.link.rule.translate_response(&mut frame);
         self.unanswered = self.unanswered.saturating_sub(frame.replies.len());

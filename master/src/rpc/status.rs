@@ -35,16 +35,19 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let reviews = state::pending_replication_changes(&*kv, InodeNo(0), PENDING_CHANGES_MAX)
         .map_err(|error| failed("reading the pending replication changes", error))?
         .len();
+
     let raft = master.node.status();
     let cache = master.node.cache_hits();
     let scan_summary = term.chunks.scan_summary.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let storage = super::storage::status(&term.chunks, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;
     let flawed = term.chunks.repairs.faults_by_node();
+
     let mut nodes = term.chunks.nodes.status();
     for (node, ..) in &mut nodes {
         node.flawed = flawed.get(&NodeId(node.node)).copied().unwrap_or(0);
     }
+
     let space = term.chunks.nodes.space();
     let (parked, _) = term.chunks.jobs.sealing();
     let backups =
@@ -54,6 +57,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let open_alerts = alerts.iter().filter(|alert| alert.open).count() as u64;
     let min_replicas = write_quorum::required(&term.chunks, 0, term.leader.replicas);
     let replicas = u64::from(term.leader.replicas.max(1));
+
     let masters: Vec<MasterStatus> = raft
         .members
         .iter()
@@ -67,6 +71,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             ..MasterStatus::default()
         })
         .collect();
+
     Ok(StatusReply {
         leader: String::new(),
         cluster_id: master.cluster_id.clone(),
@@ -167,6 +172,7 @@ fn warnings(
     let up: Vec<&NodeStatus> =
         nodes.iter().map(|(node, ..)| node).filter(|node| node.state == "up").collect();
     let hosts: BTreeSet<&str> = up.iter().map(|node| node.host.as_str()).collect();
+
     if up.is_empty() {
         warnings.push("no chunk daemon is up: nothing can be written, and files cannot be read".to_owned());
     } else if up.len() < min_replicas {
@@ -187,6 +193,7 @@ fn warnings(
             if hosts.len() == 1 { "" } else { "s" }
         ));
     }
+
     for (node, unknown, failed) in nodes {
         if node.state != "up" {
             warnings.push(format!(
@@ -197,18 +204,21 @@ fn warnings(
                 node.last_seen_ms / 1000
             ));
         }
+
         if node.flawed > 0 {
             warnings.push(format!(
                 "chunk daemon {:016x} has {} damaged or missing replicas",
                 node.node, node.flawed
             ));
         }
+
         if *unknown > 0 {
             warnings.push(format!(
                 "chunk daemon {:016x} has {} chunks that this cluster does not know; they are ignored",
                 node.node, unknown
             ));
         }
+
         for path in failed {
             warnings.push(format!(
                 "chunk daemon {:016x}: the directory {path} has failed, or its disk is not mounted",
@@ -216,6 +226,7 @@ fn warnings(
             ));
         }
     }
+
     if scan_summary.unavailable > 0 {
         warnings.push(format!("{} chunks have no replica on a live daemon", scan_summary.unavailable));
     }
@@ -225,6 +236,7 @@ fn warnings(
             scan_summary.lost
         ));
     }
+
     if parked > 0 {
         warnings
             .push(format!("{parked} chunks wait for a daemon that has all their bytes, or for free space"));

@@ -25,6 +25,7 @@ pub async fn change_tier(term: &Subsystems, command: TierCommand) -> Result<Chan
         place.unwrap_or_default()
     );
     super::monitor::record_command(term, &text).await?;
+
     admin::run(&term.chunks, command).await.map_err(|error| match error {
         JobError::NotLeading => redirect_to_leader(),
         JobError::Store(error) => Status::internal(error.to_string()),
@@ -75,12 +76,14 @@ pub fn scrape(scrape: &mut Scrape, status: &StorageStatus) {
         "form",
         forms(|usage| usage.logical_bytes),
     );
+
     scrape.gauges(
         "cluster_form_stored_bytes",
         "Space on chunk daemons and in buckets, by form",
         "form",
         forms(|usage| usage.local_bytes + usage.tier_bytes),
     );
+
     let jobs = |value: fn(&ConversionStatus) -> u64| {
         [("erasure", &status.coding), ("tier", &status.tiering)]
             .map(|(kind, job)| (kind, job.as_ref().map_or(0, value)))
@@ -91,18 +94,21 @@ pub fn scrape(scrape: &mut Scrape, status: &StorageStatus) {
         "kind",
         jobs(|job| job.waiting_bytes),
     );
+
     scrape.counters(
         "cluster_conversion_bytes",
         "Data converted under this leader",
         "kind",
         &jobs(|job| job.converted_bytes),
     );
+
     scrape.counters(
         "cluster_conversion_failures",
         "Conversions that failed under this leader",
         "kind",
         &jobs(|job| job.failed),
     );
+
     let tiers =
         |value: fn(&TierStatus) -> u64| status.tiers.iter().map(move |tier| (&tier.name, value(tier)));
     scrape.gauges(
@@ -111,12 +117,14 @@ pub fn scrape(scrape: &mut Scrape, status: &StorageStatus) {
         "tier",
         tiers(|tier| (tier.error.is_empty() && tier.upkeep_error.is_empty()).into()),
     );
+
     scrape.gauges(
         "cluster_tier_backup_interval_seconds",
         "How often a tier gets a backup; 0: only on request",
         "tier",
         tiers(|tier| tier.settings.as_ref().map_or(0, |settings| settings.backup_every_s)),
     );
+
     scrape.gauges(
         "cluster_tier_backup_timestamp_seconds",
         "When the newest backup in a tier was taken",

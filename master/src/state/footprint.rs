@@ -69,9 +69,11 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
     if description.names().next().is_none() {
         return Ok(inos);
     }
+
     let tx = Tx::new(kv);
     let key = keys::cluster();
     let Some(cluster) = tx.row::<v1::ClusterRow>(&key)? else { return Ok(inos) };
+
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     for Name { parent, name, effect } in description.names() {
@@ -130,6 +132,7 @@ mod tests {
             let hidden = (hides(&get(name), &value()), hides(&get(name), &absent()));
             assert_eq!(hidden, (is_there, is_absent), "{name}");
         }
+
         assert_eq!(hides(&query::Op::ListXattr(v1::ListXattr { ino: 7 }), &names("user.x")), Some(7));
         let lookup = query::Op::Lookup(v1::Lookup { parent: 1, name: Bytes::from_static(b"f") });
         let entry =
@@ -149,6 +152,7 @@ mod tests {
             assert!(changes_with_bytes(&get(name), &root, &value()), "{name}");
             assert!(!changes_with_bytes(&get(name), &root, &absent()), "{name}");
         }
+
         assert!(changes_with_bytes(&get("user.x"), &user, &absent()));
         assert!(!changes_with_bytes(&get("user.x"), &root, &value()));
         let list = query::Op::ListXattr(v1::ListXattr { ino: 7 });

@@ -34,17 +34,20 @@ pub(super) fn set(s: &mut ApplyContext<'_>, op: &v1::SetKeyring) -> OpResult<Bod
     let Some(new) = op.keyring.as_ref().filter(|new| new.version == old.version + 1) else {
         return refused(ErrorCode::ErrorConflict, "another command has changed the keys: try again");
     };
+
     if new.keys.len() > DATA_KEYS_MAX {
         let text = format!(
             "{DATA_KEYS_MAX} data keys still have chunks: wait until `dfs keys ls` shows some as retired"
         );
         return refused(ErrorCode::ErrorBusy, text);
     }
+
     let ascends = new.keys.first().is_some_and(|key| key.id > 0) && new.keys.is_sorted_by(|a, b| a.id < b.id);
     let keeps_current = s.cluster.data_key == 0 || new.keys.iter().any(|key| key.id == s.cluster.data_key);
     if !ascends || !keeps_current {
         return refused(ErrorCode::ErrorInvalid, "a keyring that is out of order or lacks the current key");
     }
+
     s.tx.put_row(KEY.to_vec(), new);
     s.cluster.data_key = current(new);
     require_clients(

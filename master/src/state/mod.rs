@@ -82,6 +82,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
         let text = format!("a batch of version {}, this master knows 1 to {BATCH_VERSION}", batch.version);
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
+
     let mut state: Option<ApplyContext<'_>> = None;
     let mut results = Vec::with_capacity(batch.commands.len());
     for command in &batch.commands {
@@ -93,6 +94,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
             None => fail(command, uninitialised(command)),
         });
     }
+
     let Some(mut state) = state else { return Ok((WriteSet::new(), results)) };
     audit::flush(&mut state);
     state.directories.flush(&mut state.tx);
@@ -117,6 +119,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         (None, None) => return Ok(None),
     };
     cluster.format = feature_level::of_row(&cluster)?.max(feature_level::of_batch(version)).get();
+
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     let now = cluster.now.unwrap_or_default();
@@ -130,6 +133,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         directories: usage::Directories::default(),
         audit_records: Vec::new(),
     };
+
     if let Some(init) = init_of(command).filter(|_| fresh) {
         session::init(&mut state, init);
         state.tx.keep();
@@ -170,6 +174,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
     if let Err(error) = feature_level::check(state.level(), command) {
         return Ok(fail(command, error));
     }
+
     match &command.body {
         Some(command::Body::System(op)) => {
             let body = match attempt(state, command, |state| apply_system(state, op))? {
@@ -189,16 +194,19 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                 goes_on: command.goes_on,
                 root: command.scope.as_ref().map_or(InodeNo::ROOT, |scope| InodeNo(scope.root)),
             };
+
             let answer = dedup::once(state, command, |state| {
                 let audited = audit::change::Change::begin(state, command, op)?;
                 let now = state.now;
                 state.now = by.behind.and_then(|behind| past(behind.made, now)).unwrap_or(now);
+
                 let result = attempt(state, command, |state| {
                     if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
                         access::scope::check(&state.tx, scope, op)?;
                     }
                     apply_mutation(state, &by, op)
                 });
+
                 state.now = now;
                 let body = match result? {
                     Ok(body) => body,

@@ -136,6 +136,7 @@ impl<'k> Reader<'k> {
         if name.len() > NAME_MAX {
             return Err(ErrorCode::ErrorNameTooLong.into());
         }
+
         match name {
             b"." => Ok(dir),
             b".." if dir.ino() == self.root => Ok(dir),
@@ -168,6 +169,7 @@ impl<'k> Reader<'k> {
         if path.first() != Some(&b'/') {
             return refused(ErrorCode::ErrorInvalid, "the path is not absolute");
         }
+
         let mut inode = self.tx.inode(self.root)?;
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
             if !inode.is_dir() {
@@ -175,6 +177,7 @@ impl<'k> Reader<'k> {
             }
             inode = self.step(cred, inode, name)?;
         }
+
         if path.ends_with(b"/") && !inode.is_dir() {
             return Err(ErrorCode::ErrorNotDir.into());
         }
@@ -216,9 +219,11 @@ fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Ve
             end = false;
             return ControlFlow::Break(());
         }
+
         entries.push(entry);
         ControlFlow::Continue(())
     })?;
+
     failure.map_or(Ok((entries, end)), Err)
 }
 
@@ -266,6 +271,7 @@ fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
     if op.chunks.len() > GET_CHUNKS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one query");
     }
+
     let mut chunks = Vec::with_capacity(op.chunks.len());
     for (id, at) in op.chunks.iter().copied().map(ChunkId).zip(op.offsets.iter().copied().map(ByteOffset)) {
         // Clients may send any offset, including the largest one, so saturate.
@@ -279,6 +285,7 @@ fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
             chunks.push(chunk_access(tx, &state)?);
         }
     }
+
     Ok(Body::Chunks(v1::Chunks { chunks }))
 }
 
@@ -291,6 +298,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
             .ok_or_else(|| corrupt(&keys::node(node), "holds a replica, but is not there"))?;
         replicas.push(v1::Replica { node: row.node, address: row.address, host: row.host });
     }
+
     Ok(ChunkAccess {
         chunk: state.chunk,
         epoch: state.epoch,
@@ -372,6 +380,7 @@ fn find_prefetch_layouts(
     let inodes = tx.collect(&range, usize::MAX, |key, value| Inode::from_row(key, decode(key, value)?))?;
     let mut layouts = Vec::new();
     let mut included = BTreeSet::new();
+
     for inode in inodes {
         let attr = &inode.attr;
         if attr.kind() != Kind::File || attr.size == 0 || attr.nlink == 0 || inode.ino() == ino {
@@ -383,6 +392,7 @@ fn find_prefetch_layouts(
         // An error in one of these files is reported when it is opened.
         layouts.extend(layout_of(tx, &inode, 0, attr.size, PREFETCH_SLICES, &mut included).ok());
     }
+
     Ok(layouts)
 }
 
@@ -401,12 +411,14 @@ fn layout_of(
     // Beyond its size, a view would only skip what was appended later.
     let end = if inode.ino().is_live() { to } else { to.min(ByteOffset(inode.attr.size)) };
     let found = slices::overlapping(tx, inode.ino(), from, end, limit)?;
+
     let mut complete_to = to.max(from);
     if found.len() == limit
         && let Some((at, last)) = found.last()
     {
         complete_to = *at + ByteLen(last.length);
     }
+
     let mut chunks = Vec::new();
     let mut slices = Vec::with_capacity(found.len());
     let mut fragments = 0;
@@ -415,6 +427,7 @@ fn layout_of(
             complete_to = at;
             break;
         }
+
         let id = ChunkId(row.chunk);
         if included.insert(id) {
             let state = tx
@@ -423,6 +436,7 @@ fn layout_of(
             fragments += state.form().width();
             chunks.push(chunk_access(tx, &state)?);
         }
+
         slices.push(v1::Slice {
             file_offset: at.get(),
             chunk: row.chunk,
@@ -431,6 +445,7 @@ fn layout_of(
             envelope: row.envelope,
         });
     }
+
     Ok(v1::Layout { slices, chunks, complete_to: complete_to.get(), attr: Some(inode.attr) })
 }
 
@@ -447,6 +462,7 @@ pub fn access_of_holder(
         let Some(inode) = tx.find_inode(ino)?.filter(|inode| !inode.is_retained()) else {
             return Ok((false, false));
         };
+
         let writer = writer.filter(|_| ino.is_live());
         let may = |cred: Option<&Cred>, mask| match cred {
             Some(cred) if !view_scope::may_open(&tx, cred, ino)? => Ok(false),
@@ -454,6 +470,7 @@ pub fn access_of_holder(
             Some(cred) => permissions::permits(&tx, cred, &inode, mask),
             None => Ok(false),
         };
+
         let executes = may(reader, EXEC)?;
         Ok((executes || may(reader, READ)?, may(writer, permissions::WRITE)?))
     })
@@ -471,6 +488,7 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
         Kind::Symlink => return Err(ErrorCode::ErrorLoop.into()),
         _ => {}
     }
+
     if !open.read && !open.write && !open.exec {
         return refused(ErrorCode::ErrorInvalid, "an open for neither reading nor writing");
     }
@@ -480,6 +498,7 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
     if !view_scope::may_open(tx, cred, inode.ino())? {
         return Err(ErrorCode::ErrorAccess.into());
     }
+
     // Executing a file does not require read permission.
     let read = open.read && !open.exec;
     for (asked, mask) in
@@ -489,6 +508,7 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
             permissions::require_or_own(tx, cred, &inode, mask)?;
         }
     }
+
     if open.write && !open.append && inode.has_flag(FLAG_APPEND) {
         return refused(ErrorCode::ErrorNotPermitted, "the append-only flag is set");
     }

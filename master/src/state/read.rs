@@ -88,10 +88,12 @@ pub fn may_number(
         };
         Ok(entry.created && entry.attr.is_some_and(|attr| attr.ino == ino.get()))
     };
+
     // Check in this order: a number leaves the range when the result is stored.
     if tx.find_session(session)?.is_some_and(|row| has(&row.inos)) || made(session)? {
         return Ok(true);
     }
+
     for before in earlier {
         let session = SessionId(before.session);
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
@@ -102,6 +104,7 @@ pub fn may_number(
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -299,6 +302,7 @@ pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSe
         from = *at + ByteLen(1);
         files.extend(page.iter().filter(|(_, row)| row.has_first).map(|(_, row)| InodeNo(row.first_ino)));
     }
+
     let mut from = FurtherUser { extent: ByteOffset(0), ino: InodeNo(0), at: ByteOffset(0) };
     while files.len() < limit {
         let page = further_users(kv, chunk, from, PAGE)?;
@@ -325,9 +329,11 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
                 entries.insert(InodeNo(row.ino), (InodeNo(number(key, 0)?), name));
             }
         }
+
         let Some((last, _)) = page.last() else { break };
         from = keys::successor(last);
     }
+
     let path_of = |ino: InodeNo| {
         let mut names = Vec::new();
         let mut at = ino;
@@ -340,6 +346,7 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
             }
             at = *parent;
         }
+
         names.push(b"");
         names.reverse();
         Some((ino, names.join(&b'/')))

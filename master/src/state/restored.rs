@@ -122,12 +122,14 @@ impl Restoring {
         row.next_ino = self.base.lift(row.next_ino);
         row.next_chunk = self.base.lift(row.next_chunk);
         row.next_session = self.base.lift(row.next_session);
+
         if let Some(tree) = &mut row.tree {
             // Snapshot ids have too few bits for `lift`. The lost history took far less than one snapshot in
             // 8 s on average.
             let epoch = (self.base.0 / PER_SECOND / 8).max((tree.last_snapshot >> 32) + SNAPSHOTS_SKIPPED);
             tree.last_snapshot = epoch << 32;
         }
+
         if self.discard_newer {
             row.newer.clear();
         } else {
@@ -169,6 +171,7 @@ mod tests {
             next_session: 30,
             ..ClusterRow::default()
         };
+
         let attr = Attr { ino: 5, version: 7, ..Attr::default() };
         let chunk = |chunk, phase: Phase| ChunkState {
             chunk,
@@ -177,6 +180,7 @@ mod tests {
             committed: 9,
             ..ChunkState::default()
         };
+
         let rows = [
             (keys::cluster(), cluster.encode_to_vec()),
             (
@@ -191,6 +195,7 @@ mod tests {
             (keys::ended(dfs_proto::SessionId(7)), Vec::new()),
             (keys::ended_at(5, dfs_proto::SessionId(7)), Vec::new()),
         ];
+
         let kv = MemKv::new();
         kv.apply(&write_set(rows.into_iter().map(|(key, value)| (key, Some(value))))).unwrap();
         kv
@@ -205,6 +210,7 @@ mod tests {
             assert_eq!(next, 1_800_000_000 << 20);
         }
         assert_eq!(state::attr(&kv, dfs_proto::InodeNo(5)).unwrap().unwrap().version, now.0);
+
         let open = state::chunk_state(&kv, ChunkId(3)).unwrap().unwrap();
         assert_eq!((open.phase(), open.epoch, open.committed), (Phase::Fenced, 1 + EPOCHS, 9));
         let sealed = state::chunk_state(&kv, ChunkId(4)).unwrap().unwrap();
@@ -215,6 +221,7 @@ mod tests {
             kv.get(&keys::ended(dfs_proto::SessionId(7))).unwrap().is_none(),
             "nobody of the lost history is answered"
         );
+
         // A second restore, with a clock that went back: numbers still continue above those of the second
         // history.
         let again = restored(&kv, &Restoring::new(Base::of_second(1_700_000_000), false));
@@ -231,6 +238,7 @@ mod tests {
         for newer in [20, 21, now.0 - 1] {
             assert!(!state::was_given(&kept, ChunkId(newer)), "{newer}");
         }
+
         assert!(!state::was_given(&kept, ChunkId(now.0)), "nobody has it yet");
         let chunk = |kv: &MemKv, chunk| state::chunk_state(kv, ChunkId(chunk)).unwrap().unwrap();
         for discards in [false, true] {
@@ -238,6 +246,7 @@ mod tests {
             let more = [3, 4].map(|id| may_have_more(&cluster(&kv), &chunk(&kv, id)));
             assert_eq!(more, [!discards, false], "only what was open may have been filled since");
         }
+
         let discarded = cluster(&restored(&kv, &Restoring::new(now, true)));
         assert!(
             state::was_given(&discarded, ChunkId(20)) && state::was_given(&discarded, ChunkId(now.0 - 1))

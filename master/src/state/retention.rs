@@ -83,6 +83,7 @@ pub(super) fn begin(s: &mut ApplyContext<'_>, op: &v1::BeginHold) -> OpResult<Bo
         s.tx.delete(key_of(&second));
         s.tx.put_row(key_of(&merged), &merged);
     }
+
     s.cluster.last_hold += 1;
     let hold =
         BackupHold { id: s.cluster.last_hold, taken: Some(s.now), until: op.until, chunk_bound: UNBOUNDED };

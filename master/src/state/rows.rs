@@ -96,6 +96,7 @@ impl Tx<'_> {
         if limit == 0 {
             return Ok(rows);
         }
+
         self.scan(from, to, &mut |key, value| {
             match read(key, value) {
                 Ok(row) => rows.push(row),
@@ -107,6 +108,7 @@ impl Tx<'_> {
                 ControlFlow::Continue(())
             }
         })?;
+
         failure.map_or(Ok(rows), Err)
     }
 

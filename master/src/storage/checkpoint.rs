@@ -89,6 +89,7 @@ impl CheckpointData {
                         n => done += n,
                     }
                 }
+
                 buffer.truncate(done);
                 Ok(buffer.into())
             }
@@ -153,10 +154,12 @@ impl CheckpointReader {
         let mut from = io::BufReader::with_capacity(BLOCK_BYTES, data);
         let mut magic = [0; 8];
         from.read_exact(&mut magic)?;
+
         let length = number(&mut from)?;
         if &magic != MAGIC || length > 1 << 20 {
             return Err(invalid("not a checkpoint file"));
         }
+
         let mut row = vec![0; length as usize];
         from.read_exact(&mut row)?;
         let sum = crc32c_append(crc32c_append(crc32c(&magic), &length.to_le_bytes()), &row);
@@ -187,14 +190,17 @@ impl CheckpointReader {
             }
             return Ok(None);
         }
+
         if length > BLOCK_MAX {
             return Err(invalid("a block of the checkpoint is damaged"));
         }
+
         let mut payload = vec![0; length as usize];
         self.from.read_exact(&mut payload)?;
         if number(&mut self.from)? != crc32c_append(crc32c(&length.to_le_bytes()), &payload) {
             return Err(invalid("a block of the checkpoint is damaged"));
         }
+
         let mut rest = payload.as_slice();
         let mut rows = Rows::new();
         while !rest.is_empty() {
@@ -206,6 +212,7 @@ impl CheckpointReader {
             rows.push((rest[..key].to_vec(), rest[key..key + value].to_vec()));
             rest = &rest[key + value..];
         }
+
         self.rows += rows.len() as u64;
         Ok(Some(rows))
     }
@@ -234,6 +241,7 @@ impl Iterator for RowIter {
             if self.ended {
                 return None;
             }
+
             match self.reader.block() {
                 Ok(Some(rows)) => self.block = rows.into_iter(),
                 Ok(None) => self.ended = true,
@@ -313,6 +321,7 @@ impl CheckpointWriter {
         if rows.is_empty() {
             return Ok(());
         }
+
         let mut bytes = vec![0; 4];
         for (key, value) in rows {
             for length in [key.len(), value.len()] {
@@ -321,6 +330,7 @@ impl CheckpointWriter {
             bytes.extend(key);
             bytes.extend(value);
         }
+
         let length = u32::try_from(bytes.len() - 4).map_err(invalid)?;
         bytes[..4].copy_from_slice(&length.to_le_bytes());
         bytes.extend(crc32c(&bytes).to_le_bytes());
@@ -418,6 +428,7 @@ impl Checkpoints {
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                         Err(error) => return Err(error),
                     };
+
                     match data.open() {
                         Ok(reader) => found.push((reader.header.snapshot_meta(), data)),
                         Err(error) => {
@@ -425,6 +436,7 @@ impl Checkpoints {
                         }
                     }
                 }
+
                 Ok(found)
             }
         }
@@ -502,6 +514,7 @@ impl Checkpoints {
                 let place = dir.join(format!("{}.{EXTENSION}", row.snapshot));
                 fs::rename(&*path, &place)?;
                 sync_dir(dir)?;
+
                 for old in Self::files(dir)?.iter().skip(2) {
                     match fs::remove_file(old) {
                         // A local checkpoint and one from the leader may be put in place concurrently.
@@ -526,6 +539,7 @@ impl Checkpoints {
             }
             _ => return Err(io::Error::other("a staged checkpoint of another kind of storage")),
         };
+
         let barrier = if defect::has(Defect::PurgedEarly) { 0 } else { 1 };
         let older = self.list()?.get(barrier).and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
         Ok(((row.snapshot_meta(), data), older))
@@ -599,6 +613,7 @@ mod tests {
             let listed: Vec<_> = snapshots.list().unwrap().into_iter().map(|(meta, _)| meta).collect();
             assert_eq!(listed, [meta(12), meta(9)]);
         }
+
         assert_eq!(fs::read_dir(dir.path().join("s")).unwrap().count(), 2, "no draft is left");
     }
 

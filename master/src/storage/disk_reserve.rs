@@ -169,6 +169,7 @@ impl DiskReserve {
                 return self.level();
             }
         };
+
         let before = self.level.swap(level as u8, Ordering::AcqRel);
         if before != level as u8 {
             match level {
@@ -184,8 +185,10 @@ impl DiskReserve {
                     );
                 }
             }
+
             self.changes.send_replace(level);
         }
+
         level
     }
 
@@ -260,15 +263,18 @@ impl Place {
         if lacks == 0 {
             return Ok(());
         }
+
         let kept = match remains {
             SpaceLevel::None => 0,
             SpaceLevel::Short => self.reserve / 8,
             SpaceLevel::Plenty => self.reserve / 2,
         };
+
         // Some file systems would allocate all remaining space to the file, and then fail.
         if (self.free)()? < lacks + kept {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         allocate(file, there.len(), bytes)?;
         if missing(&file.metadata()?, bytes) > 0 {
             // It has holes.
@@ -324,6 +330,7 @@ mod tests {
     #[test]
     fn changes_stop_before_raft_does_and_come_back_only_with_the_ballast() {
         use Verdict::{Release, Stay, Take};
+
         for (free, held, verdict) in [
             (32, true, Stay(SpaceLevel::Plenty)),
             (31, true, Stay(SpaceLevel::Short)),
@@ -346,17 +353,21 @@ mod tests {
         let blocks = || file.metadata().unwrap().blocks() * 512;
         DiskReserve::unlimited().hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert_eq!(blocks(), 0, "nobody asked for a reserve");
+
         let disk_reserve = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
         disk_reserve.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert!(blocks() >= 1 << 20);
         assert_eq!(file.metadata().unwrap().len(), 0);
+
         let before = blocks();
         disk_reserve.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
         assert_eq!(blocks(), before, "a little more is there already");
+
         // With a hole in it.
         file.set_len(3 << 20).unwrap();
         disk_reserve.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
         assert!(blocks() >= 4 << 20);
+
         let before = blocks();
         let refused = disk_reserve.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
         assert!(is_full(&refused), "{refused}");

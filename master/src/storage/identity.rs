@@ -178,6 +178,7 @@ fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
     if let Some(format) = format.filter(|format| !(1..=i64::from(newest)).contains(format)) {
         return Err(format!("it has format {format}, this program knows 1 to {newest}"));
     }
+
     let found: Identity = toml::from_str(text)
         .map_err(|error| format!("its IDENTITY is damaged: {}", error.message().replace('\n', " ")))?;
     if found.cluster != cluster {
@@ -251,15 +252,18 @@ mod tests {
         assert!(matches!(busy, Err(StartError::Failed(line)) if line.contains("in use by another process")));
         drop(lock);
         assert_eq!(claim(&dir, "c1", 1, false).unwrap().group, 0);
+
         set_group(&dir, 7).unwrap();
         assert_eq!(claim(&dir, "c1", 1, false).unwrap().group, 7);
         assert!(usage(claim(&dir, "c2", 1, false)).contains("belongs to cluster c1"));
         assert!(usage(claim(&dir, "c1", 2, false)).contains("belongs to master 1"));
+
         let text = fs::read_to_string(dir.join("IDENTITY")).unwrap();
         fs::write(dir.join("IDENTITY"), text.replace("master", "chunkd")).unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("belongs to a chunkd"));
         fs::write(dir.join("IDENTITY"), text.replace("format = 1", "format = 8\nnew = true")).unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("format 8, this program knows 1 to 7"));
+
         fs::write(dir.join("IDENTITY"), "format = ").unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("damaged"));
     }

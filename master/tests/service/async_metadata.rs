@@ -41,35 +41,42 @@ async fn a_tree_is_made_in_one_frame_and_others_wait_for_its_acknowledged_operat
     let range = reserve(&mut a).await;
     let mut parent = ROOT;
     let mut requests = Vec::new();
+
     // Each in the one before, which is not there yet.
     for depth in 0..100 {
         requests.push(made(1000 + depth, parent, "d", Kind::Dir, range.from + depth));
         parent = range.from + depth;
     }
     a.send_frame(ClientFrame { requests, ..ClientFrame::default() }).await;
+
     for depth in 0..100 {
         let Body::Entry(entry) = a.answer(1000 + depth).await else { panic!("{depth} was not made") };
         assert_eq!((entry.created, entry.attr.unwrap().ino), (true, range.from + depth));
     }
+
     // What is in it is its to say: who asks waits until it has given that up, and no longer.
     let top = range.from;
     let name = Bytes::from_static(b"d");
     let looking = b.send(query_op(query::Op::Lookup(Lookup { parent: top, name }))).await;
     let recall = a.recall().await;
     assert_eq!((recall.ino, recall.grant, recall.keep()), (top, 0, LeaseKind::LeaseRead));
+
     a.send_frame(ClientFrame {
         requests: vec![made(2000, top, "late", Kind::File, range.from + 200)],
         ..ClientFrame::default()
     })
     .await;
     assert_eq!(code(&a.answer(2000).await), ErrorCode::ErrorOk);
+
     let back = |ino: u64, keep: LeaseKind| LeaseReturn { ino, keep: keep.into(), ..LeaseReturn::default() };
     let returned = vec![back(range.from + 1, LeaseKind::LeaseRead), back(top, LeaseKind::LeaseRead)];
     a.send_frame(ClientFrame { returned, ..ClientFrame::default() }).await;
+
     let Body::Entry(entry) = b.answer(looking).await else { panic!("not found") };
     assert_eq!(entry.attr.unwrap().ino, range.from + 1);
     let list = ReadDir { ino: top, max_entries: 10, ..ReadDir::default() };
     let Body::DirPage(page) = b.query(query::Op::ReadDir(list)).await else { panic!("no page") };
+
     assert_eq!(page.entries.len(), 2);
     master.shutdown().await;
 }
@@ -78,6 +85,7 @@ async fn a_tree_is_made_in_one_frame_and_others_wait_for_its_acknowledged_operat
 #[tokio::test]
 async fn changes_that_come_in_one_frame_share_an_entry_of_the_log() {
     const CHANGES: u64 = 100;
+
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let mut client = serve(master.address(), leasing()).await;
@@ -85,6 +93,7 @@ async fn changes_that_come_in_one_frame_share_an_entry_of_the_log() {
     let frame = |requests| ClientFrame { requests, ..ClientFrame::default() };
     client.send_frame(frame(vec![made(1000, ROOT, "d", Kind::Dir, range.from)])).await;
     assert_eq!(code(&client.answer(1000).await), ErrorCode::ErrorOk);
+
     let file = |at| made(2000 + at, range.from, &format!("f{at}"), Kind::File, range.from + 1 + at);
     let mut entries = Vec::new();
     // Now and then the log notes meanwhile where there are leases.
@@ -97,6 +106,7 @@ async fn changes_that_come_in_one_frame_share_an_entry_of_the_log() {
         }
         entries.push(master.node().status().last_log - before);
     }
+
     assert!(entries.contains(&1), "entries for {CHANGES} changes: {entries:?}");
     master.shutdown().await;
 }
@@ -132,6 +142,7 @@ async fn a_create_with_the_number_of_an_existing_inode_grants_no_right_to_it() {
     {
         create.open = true;
     }
+
     other.send_frame(ClientFrame { requests: vec![forged], ..ClientFrame::default() }).await;
     assert_eq!(code(&other.answer(9).await), ErrorCode::ErrorConflict);
     let cut = SetAttr { ino, size: Some(0), by_handle: true, ..SetAttr::default() };

@@ -200,12 +200,15 @@ async fn a_chunk_that_was_born_with_too_few_replicas_gets_them_though_its_writer
     let master = start(dir.path()).await;
     let mut client = client(master.address()).await;
     client.stay_alive();
+
     let early = daemons(master.address(), &[1, 2]).await;
     let access = alloc(&mut client, 1).await.remove(0);
     assert_eq!(access.replicas.len(), 2);
+
     let file = client.create("f", true).await;
     assert_eq!(commit(&mut client, file.ino, &access, 100).await, ErrorCode::ErrorOk);
     early.iter().for_each(|daemon| daemon.hold(access.chunk, 100));
+
     let third = daemon::start(master.address(), 3, Memory::default()).await;
     for number in 1.. {
         if chunk(&mut client, file.ino, access.chunk).await.replicas.len() == 3 {
@@ -214,6 +217,7 @@ async fn a_chunk_that_was_born_with_too_few_replicas_gets_them_though_its_writer
         assert!(number < 500, "never copied");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     assert_eq!(third.sealed(access.chunk), Some(100));
     let status = status(master.address()).await;
     assert_eq!(status.warnings, Vec::<String>::new());
@@ -227,15 +231,18 @@ async fn a_damaged_or_short_replica_is_rebuilt_though_the_chunks_writer_stays() 
         let master = start(dir.path()).await;
         let mut client = client(master.address()).await;
         client.stay_alive();
+
         let mut daemons = daemons(master.address(), &[1, 2, 3]).await;
         let (access, file) = written(&mut client).await;
         daemons.iter().for_each(|daemon| daemon.hold(access.chunk, 100));
         drop(daemons.pop());
+
         let mut memory = Memory::default();
         memory.lengths.insert(access.chunk, length);
         if damaged {
             memory.damaged.insert(access.chunk);
         }
+
         let third = daemon::start(master.address(), 3, memory).await;
         for number in 1.. {
             let now = chunk(&mut client, file.ino, access.chunk).await;
@@ -269,15 +276,18 @@ async fn a_chunk_no_replica_of_which_is_long_enough_waits() {
     let master = start(dir.path()).await;
     let mut client = client(master.address()).await;
     client.stay_alive();
+
     let mut daemons = daemons(master.address(), &[1]).await;
     let (access, _) = written(&mut client).await;
     daemons[0].hold(access.chunk, 99);
     park(&master, &mut client, access.chunk).await;
     assert_eq!(daemons[0].sealed(access.chunk), None);
     drop(daemons.pop());
+
     // The replica turns out to be whole after all (a directory was mounted late, say).
     let mut memory = Memory::default();
     memory.lengths.insert(access.chunk, 100);
+
     let daemon = daemon::start(master.address(), 1, memory).await;
     eventually("it is sealed", || async { daemon.sealed(access.chunk) == Some(100) }).await;
     master.shutdown().await;
@@ -289,10 +299,12 @@ async fn a_chunk_no_replica_of_which_is_long_enough_goes_with_the_last_file_that
     let master = start(dir.path()).await;
     let mut client = client(master.address()).await;
     client.stay_alive();
+
     let daemons = daemons(master.address(), &[1]).await;
     let (access, _) = written(&mut client).await;
     daemons[0].hold(access.chunk, 99);
     park(&master, &mut client, access.chunk).await;
+
     let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false };
     assert_eq!(code(&client.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     // Nobody would give back its lease on the file, for which freeing it would wait until the session is cut
@@ -309,6 +321,7 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
     let master = start(dir.path()).await;
     let mut writer = client(master.address()).await;
     writer.stay_alive();
+
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     let access = alloc(&mut writer, 2).await;
     let file = writer.create("f", true).await;
@@ -317,6 +330,7 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
         daemon.hold(access[0].chunk, 100);
         daemon.hold(access[1].chunk, 7);
     }
+
     writer.goodbye().await;
     for daemon in &daemons {
         eventually("the session's chunk is sealed", || async { daemon.sealed(access[0].chunk) == Some(100) })
@@ -324,12 +338,14 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
         // Nothing was ever committed in it.
         eventually("the unused chunk is deleted", || async { !daemon.has(access[1].chunk) }).await;
     }
+
     let mut other = client(master.address()).await;
     let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     for daemon in &daemons {
         eventually("the chunk is deleted", || async { !daemon.has(access[0].chunk) }).await;
     }
+
     let status = status(master.address()).await;
     assert_eq!((status.chunks, status.live_bytes), (0, 0));
     let kv = master.node().kv();
@@ -401,30 +417,36 @@ async fn what_was_deleted_is_kept_for_keep_deleted_and_no_longer() {
     let master = start_with(Config { keep_deleted: keep, ..config(dir.path()) }).await;
     let mut writer = client(master.address()).await;
     writer.stay_alive();
+
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     let access = alloc(&mut writer, 1).await;
     let chunk = access[0].chunk;
     let file = writer.create("f", true).await;
     assert_eq!(commit(&mut writer, file.ino, &access[0], 100).await, ErrorCode::ErrorOk);
+
     daemons.iter().for_each(|daemon| daemon.hold(chunk, 100));
     writer.goodbye().await;
     for daemon in &daemons {
         eventually("the chunk is sealed", || async { daemon.sealed(chunk) == Some(100) }).await;
     }
+
     let mut other = client(master.address()).await;
     let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false };
     let began = Instant::now();
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
+
     let kv = master.node().kv();
     eventually("no file uses the chunk", || async {
         !dfs_master::state::idle_chunks(&*kv, ChunkId(0), 1).unwrap().is_empty()
     })
     .await;
+
     let idle = Instant::now();
     for daemon in &daemons {
         eventually("the chunk is deleted", || async { !daemon.has(chunk) }).await;
         assert!(began.elapsed() >= keep, "a backup may still need it: {:?}", began.elapsed());
     }
+
     // It is looked for each second.
     assert!(idle.elapsed() < keep + Duration::from_secs(10), "kept for {:?}", idle.elapsed());
     master.shutdown().await;
@@ -551,15 +573,18 @@ async fn a_chunk_without_commits_frees_its_space_before_it_is_dropped() {
     let master = start_with(Config { session_ttl_ms: 60_000, ..config(dir.path()) }).await;
     let mut writer = client(master.address()).await;
     writer.stay_alive();
+
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     let chunk = alloc(&mut writer, 1).await[0].chunk;
     // The third had no space for the first record.
     daemons[..2].iter().for_each(|daemon| daemon.hold(chunk, 32 << 20));
+
     let seal = SealChunk { chunk, failed: true, suspects: vec![3] };
     assert_eq!(code(&writer.hold(hold::Op::SealChunk(seal)).await), ErrorCode::ErrorOk);
     for daemon in &daemons[..2] {
         eventually("what was sent is cut off", || async { daemon.sealed(chunk) == Some(0) }).await;
     }
+
     let status = status(master.address()).await;
     assert_eq!((status.chunks, status.warnings), (1, Vec::new()), "the third lacks nothing");
     master.shutdown().await;
@@ -598,6 +623,7 @@ async fn very_many_pieces_of_a_file_are_removed_in_steps() {
     let ino = file.ino;
     let most = limits::REAP_ROWS_MAX as u64;
     let cut = SetAttr { ino, size: Some(5), by_handle: true, ..SetAttr::default() };
+
     let hole = Fallocate {
         ino,
         offset: 5,
@@ -606,6 +632,7 @@ async fn very_many_pieces_of_a_file_are_removed_in_steps() {
         punch_hole: true,
         ..Fallocate::default()
     };
+
     for change in [mutation::Op::Fallocate(hole), mutation::Op::SetAttr(cut)] {
         for first in [0, most, 2 * most] {
             // A byte, a hole, a byte, and so on.
@@ -618,20 +645,25 @@ async fn very_many_pieces_of_a_file_are_removed_in_steps() {
                 record_end: piece + 1,
                 envelope: None,
             };
+
             let slices = (first..first + most).map(slice).collect();
             let commit = Commit { ino, slices, ..Commit::default() };
             assert_eq!(code(&client.mutate(mutation::Op::Commit(commit)).await), ErrorCode::ErrorOk);
         }
+
         let before = status(master.address()).await.applied;
         let size = if matches!(change, mutation::Op::SetAttr(_)) { 5 } else { 6 * most - 1 };
         let Body::Entry(entry) = client.mutate(change).await else { panic!("nothing was removed") };
+
         assert_eq!(entry.attr.unwrap().size, size);
         let entries = status(master.address()).await.applied - before;
         assert!(entries >= 3, "{entries} entries of the log for {} pieces", 3 * most);
+
         let kv = master.node().kv();
         assert_eq!(dfs_master::state::slices(&*kv, InodeNo(ino), ByteOffset(0), 9).unwrap().len(), 3);
         assert_eq!(dfs_master::state::check_invariants(&*kv), Vec::<String>::new());
     }
+
     master.shutdown().await;
 }
 
@@ -646,10 +678,12 @@ async fn daemons_must_prove_who_they_are() {
             Err((failure, _)) => failure,
         }
     };
+
     let old = refused(NodeHello { version: 9, ..daemon::hello(1, 1) }).await;
     assert_eq!(old.code(), ErrorCode::ErrorVersion);
     let lost = refused(NodeHello { cluster_id: "x".to_owned(), ..daemon::hello(1, 1) }).await;
     assert_eq!(lost.code(), ErrorCode::ErrorWrongCluster);
+
     let forged = refused(NodeHello { instance: 2, ..daemon::hello(1, 1) }).await;
     assert_eq!(forged.code(), ErrorCode::ErrorBadToken);
     let _one = daemon::start(master.address(), 1, Memory::default()).await;
@@ -668,6 +702,7 @@ async fn by_number(client: &mut Client, ino: u64, chunk: &ChunkAccess, other: u6
         Fallocate { ino, offset: 0, length: 10, keep_size: true, punch_hole: true, ..Fallocate::default() };
     let copy = |from, to| CopyRange { from, from_offset: 0, to, to_offset: 0, length: 10, kill_priv: false };
     let empty = Commit { ino, ..Commit::default() };
+
     [
         code(&client.query(query::Op::GetSlices(slices)).await),
         code(&client.query(query::Op::GetChunks(chunks)).await),

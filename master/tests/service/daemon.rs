@@ -92,9 +92,11 @@ pub async fn start(address: &str, node: u64, memory: Memory) -> Daemon {
             Err((failure, _)) => panic!("refused: {failure:?}"),
         }
     };
+
     let chunks = report(&memory.lock().unwrap());
     let report = ChunkReport { chunks, last: true };
     out.send(NodeFrame { report: Some(report), ..NodeFrame::default() }).await.expect("open");
+
     let taken = memory.lock().unwrap().taken;
     beat(&out, 1, taken).await;
     let task = tokio::spawn(run(Arc::clone(&memory), out, inbound));
@@ -195,6 +197,7 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
             done.length = gather.length;
         }
     }
+
     done
 }
 

@@ -23,6 +23,7 @@ async fn fsck(address: &str, repair: bool) -> FsckReply {
     let request = FsckRequest { deep: false, now_ms, proof, repair };
     let mut replies = AdminClient::new(channel).fsck(request).await.expect("begins").into_inner();
     let mut all = FsckReply::default();
+
     while let Some(reply) = soon(replies.message()).await.expect("goes on") {
         let mut problems = all.problems;
         let mut mended = all.mended;
@@ -30,6 +31,7 @@ async fn fsck(address: &str, repair: bool) -> FsckReply {
         mended.extend(reply.mended.iter().cloned());
         all = FsckReply { problems, mended, ..reply };
     }
+
     assert!(all.done);
     all
 }
@@ -135,15 +137,19 @@ async fn a_file_is_named_of_which_only_synced_bytes_wait_for_a_daemon() {
     let daemons = daemons(&address, &[1]).await;
     let mut writer = serve(&address, Hello { takes_leases: true, ..hello() }).await;
     writer.stay_alive();
+
     let access = alloc(&mut writer, 1).await.remove(0);
     let ino = writer.create("synced", true).await.ino;
     assert_eq!(commit(&mut writer, ino, &access, 100).await, ErrorCode::ErrorOk);
+
     let cut = SetAttr { ino, size: Some(0), by_handle: true, ..SetAttr::default() };
     assert_eq!(code(&writer.mutate(mutation::Op::SetAttr(cut)).await), ErrorCode::ErrorOk);
     prepare(&mut writer, ino, &access).await;
+
     // It has lost some, so the chunk waits.
     daemons[0].hold(access.chunk, 99);
     writer.goodbye().await;
+
     let named = format!(r#"file "/synced" (inode {ino}) may lack bytes"#);
     eventually("it is named", || async {
         fsck(&address, false).await.problems.iter().any(|line| line.starts_with(&named))

@@ -35,8 +35,10 @@ pub async fn find_leader(masters: &BTreeMap<u64, Master>, hello: Hello) -> (u64,
                 }
             }
         }
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     panic!("nobody leads");
 }
 

@@ -110,6 +110,7 @@ pub async fn attach(address: &str, hello: Hello) -> Attach {
     let channel = rpc::connect(&Env::real(), address, rpc::Tuning::default()).await.expect("connects");
     let (out, frames) = mpsc::channel(64);
     out.send(ClientFrame { hello: Some(hello), ..ClientFrame::default() }).await.expect("open");
+
     let mut client = SessionClient::new(channel).max_decoding_message_size(limits::MESSAGE_MAX);
     let mut inbound = client.attach(ReceiverStream::new(frames)).await.expect("attaches").into_inner();
     let first = soon(inbound.message()).await.expect("a frame").expect("not the end");

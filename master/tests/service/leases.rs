@@ -113,18 +113,21 @@ async fn a_page_of_a_directory_brings_leases_on_everything_in_it() {
     let mut a = serve(master.address(), leasing()).await;
     let mut b = serve(master.address(), leasing()).await;
     b.stay_alive();
+
     let mut inos = Vec::new();
     for n in 0..300 {
         inos.push(a.create(&format!("f{n}"), false).await.ino);
     }
     lease(&mut b, ROOT).await;
     lease(&mut b, inos[0]).await;
+
     let list = ReadDir { ino: ROOT, cookie: 0, max_entries: 1000, plus: true, ..Default::default() };
     let Body::DirPage(page) = b.query(query::Op::ReadDir(list)).await else { panic!("no page") };
     assert_eq!(page.entries.len(), 300);
     for ino in inos {
         assert_eq!(b.holds(ino), LeaseKind::LeaseRead, "{ino}");
     }
+
     let sessions = status(master.address()).await.sessions;
     assert!(sessions.iter().any(|session| session.leases == 301), "{sessions:?}");
     master.shutdown().await;
@@ -198,16 +201,19 @@ async fn after_a_restart_leases_are_asserted_and_only_who_may_hold_some_is_waite
     let ino = a.create("f", false).await.ino;
     lease(&mut a, ino).await;
     lease(&mut b, ino).await;
+
     let held = b.leases.keys().copied().collect::<Vec<_>>();
     master.shutdown().await;
     let master = start_with(config()).await;
     let mut a = serve(master.address(), Hello { takes_leases: true, ..a.resume() }).await.after(&a);
     // The one that never had any is not waited for, the other one is.
     let changing = a.send(mutation_op(chmod(ino, 0o600))).await;
+
     assert_eq!(mode(&getattr(&mut a, ino).await), 0o644);
     let hello = Hello { takes_leases: true, read_leases: held.clone(), ..b.resume() };
     let mut again = serve(master.address(), hello).await.after(&b);
     again.leases = held.iter().map(|ino| (*ino, (LeaseKind::LeaseRead, 0))).collect();
+
     let recall: Recall = again.recall().await;
     assert_eq!(recall.ino, ino);
     again.give_back(&recall).await;
@@ -226,12 +232,15 @@ async fn after_a_restart_nobody_waits_for_who_has_given_everything_back() {
     let mut b = serve(master.address(), leasing()).await;
     let ino = a.create("f", false).await.ino;
     lease(&mut b, ino).await;
+
     let back = |(ino, (_, grant))| LeaseReturn { ino, grant, ..LeaseReturn::default() };
     let returned = std::mem::take(&mut b.leases).into_iter().map(back).collect();
     b.send_frame(ClientFrame { returned, ..ClientFrame::default() }).await;
+
     // It is looked for every five seconds.
     tokio::time::sleep(Duration::from_secs(8)).await;
     master.shutdown().await;
+
     let master = start_with(config()).await;
     let mut a = serve(master.address(), Hello { takes_leases: true, ..a.resume() }).await.after(&a);
     assert_eq!(mode(&a.mutate(chmod(ino, 0o600)).await), 0o600);
@@ -247,10 +256,12 @@ async fn the_end_of_a_session_ends_its_leases_and_a_new_stream_says_which_are_le
     let ino = a.create("f", false).await.ino;
     lease(&mut b, ino).await;
     lease(&mut b, ROOT).await;
+
     // A new stream that names one of the two: the other one is free.
     let hello = Hello { takes_leases: true, read_leases: vec![ino], ..b.resume() };
     let _silent = serve(master.address(), hello).await;
     assert_eq!(code(&a.mutate(create("g", false)).await), ErrorCode::ErrorOk);
+
     a.stay_alive();
     // It neither gives back nor says anything: it expires, and the change goes on.
     assert_eq!(mode(&a.mutate(chmod(ino, 0o600)).await), 0o600);
@@ -265,13 +276,16 @@ async fn an_answer_that_is_repeated_brings_no_lease() {
     let mut b = serve(master.address(), leasing()).await;
     let warm = a.create("warm", false).await.ino;
     lease(&mut a, warm).await;
+
     let seq = a.send(mutation_op(create("f", false))).await;
     let Body::Entry(made) = a.answer(seq).await else { panic!("not made") };
     let ino = made.attr.expect("attributes").ino;
+
     // Its stream breaks and it says that it holds nothing: the answer was lost. Meanwhile the file is
     // removed.
     let mut again = serve(master.address(), Hello { takes_leases: true, ..a.resume() }).await.after(&a);
     assert_eq!(code(&b.mutate(unlink("f")).await), ErrorCode::ErrorOk);
+
     again.send_again(seq, mutation_op(create("f", false))).await;
     let Body::Entry(made) = again.answer(seq).await else { panic!("another answer") };
     assert_eq!(made.attr.expect("attributes").ino, ino);
@@ -282,6 +296,7 @@ async fn an_answer_that_is_repeated_brings_no_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_waiter_yields_once_to_a_delegation_and_survives_a_close() {
     use dfs_proto::v1::{Lock, ReleaseLocks, lock};
+
     let dir = tempfile::tempdir().unwrap();
     let master = start_with(dfs_master::Config { session_ttl_ms: 20_000, ..config(dir.path()) }).await;
     let mut a = serve(master.address(), leasing()).await;
@@ -290,6 +305,7 @@ async fn a_lock_waiter_yields_once_to_a_delegation_and_survives_a_close() {
     let lock =
         || hold::Op::Lock(Lock { ino, r#type: lock::Type::Write.into(), wait: true, ..Lock::default() });
     let release = || hold::Op::ReleaseLocks(ReleaseLocks { ino, owner: 0 });
+
     assert_eq!(code(&a.hold(lock()).await), ErrorCode::ErrorOk);
     let waiting = b.send(hold_op(lock())).await;
     b.hold(release()).await;
@@ -298,12 +314,14 @@ async fn a_lock_waiter_yields_once_to_a_delegation_and_survives_a_close() {
         a.hold(take(ino, LeaseKind::LeaseWrite)).await,
         Body::Leased(Leased { delegates_locks: true, .. })
     ));
+
     let recall = a.recall().await;
     a.give_back(&recall).await;
     assert!(matches!(
         a.hold(take(ino, LeaseKind::LeaseWrite)).await,
         Body::Leased(Leased { delegates_locks: false, .. })
     ));
+
     a.hold(release()).await;
     assert_eq!(code(&b.answer(waiting).await), ErrorCode::ErrorOk);
     master.shutdown().await;

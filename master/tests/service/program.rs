@@ -60,6 +60,7 @@ fn bad_input_gets_one_line_and_status_2() {
         assert!(text.contains(expected) && text.starts_with("dfs-master: "), "{text}");
         assert_eq!(text.lines().count(), 1, "{text}");
     }
+
     let valid = write(dir.path(), "127.0.0.1:0", "");
     assert_eq!(run(&["--config", &valid, "--check-config"]).0, Some(0));
     assert!(!dir.path().join("data").exists(), "checking touches nothing");
@@ -84,14 +85,17 @@ fn sigterm_stops_it_cleanly_and_soon() {
     let mut stderr = child.stderr.take().unwrap();
     let mut log = String::new();
     let mut buffer = [0; 4096];
+
     while !log.contains("serving") {
         let n = stderr.read(&mut buffer).expect("reads");
         assert!(n > 0, "it ended: {log}");
         log.push_str(&String::from_utf8_lossy(&buffer[..n]));
     }
+
     // SAFETY: the child is ours and has not been waited for, so its id is not reused.
     let sent = unsafe { libc::kill(i32::try_from(child.id()).unwrap(), libc::SIGTERM) };
     assert_eq!(sent, 0);
+
     let began = Instant::now();
     let status = child.wait().expect("ends");
     assert!(status.success(), "{status:?}: {log}");
@@ -105,6 +109,7 @@ async fn a_data_directory_of_another_cluster_or_node_is_refused() {
     let other_node = dfs_master::Config { id: 2, ..config(dir.path()) };
     let other = dfs_proto::token::ClusterKey::new(b"another cluster's key").unwrap();
     assert_ne!(other.cluster_id(), key().cluster_id());
+
     let other_cluster = dfs_master::Config { key: other, ..config(dir.path()) };
     for config in [other_node, other_cluster] {
         match dfs_master::start(Env::real(), config).await {

@@ -19,19 +19,23 @@ async fn a_session_creates_looks_up_lists_and_removes() {
     assert_eq!(client.welcome.chunk_size, 64 << 20);
     assert_eq!(client.welcome.ttl_ms, 1000);
     assert_eq!(client.welcome.cluster_id, key().cluster_id());
+
     let made = client.create("a", false).await;
     assert_eq!(client.lookup("a").await.unwrap().ino, made.ino);
     assert_eq!(client.lookup("b").await, Err(ErrorCode::ErrorNotFound));
     assert_eq!(code(&client.mutate(create("a", false)).await), ErrorCode::ErrorExists);
+
     let page = ReadDir { ino: ROOT, max_entries: 10, ..ReadDir::default() };
     let Body::DirPage(page) = client.query(query::Op::ReadDir(page)).await else { panic!("no page") };
     assert_eq!((page.entries.len(), page.end), (1, true));
     client.keep_alive(9).await;
+
     let unlink = Unlink { parent: ROOT, name: "a".into(), directory: false };
     assert_eq!(code(&client.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     assert_eq!(client.lookup("a").await, Err(ErrorCode::ErrorNotFound));
     client.goodbye().await;
     eventually("only the root is left", || async { status(master.address()).await.files == 1 }).await;
+
     let status = status(master.address()).await;
     assert_eq!((status.sessions.len(), status.masters.len()), (0, 1));
     master.shutdown().await;
@@ -55,10 +59,12 @@ async fn requests_of_one_frame_run_side_by_side_and_all_are_answered() {
         })
         .collect();
     client.send_frame(ClientFrame { requests, ..ClientFrame::default() }).await;
+
     for seq in 1..=500 {
         assert_eq!(code(&client.answer(seq).await), ErrorCode::ErrorOk, "{seq}");
     }
     assert_eq!(status(master.address()).await.files, 251);
+
     // A request of a kind that is not known is answered too.
     let request = Request { seq: 501, cred, op: None, ..Default::default() };
     client.send_frame(ClientFrame { requests: vec![request], ..ClientFrame::default() }).await;
@@ -103,10 +109,12 @@ async fn strangers_are_refused_with_one_clear_line() {
         old.message,
         format!("the client speaks protocol version 99, this master version {PROTOCOL_VERSION}")
     );
+
     let lost = refused(master.address(), Hello { cluster_id: "0123".to_owned(), ..hello() }).await;
     assert_eq!(lost.code(), ErrorCode::ErrorWrongCluster);
     let unknown = refused(master.address(), Hello { session: 4711, ..hello() }).await;
     assert_eq!(unknown.code(), ErrorCode::ErrorSessionExpired);
+
     let owner = client(master.address()).await;
     let thief = refused(master.address(), Hello { nonce: 1, ..owner.resume() }).await;
     assert_eq!(thief.code(), ErrorCode::ErrorSessionExpired);
@@ -162,6 +170,7 @@ async fn results_of_an_expired_session_reach_its_client_in_the_next() {
     let mut silent = client(master.address()).await;
     let done = silent.send(mutation_op(create("done", true))).await;
     let Body::Entry(made) = silent.answer(done).await else { panic!("not made") };
+
     let ino = made.attr.unwrap().ino;
     let earlier = EarlierSession { session: silent.welcome.session, nonce: hello().nonce };
     // Another nonce than the first one's: it is another session.
@@ -173,20 +182,25 @@ async fn results_of_an_expired_session_reach_its_client_in_the_next() {
         earlier: vec![earlier],
         ..Request::default()
     };
+
     let ask = |requests| ClientFrame { requests, ..ClientFrame::default() };
     // While the first one lives nobody can say.
     again.send_frame(ask(vec![request(done + 1, "new")])).await;
     assert_eq!(code(&again.answer(done + 1).await), ErrorCode::ErrorUnavailable);
+
     outlives_the_others(&mut again, master.address()).await;
     let failure = refused(master.address(), silent.resume()).await;
     assert_eq!(failure.code(), ErrorCode::ErrorSessionExpired);
     again.send_frame(ask(vec![request(done, "done"), request(done + 1, "new")])).await;
+
     let Body::Entry(entry) = again.answer(done).await else { panic!("it was made, and exists") };
     assert_eq!((entry.created, entry.attr.unwrap().ino), (true, ino));
     let Body::Entry(new) = again.answer(done + 1).await else { panic!("not made") };
+
     assert!(new.created);
     let sessions = status(master.address()).await.sessions;
     assert_eq!((sessions.len(), sessions[0].opens), (1, 2), "both are open in the new session");
+
     let many = vec![earlier; limits::EARLIER_SESSIONS_MAX + 1];
     again.send_frame(ask(vec![Request { earlier: many, ..request(done + 2, "x") }])).await;
     assert_eq!(code(&again.answer(done + 2).await), ErrorCode::ErrorInvalid);
@@ -219,11 +233,13 @@ async fn an_unlinked_file_lives_until_it_is_closed() {
     let unlink = Unlink { parent: ROOT, name: "held".into(), directory: false };
     client.mutate(mutation::Op::Unlink(unlink)).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
+
     let get = query::Op::GetAttr(GetAttr { ino: attr.ino, generation: 0 });
     let Body::Entry(entry) = client.query(get.clone()).await else { panic!("it is gone") };
     assert_eq!(entry.attr.unwrap().nlink, 0);
     assert_eq!(status(master.address()).await.orphans, 1);
     assert_eq!(status(master.address()).await.sessions[0].opens, 1);
+
     let open = hold::Op::Open(dfs_proto::v1::Open { ino: attr.ino, read: true, ..Default::default() });
     assert!(matches!(client.hold(open.clone()).await, Body::Opened(_)), "by its handle");
     for _ in 0..2 {
@@ -291,11 +307,13 @@ async fn an_inode_may_be_opened_by_number_while_it_is_being_freed() {
     let mut owner = client(master.address()).await;
     let mut other = client(master.address()).await;
     let mut stale = 0;
+
     for round in 0..100 {
         let name = format!("f{round}");
         let ino = owner.create(&name, true).await.ino;
         let unlink = Unlink { parent: ROOT, name: name.into(), directory: false };
         owner.mutate(mutation::Op::Unlink(unlink)).await;
+
         // The last close lets it be freed; meanwhile somebody goes on opening it.
         owner.send(hold_op(hold::Op::Close(Close { ino }))).await;
         for _ in 0..1000 {
@@ -307,6 +325,7 @@ async fn an_inode_may_be_opened_by_number_while_it_is_being_freed() {
             other.hold(hold::Op::Close(Close { ino })).await;
         }
     }
+
     assert!(stale > 0, "it was never met while it was being freed");
     master.shutdown().await;
 }

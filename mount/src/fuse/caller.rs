@@ -88,6 +88,7 @@ impl Caller {
         } else {
             self.identify(fs, rights)
         };
+
         match capabilities {
             Some(capabilities) if !cred.is_root() && fs.client.accepts_capabilities() => {
                 cred.with_capabilities(&capabilities)

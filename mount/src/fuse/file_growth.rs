@@ -129,6 +129,7 @@ impl MountState {
         if !self.client.is_open(ino) {
             return None;
         }
+
         // One for all turns: to drop it is to give up the lease, also for the read that is waited for.
         let settled = SettledSize { fs: Arc::clone(self), ino };
         // From when the lease is here: to get it may take longer than that.
@@ -205,6 +206,7 @@ impl MountState {
                 }
                 goes_on
             });
+
             if awaited.is_empty() {
                 return;
             }

@@ -89,6 +89,7 @@ impl Filesystem for Dfs {
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
         let by_handle = file.as_ref().is_some_and(|file| file.open.flags.write);
         let times = atime.is_some() || atime_now || mtime.is_some() || mtime_now;
+
         let change = v1::SetAttr {
             ino: self.inode(node).get(),
             // chown(2) with -1 for both; nothing else changes nothing.
@@ -104,6 +105,7 @@ impl Filesystem for Dfs {
             by_handle,
             ..v1::SetAttr::default()
         };
+
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let fence = match &file {
@@ -313,9 +315,11 @@ impl Filesystem for Dfs {
         let _measured = measure("read");
         // The next stat must see the new access time.
         self.0.inodes.attr_dropped(self.inode(node));
+
         let Some(file) = self.0.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
+
         self.0.check_atime_flags(request.pid(), node, &file.open);
         // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no
         // lock owner.
@@ -324,6 +328,7 @@ impl Filesystem for Dfs {
             self.0.inodes.reads_pages(file.open.ino);
             self.0.size_recipients.saw_request(request.pid());
         }
+
         let id = request.request_id().0;
         let policy = if direct { InterruptPolicy::Killed } else { InterruptPolicy::KilledInBackground };
         self.0.serve(request, reply, policy, move |fs, answer| async move {
@@ -418,6 +423,7 @@ impl Filesystem for Dfs {
         let (reader, mode) = fs.listings.open(ino, fs.client.edition(ino), fs.inodes.now());
         let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(fs), reader));
         fs.atime.dir_opened(handle, flags.0);
+
         reply.opened(
             handle,
             match mode {

@@ -196,6 +196,7 @@ impl PendingRequests {
         if policy == InterruptPolicy::Endless && self.limit.is_none() {
             return None;
         }
+
         let mut table = self.lock();
         let first = table.waiting.is_empty();
         table.waiting.insert(
@@ -203,6 +204,7 @@ impl PendingRequests {
             PendingRequest { thread, since: Instant::now(), policy, signalled: false, request },
         );
         drop(table);
+
         if first {
             self.changed.notify_one();
         }
@@ -265,6 +267,7 @@ impl PendingRequests {
         let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
         let old: Vec<_> =
             self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
+
         // One thread may have many requests in flight (readahead): it is looked up once.
         let mut seen: IdMap<u32, bool> = IdMap::default();
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
@@ -361,6 +364,7 @@ mod tests {
                 registry.sweep(now, |_| true, |_, _| true);
                 slot.interrupted().now_or_never().is_some()
             };
+
             registry.signal(2);
             assert!(!cancelled_at(Instant::now() + AGE));
             registry.signal(1);
@@ -395,6 +399,7 @@ mod tests {
             (7, InterruptPolicy::Endless),
             (7, InterruptPolicy::AnySignal),
         ];
+
         let guards: Vec<_> = (0..)
             .zip(&slots)
             .zip(asked)
@@ -402,6 +407,7 @@ mod tests {
                 registry.add(unique, thread, policy, Arc::clone(slot) as Arc<dyn Interrupt>)
             })
             .collect();
+
         let alive = |_| false;
         registry.sweep(Instant::now() + limit - Duration::from_secs(1), alive, |_, _| false);
         assert!(answers.try_recv().is_err(), "in time");

@@ -178,6 +178,7 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
     }
+
     let fuser::Version(major, minor) = config.kernel_abi();
     let offered = config.capabilities().bits();
     let mut enabled = offered & wanted_capabilities(fs).bits();
@@ -185,6 +186,7 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
         tracing::warn!("option 'idmap' has no effect: it needs Linux 6.12 and allow_other");
         enabled &= !InitFlags::FUSE_ALLOW_IDMAP.bits();
     }
+
     fs.connection.get_or_init(|| Connection { major, minor, offered, enabled });
     // Each answers an error with the nearest value that will do, and that is taken.
     if let Err(most) = config.set_max_write(REQUEST_MAX) {
@@ -193,6 +195,7 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
     if let Err(most) = config.set_max_readahead(REQUEST_MAX) {
         let _ = config.set_max_readahead(most);
     }
+
     let _ = config.set_max_background(BACKGROUND_MAX);
     let _ = config.set_congestion_threshold(BACKGROUND_MAX / 4 * 3);
 }

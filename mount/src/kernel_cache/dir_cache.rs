@@ -95,6 +95,7 @@ impl DirCache {
         if all.len() >= MOST {
             all.retain(|_, cached| cached.unsettled > 0);
         }
+
         let cached = all.entry(dir).or_default();
         let mode = match cached.edition == Some(edition) {
             true if cached.good && cached.names_expiry > now + 1 => DirCacheMode::Keep,
@@ -243,11 +244,13 @@ mod tests {
         all.answers(DIR, &mut reader, two);
         all.reads(DIR, &mut reader);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
+
         // That handle's purge says nothing of what came after.
         let (mut early, _) = all.open(DIR, two, 0);
         all.answers(DIR, &mut reader, one);
         all.reads(DIR, &mut reader);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
+
         all.reads(DIR, &mut early);
         all.set_names_expiry(DIR, 18);
         assert_eq!(

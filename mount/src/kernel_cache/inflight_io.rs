@@ -126,10 +126,12 @@ impl InflightTable {
                         write.holds = Some(false);
                     }
                 }
+
                 self.ended.truncate(ENDED - 1);
                 self.ended.push_front((id, ino, ended.range));
             }
         }
+
         if waiting.is_empty() {
             self.waiting.remove(&ino);
         }
@@ -296,12 +298,14 @@ impl InflightIo {
         if !untried.is_empty() {
             return Err(untried);
         }
+
         let requests = known.of(ino).map(|request| {
             request.left_out = request.left_out.map(|_| true);
             request.pages()
         });
         let mut pages: Vec<Range<u64>> = requests.filter(|pages| !pages.is_empty()).collect();
         pages.sort_unstable_by_key(|pages| (pages.start, pages.end));
+
         let mut apart: Vec<Range<u64>> = Vec::with_capacity(pages.len());
         for next in pages {
             match apart.last_mut() {
@@ -325,6 +329,7 @@ pub fn without(all: &Range<u64>, others: &[Range<u64>]) -> Vec<(u64, u64)> {
         }
         at = at.max(pages.end);
     }
+
     if at < all.end {
         ranges.push((
             at * page_size(),
@@ -351,6 +356,7 @@ mod tests {
             Err(vec![(1, 0), (3, 3 * page_size())]),
             "the kernel may have had their pages before"
         );
+
         requests.tried(ino, 1, true);
         requests.tried(ino, 3, true);
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..4]));
@@ -363,10 +369,12 @@ mod tests {
             [(2 * page_size(), page_size()), (4 * page_size(), 2 * page_size())]
         );
         assert_eq!(without(&(2..6), &[0..3, 5..9]), [(3 * page_size(), 2 * page_size())]);
+
         requests.begin_read(ino, 4, 3 * page_size()..10 * page_size());
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
         requests.begin_write(ino, 5, 12 * page_size() - 512..12 * page_size());
         assert_eq!(requests.leave_out(ino), Err(vec![(5, 11 * page_size())]), "one that came since");
+
         requests.tried(ino, 5, false);
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
         for id in 1..=5 {
@@ -380,11 +388,13 @@ mod tests {
         let requests = InflightIo::default();
         let ino = InodeNo(3);
         requests.begin_read(ino, 1, page_size()..2 * page_size());
+
         let has_none = |end| requests.has_no_end(ino, end);
         assert_eq!(
             [page_size() - 1, page_size(), page_size() + 1, 2 * page_size()].map(has_none),
             [false, false, true, false]
         );
+
         requests.end(ino, 1);
         requests.begin_write(ino, 2, page_size()..page_size() + 1);
         assert!(!has_none(page_size() + 1));
@@ -392,6 +402,7 @@ mod tests {
         requests.outgrows(ino);
         requests.has_dropped(ino);
         assert!(has_none(page_size() + 1), "another one is not done");
+
         requests.has_dropped(ino);
         assert!(!has_none(page_size() + 1));
     }
@@ -454,10 +465,12 @@ mod tests {
             requests.end(ino, id);
         };
         read(ino, 10, 0);
+
         let at_once = |id| requests.written_at_once(ino, id, &(0..100));
         assert_eq!((at_once(9), at_once(11)), (true, false));
         requests.begin_write(ino, 9, 0..100);
         assert!(requests.written(ino, 9));
+
         read(ino, 20, 1);
         read(other, 22, 0);
         assert!(!at_once(15), "other pages, and those of another file");
@@ -467,10 +480,12 @@ mod tests {
             !requests.end_read_if(ino, 24, || true),
             "it is under way, and may have what was there before"
         );
+
         // The kernel may have had its first page, dropped it, and read it again before it asked for the
         // write.
         requests.pages_dropped(ino);
         assert_eq!((at_once(25), at_once(27)), (true, false), "the next one began later");
+
         (0..ENDED as u64).for_each(|number| read(other, 30 + number, 0));
         assert_eq!((at_once(15), at_once(30)), (true, false), "it may have been one that is forgotten");
     }

@@ -423,6 +423,7 @@ impl InodeTable {
                 ..InodeEntry::default()
             };
             self.shard(ino).insert(ino, known);
+
             for SavedName { parent, name, left } in names {
                 // The owner is unknown.
                 self.names.record((InodeNo(parent), &name), (ino, u32::MAX), left, &reply);
@@ -491,19 +492,23 @@ mod tests {
         let all = Unexpired { name: Some(18), attr: true };
         inodes.record_entry(&attr(), long, long);
         assert_eq!(inodes.unexpired(INO), Unexpired::default(), "it does not know it");
+
         inodes.looked_up(INO, false, 1);
         assert_eq!(inodes.unexpired(INO), Unexpired::default());
         inodes.record_entry(&attr(), long, long);
         assert_eq!(inodes.unexpired(INO), all);
+
         inodes.attr_dropped(INO);
         assert_eq!(inodes.unexpired(INO), Unexpired { attr: false, ..all });
         inodes.record_attr(&attr(), long);
         assert_eq!(inodes.unexpired(INO), all);
+
         inodes.record_entry(&attr(), long, long);
         inodes.name_dropped(INO);
         assert_eq!(inodes.unexpired(INO), Unexpired { name: None, attr: true });
         inodes.record_entry(&attr(), long, Duration::ZERO);
         assert_eq!(inodes.unexpired(INO), Unexpired { attr: false, ..all });
+
         inodes.record_entry(&attr(), Duration::ZERO, long);
         assert_eq!(inodes.unexpired(INO), all, "under another name");
     }
@@ -514,21 +519,25 @@ mod tests {
         inodes.looked_up(INO, true, 1);
         inodes.attr_asked(INO, 1);
         assert!(!inodes.changed(INO, 1), "it has taken that in before it asked for the change");
+
         inodes.attr_asked(INO, 1);
         assert!(inodes.changed(INO, 2) && !inodes.changed(INO, 2));
         for thread in [2, 1] {
             inodes.attr_asked(INO, thread);
         }
         assert!(inodes.changed(INO, 1) && !inodes.changed(INO, 1));
+
         inodes.attr_asked(INO, 0);
         assert!(inodes.changed(INO, 0), "that may be two");
         inodes.changed(InodeNo::ROOT, 1);
         inodes.attr_asked(InodeNo::ROOT, 1);
         assert!(inodes.changed(InodeNo::ROOT, 2));
+
         // The thread has been scheduled by now.
         inodes.attr_asked(INO, 1);
         inodes.began = inodes.began.checked_sub(TAKEN_IN).expect("the machine has run for longer");
         assert!(!inodes.changed(INO, 2));
+
         // A reply that decides a permission check must not be discarded.
         inodes.attr_asked(INO, 1);
         inodes.rights_changed(INO);

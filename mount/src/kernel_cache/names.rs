@@ -229,6 +229,7 @@ impl NameTable {
         let delivery = Arc::clone(&reply.0);
         let mut state = self.lock();
         let mut is_bound = false;
+
         if let Some(dir) = state.cached.get_mut(&dir)
             && let Some(cached) = dir.names.get_mut(name).inspect(|_| is_bound = true)
             && cached.ino == ino
@@ -239,12 +240,15 @@ impl NameTable {
             (cached.owner, cached.until, dir.until) = (owner, cached.until.max(until), dir.until.max(until));
             return true;
         }
+
         if !state.has_space(ino, now) {
             return false;
         }
+
         if is_bound {
             state.remove(dir, name);
         }
+
         let cached = CachedName { ino, owner, until, deliveries: vec![delivery] };
         state.insert(dir, Bytes::copy_from_slice(name), cached);
         true
@@ -322,6 +326,7 @@ impl NameTable {
         });
         let mut is_changed = false;
         let mut first_id = id;
+
         if let Some(earlier) = entry.names.remove(&name) {
             first_id = earlier.first_id;
             // The kernel may still have either binding.
@@ -330,6 +335,7 @@ impl NameTable {
             cached.until = cached.until.max(earlier.cached.until);
             cached.deliveries.extend(earlier.cached.deliveries);
         }
+
         entry.names.insert(name.clone(), StaleName { name, cached, is_changed, first_id, id });
         entry.task.wake.notify_one();
         let new_task = is_first.then(|| Arc::clone(&entry.task));
@@ -382,11 +388,13 @@ impl NameTable {
         let mut state = self.lock();
         let now = Instant::now();
         let Some(StaleDir { names, .. }) = state.stale.get_mut(&dir) else { return Vec::new() };
+
         for done in invalidated {
             if names.get(&done.name).is_some_and(|stale| stale.id == done.id) {
                 names.remove(&done.name);
             }
         }
+
         names.retain(|_, stale| stale.cached.until > now);
         let rest: Vec<StaleName> = names.values().cloned().collect();
         if rest.is_empty() {

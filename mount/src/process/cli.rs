@@ -187,6 +187,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     if program.as_encoded_bytes() == watchdog::NAME.to_bytes() {
         return Ok(Action::Watchdog);
     }
+
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
@@ -194,9 +195,11 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
         }
         Err(error) => return Err(Failure::usage(first_line(&error))),
     };
+
     let mut places = cli.places;
     let place = PathBuf::from(places.pop().expect("clap wants at least one"));
     let source = places.pop();
+
     // setns(2) resets the working directory.
     if cli.namespace.is_some() && place.is_relative() {
         return Err(Failure::usage("with -N, the mount point must be an absolute path"));
@@ -204,12 +207,14 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     if let Some(task) = cli.assist {
         return Ok(Action::Assist { task, place, namespace: cli.namespace });
     }
+
     if cli.takeover {
         if source.is_some() {
             return Err(Failure::usage("--takeover takes one mount point"));
         }
         return Ok(Action::Takeover { place, namespace: cli.namespace });
     }
+
     if umount || cli.unmount {
         if source.is_some() {
             return Err(Failure::usage("--unmount takes one mount point"));
@@ -222,9 +227,11 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
         };
         return Ok(Action::Unmount { place, how, namespace: cli.namespace });
     }
+
     if cli.lazy || cli.force {
         return Err(Failure::usage("--lazy and --force go with --unmount"));
     }
+
     let mut options = Options { sloppy: cli.sloppy, ..Options::default() };
     cli.options.iter().try_for_each(|list| options.add(list)).map_err(Failure::usage)?;
     if cli.masters.is_some() {
@@ -233,12 +240,14 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     if let Some(source) = source {
         options.add_source(&source.to_string_lossy()).map_err(Failure::usage)?;
     }
+
     // The process leaves its directory: paths must not depend on it.
     let absolute = |path: PathBuf| {
         std::path::absolute(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
     };
     options.credential = cli.credential.or(options.credential);
     options.config = options.config.map(absolute).transpose()?;
+
     let action = if cli.successor { Action::Succeed } else { Action::Mount };
     Ok(action(Box::new(MountRequest {
         place,
@@ -325,6 +334,7 @@ mod tests {
             assert_eq!(failure.status, 2);
             assert!(failure.line.contains(words) && !failure.line.contains('\n'), "{line}: {failure}");
         }
+
         assert!(
             matches!(parsed("dfs-mount --help"), Ok(Action::Show(text)) if text.contains("subdir=/PATH"))
         );

@@ -163,6 +163,7 @@ pub fn wait_for_end(pid: u32, bound: std::time::Duration) -> io::Result<bool> {
         let error = io::Error::last_os_error();
         return if error.raw_os_error() == Some(libc::ESRCH) { Ok(true) } else { Err(error) };
     }
+
     let descriptor = i32::try_from(descriptor).map_err(io::Error::other)?;
     // SAFETY: the descriptor was just opened and belongs to nobody else.
     let process = unsafe { OwnedFd::from_raw_fd(descriptor) };

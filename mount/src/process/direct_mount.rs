@@ -33,14 +33,17 @@ pub fn mount(
         device.as_raw_fd(),
         libc::S_IFDIR
     )];
+
     if options.allow_other.unwrap_or(true) {
         data.push("allow_other".to_owned());
     }
     data.extend_from_slice(labels);
+
     let mut flags = remount::flags(options);
     if options.dirsync {
         flags |= libc::MS_DIRSYNC;
     }
+
     let source = CString::new(source)?;
     let path = CString::new(place.as_os_str().as_bytes())?;
     let fs_type = CString::new(FS_TYPE)?;

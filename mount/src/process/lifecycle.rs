@@ -53,9 +53,11 @@ const KERNEL_FLUSH: Duration = Duration::from_secs(30);
 /// They are invalid.
 pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
     use dfs_client::settings::{MASTERS_VARIABLE, load_with_credential, parse_masters};
+
     if let Some(masters) = &options.masters {
         parse_masters(masters, "masters").map_err(Failure::usage)?;
     }
+
     let masters = options.masters.clone().or_else(|| std::env::var(MASTERS_VARIABLE).ok());
     let loaded = load_with_credential(
         env,
@@ -63,6 +65,7 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
         masters.as_deref(),
         options.credential.as_deref(),
     );
+
     let mut config = loaded.map_err(Failure::usage)?;
     if config.name.is_empty() {
         config.name = format!("dfs-mount {}", place.display());
@@ -70,10 +73,12 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     config.write_memory = options.write_memory.unwrap_or(config.write_memory);
     config.read_cache = options.read_cache.unwrap_or(config.read_cache);
     config.operation_timeout = options.operation_timeout.unwrap_or(config.operation_timeout);
+
     if options.soft {
         let default = Duration::from_millis(limits::OPERATION_MS);
         config.operation_timeout = config.operation_timeout.or(Some(default));
     }
+
     // The mount flags can change, so `fuse/atime.rs` applies them to each read, and records listings itself.
     config.noatime &= options.noatime.is_none();
     config.nodiratime = true;
@@ -112,6 +117,7 @@ pub fn serve(
         Err(error) => return fail(startup, &Failure::operation(error)),
     };
     let served = Served::new(namespace, place, client, runtime, config);
+
     // Install the handlers before mounting, so that a signal cannot leave a dead mount.
     let mut shutdown_requests = match ShutdownRequests::listen(&served.runtime) {
         Ok(shutdown_requests) => shutdown_requests,
@@ -119,6 +125,7 @@ pub fn serve(
             return fail(startup, &Failure::operation(format!("cannot install a signal handler: {error}")));
         }
     };
+
     served.start_telemetry(telemetry);
     let outcome = match served.start(request) {
         Ok(running) => {
@@ -334,11 +341,13 @@ impl Served {
             ),
             None => None,
         };
+
         if request.options.idmap && !self.client.accepts_capabilities() {
             return Err(Failure::operation(
                 "option 'idmap' needs feature level 2, and a client without root_squash",
             ));
         }
+
         let fs = self.file_system(root, &request.options);
         let shared = fs.shared();
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
@@ -350,6 +359,7 @@ impl Served {
             };
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
+
         let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
         let mut control = None;
         if let Some(mount) = &mount {
@@ -360,6 +370,7 @@ impl Served {
                 Err(error) => tracing::warn!(%error, "no control socket: this mount cannot be taken over"),
             }
         }
+
         let device = session.as_fd().try_clone_to_owned();
         let running = device
             .and_then(|device| ActiveMount::launch(session, shared, device.into(), &request.options))
@@ -384,6 +395,7 @@ impl Served {
         } else if self.namespace.is_foreign() {
             return Err(io::Error::other("only root may mount in another namespace"));
         }
+
         config.mount_options.extend(labels.into_iter().map(MountOption::CUSTOM));
         if options.nosymfollow {
             // fusermount3 applies it, or fails if it is too old to know it.
@@ -437,6 +449,7 @@ impl Served {
                 None
             });
             let Some((control, command)) = takeover else { break };
+
             let predecessor = Predecessor {
                 request,
                 place: &self.place,
@@ -446,6 +459,7 @@ impl Served {
                 device: &running.device,
                 control,
             };
+
             if let Some(pid) = predecessor.serve(command) {
                 if let Some(watchdog) = running.watchdog.take() {
                     watchdog.stop();
@@ -456,6 +470,7 @@ impl Served {
                 return Outcome::HandedOver;
             }
         }
+
         running.control = None;
         running.state.registry.stop();
         self.remove_dead_mount(running.mount.as_ref(), unmounted);
@@ -469,6 +484,7 @@ impl Served {
             std::mem::forget(self);
             return 0;
         };
+
         let flushed = self.runtime.block_on(self.leave(flush_timeout, shutdown_requests));
         self.runtime.shutdown_timeout(Duration::from_secs(1));
         match flushed {
@@ -495,6 +511,7 @@ impl Served {
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Stopping]) {
             tracing::debug!(%error, "cannot notify systemd");
         }
+
         let mut outcome = (1, Duration::ZERO);
         let mut forced = false;
         tokio::select! {
@@ -507,12 +524,14 @@ impl Served {
                 () = shutdown_requests.next() => forced = true,
             }
         }
+
         if forced {
             tracing::warn!("programs that still use the mount get errors from here on");
             if let Err(error) = self.assist(HelperTask::Abort, LINGER).await {
                 tracing::error!(%error, "the mount could not be removed");
             }
         }
+
         match tokio::time::timeout(LINGER, end).await {
             Ok(result) => *unmounted = report_end(result),
             Err(_) => tracing::warn!("the kernel keeps the mount until the last program has left it"),
@@ -529,6 +548,7 @@ impl Served {
             }
             self.client.sync_to_end().await
         };
+
         match tokio::time::timeout(self.bound, all).await {
             Ok(Ok(())) => (0, Duration::MAX),
             Ok(Err(error)) => {
@@ -558,6 +578,7 @@ impl Served {
                 }
                 Err(_) => {}
             }
+
             tokio::time::sleep(UNMOUNT_RETRY).await;
         }
     }
@@ -589,6 +610,7 @@ impl Served {
                 () = forced => {}
             }
         }
+
         self.client.leave().await;
         Err(FsError::new(ErrorCode::ErrorTimedOut, "the flush was abandoned"))
     }
@@ -643,6 +665,7 @@ fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
         MountOption::CUSTOM("subtype=dfs".to_owned()),
         MountOption::DefaultPermissions,
     ];
+
     let chosen = [
         (options.read_only, MountOption::RO),
         (options.noexec, MountOption::NoExec),
@@ -655,6 +678,7 @@ fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
     ];
     config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
     config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
+
     // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only
     // one.
     config.n_threads = Some(READERS);
@@ -671,9 +695,11 @@ mod tests {
         assert_eq!(config.acl, SessionACL::All);
         assert!(config.mount_options.contains(&MountOption::Suid));
         assert!(config.mount_options.contains(&MountOption::FSName("dfs#a_b".to_owned())));
+
         let config = kernel_config(&Options::default(), "a", false);
         assert_eq!(config.acl, SessionACL::Owner);
         assert!(!config.mount_options.contains(&MountOption::Dev));
+
         let mut options = Options::default();
         options.add("ro,noallow_other,nosuid").expect("good options");
         let config = kernel_config(&options, "a", true);

@@ -68,6 +68,7 @@ pub fn start(
         None => Destination::Stderr,
     };
     logging::start(Program::Mount, settings, filter, destination);
+
     // A panic ends one request, not the mount; it must be seen.
     std::panic::set_hook(Box::new(|panic| tracing::error!("dfs-mount panicked: {panic}")));
     Ok(DrainGuard(backlog))
@@ -122,6 +123,7 @@ impl SyslogQueue {
                 shared.pending.fetch_sub(1, Ordering::SeqCst);
             }
         })?;
+
         Ok(Self { sender, backlog })
     }
 

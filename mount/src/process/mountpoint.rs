@@ -51,6 +51,7 @@ fn parse_mount(line: &[u8]) -> Option<Mount> {
     let device = std::str::from_utf8(fields.nth(2)?).ok()?;
     let (major, minor) = device.split_once(':')?;
     let place = unescape(fields.nth(1)?);
+
     // Optional fields end with a lone dash.
     let mut fields = fields.skip_while(|field| *field != b"-");
     let fs_type = fields.nth(1)?;
@@ -84,6 +85,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
             }
         }
     }
+
     plain
 }
 
@@ -133,6 +135,7 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
         Some(libc::ENOTDIR) => Failure::usage(format!("mount point {shown} is not a directory")),
         _ => Failure::usage(format!("mount point {shown}: {error}")),
     })?;
+
     let unknown = |error| Failure::operation(format!("/proc: {error}"));
     while let Some(mount) = mounted_on(&place).map_err(unknown)?.filter(|mount| mount.fs_type == FS_TYPE) {
         if !is_dead(&place) {
@@ -145,6 +148,7 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
             Failure::operation(format!("{shown}: a dead mount is there and could not be removed: {error}"))
         })?;
     }
+
     if !place.is_dir() {
         return Err(Failure::usage(format!("mount point {shown} is not a directory")));
     }
@@ -225,22 +229,27 @@ pub fn unmount(place: &Path, how: UnmountMode) -> io::Result<()> {
             UnmountMode::Lazy => libc::MNT_DETACH,
             UnmountMode::Abort => libc::MNT_DETACH | libc::MNT_FORCE,
         };
+
     // SAFETY: `path` ends with a zero byte and outlives the call.
     if unsafe { libc::umount2(path.as_ptr(), flags) } == 0 {
         return Ok(());
     }
+
     let error = io::Error::last_os_error();
     if error.raw_os_error() != Some(libc::EPERM) {
         return Err(error);
     }
+
     // Not root: the set-user-id helper may.
     let mut helper = Command::new("fusermount3");
     helper.arg("-u").args((how != UnmountMode::Now).then_some("-z")).arg("--").arg(place);
+
     let output =
         helper.output().map_err(|cause| io::Error::new(cause.kind(), format!("fusermount3: {cause}")))?;
     if output.status.success() {
         return Ok(());
     }
+
     let stderr_text = String::from_utf8_lossy(&output.stderr);
     if stderr_text.contains("busy") {
         Err(io::Error::from_raw_os_error(libc::EBUSY))

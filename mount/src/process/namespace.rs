@@ -35,10 +35,12 @@ impl MountNamespace {
                 _ => Failure::operation(format!("{prefix}: {error}")),
             }
         };
+
         let path = match argument.to_str().and_then(|text| text.parse::<u32>().ok()) {
             Some(pid) => PathBuf::from(format!("/proc/{pid}/ns/mnt")),
             None => argument.to_owned(),
         };
+
         // Without O_NONBLOCK, opening a FIFO would wait for a writer.
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
         let file = File::options().read(true).custom_flags(flags).open(path).map_err(failure)?;
@@ -48,6 +50,7 @@ impl MountNamespace {
         if (target.dev(), target.ino()) == (own.dev(), own.ino()) {
             return Ok(Self(None));
         }
+
         let proc = File::open("/proc").map_err(proc_failure)?;
         ORIGINAL_PROC.get_or_init(|| proc);
         let namespace = Self(Some(file));

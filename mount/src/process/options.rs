@@ -184,6 +184,7 @@ impl Options {
             ignored if IGNORED.contains(&ignored) => {}
             unknown => self.reject_unless_sloppy(unknown, format!("unknown option '{unknown}'"))?,
         }
+
         Ok(())
     }
 
@@ -233,6 +234,7 @@ impl Options {
             "comment" | "user_id" | "group_id" | "max_read" | "blksize" => {}
             _ => self.reject_unless_sloppy(key, format!("unknown option '{key}'"))?,
         }
+
         Ok(())
     }
 
@@ -247,6 +249,7 @@ impl Options {
         if !place.contains(':') {
             return Ok(());
         }
+
         let (masters, subdir) = match place.find(":/") {
             Some(at) => (&place[..at], Some(&place[at + 1..])),
             None => (place, None),
@@ -254,6 +257,7 @@ impl Options {
         if masters.is_empty() {
             return Err(format!("'{source}' is not a source like HOST:PORT,HOST:PORT:/SUBDIR"));
         }
+
         if self.masters.is_none() {
             self.masters = Some(masters.replace('+', ","));
         }
@@ -280,6 +284,7 @@ mod tests {
              overlay,noexpire,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
+
         let wanted = Options {
             read_only: true,
             source: None,
@@ -315,6 +320,7 @@ mod tests {
         assert_eq!(parsed("ro,rw,noexec,exec,nodiratime,diratime,sync,async"), Ok(Options::default()));
         assert_eq!(parsed("noatime,relatime").map(|options| options.noatime), Ok(Some(false)));
         assert_eq!(parsed("subdir=/").map(|options| options.subdir), Ok(None));
+
         let timeout_of = |list: &str| {
             let options = parsed(list).expect(list);
             (options.operation_timeout, options.soft)

@@ -22,6 +22,7 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
         }
         _ => Failure::operation(format!("{shown}: {error}")),
     })?;
+
     if options.read_only {
         flush(&place).map_err(|error| {
             Failure::operation(format!("{shown}: not everything could be written: {error}"))
@@ -58,6 +59,7 @@ mod tests {
             flags(&options)
         };
         assert_eq!(flags_of("remount,rw,noatime,subdir=/a,timeout=5"), libc::MS_NOATIME);
+
         // As the mount table shows a mount.
         assert_eq!(
             flags_of(

@@ -90,6 +90,7 @@ pub async fn assist(
     let mut command = Command::new("/proc/self/exe");
     command.args(["--assist", &name]).arg(place).process_group(0);
     namespace.pass_to(&mut command)?;
+
     let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let mut helper = HelperProcess(child);
     let deadline = Instant::now() + bound;
@@ -101,6 +102,7 @@ pub async fn assist(
                 _ => Err(io::Error::other(format!("the helper process ended with {status}"))),
             };
         }
+
         if Instant::now() >= deadline {
             return Err(io::ErrorKind::TimedOut.into());
         }

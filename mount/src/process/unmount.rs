@@ -38,18 +38,21 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
         if how == UnmountMode::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
     let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
     let mount = check_mounted(&place, named)?;
+
     let unmount = |how| {
         unmount_when_idle(&place, how).map_err(|error| match error.raw_os_error() {
             Some(libc::EBUSY) => Failure::operation(format!("{shown} is busy")),
             _ => Failure::operation(format!("{shown}: {error}")),
         })
     };
+
     if how == UnmountMode::Abort {
         return unmount(how);
     }
     if mountpoint::is_dead(&place) {
         return unmount(UnmountMode::Lazy);
     }
+
     let flush_timeout = if how == UnmountMode::Lazy { LAZY_FLUSH } else { FLUSH_TIMEOUT };
     let process = match flush_within(&place, flush_timeout) {
         Ok(process) => process,
@@ -62,17 +65,20 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
             return Err(Failure::operation(format!("{shown}: not everything could be written: {error}")));
         }
     };
+
     let times_mounted =
         || mountpoint::times_mounted(&mount).map_err(|error| Failure::operation(format!("/proc: {error}")));
     // Checked before the unmount too: afterwards another file system may reuse the device number.
     let is_bound = times_mounted()? > 1;
     unmount(how)?;
+
     // Where directories above it are bound (`mount --rbind`), the other mounts have gone with this one.
     let stays = is_bound && times_mounted()? > 0;
     // A lazy unmount lives as long as files are open, and the process serves what a bind mount was made of.
     if how == UnmountMode::Lazy || stays {
         return Ok(());
     }
+
     match wait_for_end(process, EXIT_TIMEOUT) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure::operation(format!(

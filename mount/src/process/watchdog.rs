@@ -77,6 +77,7 @@ pub fn run() -> io::Result<()> {
         // Before Linux 5.9, inherited descriptors stay open until dfs-mount has exited.
         libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
     }
+
     while !wait_for_exit() {
         if procfs::is_parent_zombie() && !wait_for_exit() {
             return io::stdout().write_all(b"1\n");

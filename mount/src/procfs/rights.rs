@@ -27,12 +27,14 @@ pub fn rights(thread: u32) -> Rights {
     let Some(status) = (thread != 0).then(|| status(thread)).flatten() else {
         return Rights::default();
     };
+
     let ids = parse_user(&status).zip(parse_group(&status));
     let mut rights = Rights { ids, groups: parse_groups(&status), ..Rights::default() };
     let set = u32::try_from(parse_effective(&status) & u64::from(Capability::ALL)).unwrap_or(0);
     if set == 0 {
         return rights;
     }
+
     match shares_user_namespace(thread) {
         Some(true) => {
             rights.reads_all = set & (Capability::DacOverride.bit() | Capability::DacReadSearch.bit()) != 0;

@@ -48,6 +48,7 @@ impl FromStr for JoinToken {
             let ["dfs1", role, authority, secret] = head.split('.').collect::<Vec<_>>()[..] else {
                 return None;
             };
+
             let masters = masters.split(',').map(|master| address::port(master).map(|_| master.to_owned()));
             Some(Self {
                 role: Role::named(role)?,

@@ -64,6 +64,7 @@ impl Grant {
         if !is_scoped(body) || !keys.iter().any(|key| key.verify(PURPOSE, body, mac)) {
             return Err(TokenError::Forged);
         }
+
         let number = |index: usize| u64::from_le_bytes(body[2..].as_chunks().0[index]);
         let grant = Self {
             rights: Rights(body[1]),
@@ -72,6 +73,7 @@ impl Grant {
             identity: number(2),
             range: number(3)..number(4),
         };
+
         if grant.chunk != chunk {
             Err(TokenError::WrongChunk)
         } else if !grant.rights.include(right) {

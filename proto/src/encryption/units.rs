@@ -57,6 +57,7 @@ impl DataKey {
                 "the master sent no data key for an encrypted chunk",
             ));
         }
+
         let corrupt = |skipped: u64| {
             let text = format!(
                 "the encrypted data at offset {} fails authentication",
@@ -64,9 +65,11 @@ impl DataKey {
             );
             FsError::new(ErrorCode::ErrorCorrupt, text)
         };
+
         if stored.len() as u64 != stored_len(envelope.length) {
             return Err(corrupt(0));
         }
+
         let cipher = self.cipher(envelope.origin_chunk);
         let mut plaintext = Vec::with_capacity(envelope.length as usize);
         for (unit, skipped) in stored.chunks(STORED_UNIT).zip((0..).step_by(STORED_UNIT)) {

@@ -21,6 +21,7 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
             .iter()
             .any(|usage| usage.tier == name && usage.logical_bytes > 0 && usage.local_bytes == 0)
     };
+
     let tiers = |is_meant: &dyn Fn(&TierStatus) -> bool| {
         storage.tiers.iter().filter(|tier| is_meant(tier)).count() as u64
     };
@@ -52,6 +53,7 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
         (Health::Degraded, status.under_replicated, "under-replicated chunks"),
         (Health::Degraded, status.repair.unwrap_or_default().flawed, "damaged replicas"),
     ];
+
     let is_full = status.total_bytes > 0 && status.free_bytes == 0;
     let found = counts
         .into_iter()

@@ -74,10 +74,12 @@ impl Acl {
         if value.len() < HEADER || !(value.len() - HEADER).is_multiple_of(ENTRY) {
             return invalid("an ACL of impossible length");
         }
+
         let (header, rest) = value.split_at(HEADER);
         if header != VERSION.to_le_bytes() {
             return Err(FsError::new(ErrorCode::ErrorNotSupported, "an ACL of an unknown version"));
         }
+
         let mut entries = Vec::with_capacity(rest.len() / ENTRY);
         for entry in rest.chunks_exact(ENTRY) {
             let short = |at: usize| u16::from_le_bytes([entry[at], entry[at + 1]]);
@@ -88,9 +90,11 @@ impl Acl {
             let named = matches!(tag, Tag::User | Tag::Group);
             entries.push(AclEntry { tag, perm: u32::from(short(2)), id: if named { id } else { u32::MAX } });
         }
+
         if entries.is_empty() {
             return Ok(None);
         }
+
         let acl = Self(entries);
         if acl.is_valid() { Ok(Some(acl)) } else { invalid("an ACL that is not valid") }
     }
@@ -175,6 +179,7 @@ impl Acl {
         if let Some(user) = self.0.iter().find(|entry| entry.tag == Tag::User && entry.id == cred.uid) {
             return verdict(allows(user.perm & mask));
         }
+
         let mut in_some_group = false;
         for entry in &self.0 {
             let gid = match entry.tag {
@@ -182,6 +187,7 @@ impl Acl {
                 Tag::Group => entry.id,
                 Tag::UserObj | Tag::User | Tag::Mask | Tag::Other => continue,
             };
+
             if cred.in_group(gid) {
                 in_some_group = true;
                 // Any one group that grants everything is enough, then only the mask decides.
@@ -190,6 +196,7 @@ impl Acl {
                 }
             }
         }
+
         verdict(!in_some_group && self.perm(Tag::Other).is_some_and(allows))
     }
 }
@@ -263,6 +270,7 @@ mod tests {
             acl(&[(Tag::Other, 7, NONE), (Tag::GroupObj, 7, NONE), (Tag::UserObj, 0, NONE)]),
             acl(&[(Tag::UserObj, 8, NONE), (Tag::GroupObj, 7, NONE), (Tag::Other, 0, NONE)]),
         ];
+
         for list in bad {
             assert!(Acl::parse(&list.encode()).is_err(), "{list:?}");
         }

@@ -237,10 +237,12 @@ mod tests {
         let may = |dir: &Attr, uid, gid| dir.surely_lets_change_names(&cred(uid, gid));
         assert!(may(&dir, 0, 0) && may(&dir, 5, 9));
         assert!(!may(&dir, 7, 6), "the group may not write");
+
         let shared = Attr { mode: 0o1777, ..dir };
         assert!(may(&shared, 5, 9) && !may(&shared, 7, 6), "sticky");
         let open = Attr { mode: 0o770, ..dir };
         assert!(may(&open, 7, 6) && !may(&Attr { has_acl: true, ..open }, 7, 6));
+
         for special in [
             Attr { flags: 0x10, ..dir },
             Attr { has_default_acl: true, ..dir },
@@ -258,6 +260,7 @@ mod tests {
             attr.surely_lets_label(&Cred { uid, gid: 6, groups: vec![] }, name.as_bytes())
         };
         assert!(may(&file, 5, "user.a") && may(&file, 0, "user.a") && !may(&file, 7, "user.a"));
+
         for (name, root) in [
             ("trusted.a", true),
             ("security.selinux", true),
@@ -270,9 +273,11 @@ mod tests {
         ] {
             assert_eq!((may(&file, 0, name), may(&file, 5, name)), (root, false), "{name}");
         }
+
         assert!(!may(&file, 5, &format!("user.{}", "n".repeat(XATTR_NAME_MAX))));
         let link = Attr { kind: Kind::Symlink.into(), ..file };
         assert!(!may(&link, 0, "user.a") && may(&link, 0, "trusted.a"));
+
         let shared = Attr { kind: Kind::Dir.into(), mode: 0o1777, ..file };
         assert!(may(&shared, 5, "user.a") && !may(&shared, 7, "user.a"));
         assert!(!may(&Attr { flags: 0x10, ..file }, 0, "user.a"));

@@ -90,6 +90,7 @@ impl BucketKeys {
                 keys.set(name.trim_matches('"'), value.trim_end_matches(',').trim_matches(['"', '\'']));
             }
         }
+
         keys
     }
 
@@ -192,6 +193,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert!(!BucketKeys::parse("[default]\naccess_key=A\nsecret_key=s", Some("other")).is_usable());
         assert!(!BucketKeys::parse("access_key=A", None).is_usable());
     }

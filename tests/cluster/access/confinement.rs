@@ -14,6 +14,7 @@ async fn no_path_number_or_reclaim_leads_out_of_the_subtree() {
     let (outside, inside) = (secure.dir("/outside", 0o777).await, secure.dir("/outside/inside", 0o777).await);
     let leaving = secure.dir("/outside/inside/leaving", 0o777).await;
     secure.files.write("/outside/secret", "secret").await.expect("written");
+
     let secret = secure.set("/outside/secret", 0o666, 0).await;
     let env = secure.identity("tenant", message!(IdentityRow { root: inside }), 0).await;
     let claims = v1::Hello {
@@ -21,6 +22,7 @@ async fn no_path_number_or_reclaim_leads_out_of_the_subtree() {
         locks: vec![message!(HeldLock { ino: secret, r#type: v1::lock::Type::Write.into() })],
         ..hello()
     };
+
     let mut tenant = secure.attach(&env, claims).await;
     for up in [
         op!(query Lookup { parent: 1, name: "..".into() }),
@@ -30,15 +32,18 @@ async fn no_path_number_or_reclaim_leads_out_of_the_subtree() {
         let attr = tenant.attr(up).await;
         assert_eq!((attr.ino, attr.parent, attr.size), (1, 1, 1));
     }
+
     assert_eq!(
         tenant.send(op!(query ResolvePath { path: "/../secret".into() })).await,
         Err(ErrorCode::ErrorNotFound)
     );
+
     let own = tenant.attr(op!(mutation Create { parent: leaving, name: "own".into(), kind: v1::Kind::File.into(), open: true })).await.ino;
     open(&mut tenant, leaving).await;
     secure.files.rename("/outside/inside/leaving", "/outside/left").await.expect("moved");
     secure.files.sync().await.expect("synced");
     tenant.send(op!(mutation Fallocate { ino: own, length: 1 })).await.expect("an open file stays usable");
+
     for escape in [
         op!(query GetSlices { ino: secret, length: 1 }),
         op!(query Lookup { parent: leaving, name: "..".into() }),
@@ -51,6 +56,7 @@ async fn no_path_number_or_reclaim_leads_out_of_the_subtree() {
     ] {
         assert_eq!(tenant.send(escape.clone()).await, Err(ErrorCode::ErrorStale), "{escape:?}");
     }
+
     secure
         .attach(&secure.admin, hello())
         .await
@@ -163,6 +169,7 @@ async fn an_untrusted_writer_keeps_no_set_id_bit_passes_no_flag_and_blocks_no_lo
         let truncate = op!(mutation SetAttr { ino: ino, size: Some(0), by_handle: true });
         assert_eq!(session.send(truncate).await, Err(ErrorCode::ErrorAccess));
     }
+
     secure.stop().await;
 }
 
@@ -173,12 +180,14 @@ async fn a_subtree_gets_no_byte_of_a_neighbour_in_its_chunk() {
     for (path, contents) in [("/before", "SECRET"), ("/inside/own", "public"), ("/after", "SECRET")] {
         secure.files.write(path, contents).await.expect("written");
     }
+
     let own = secure.set("/inside/own", 0o644, 0).await;
     let env = secure.identity("tenant", message!(IdentityRow { root: inside }), 0).await;
     let mut tenant = secure.attach(&env, v1::Hello { takes_leases: true, ..hello() }).await;
     let opened = open(&mut tenant, own).await;
     let access = &opened.layout.as_ref().expect("a layout").chunks[0];
     let [v1::RangeToken { start, token, .. }] = &access.ranges[..] else { panic!("{access:?}") };
+
     assert!(opened.beside.is_empty() && access.token.is_empty());
     let mut reads = Reads::open(&secure, &env).await;
     assert_eq!(&reads.read(access.chunk, *start, 6, token).await.data[..], b"public");

@@ -61,10 +61,12 @@ async fn no_inode_number_leads_into_the_history_of_others() {
             &[secret, version, in_inside + secret, in_outside + secret, in_root + secret, also_hidden],
         ]
         .concat();
+
         let opens = forbidden
             .iter()
             .map(|ino| v1::OpenFile { ino: *ino, count: 1, reader: Some(user(0)), writer: Some(user(0)) })
             .collect();
+
         let mut session =
             secure.attach(&secure.identity(name, rule, 0).await, v1::Hello { opens, ..hello() }).await;
         for ino in forbidden {
@@ -77,6 +79,7 @@ async fn no_inode_number_leads_into_the_history_of_others() {
                 assert_eq!(session.send(op.clone()).await, Err(ErrorCode::ErrorStale), "{name}: {op:?}");
             }
         }
+
         let trash = tree(&mut session, report(1, Topic::Trash, "")).await.trash;
         assert_eq!(trash.iter().map(|entry| &entry.path).collect::<Vec<_>>(), [own_path]);
         for ino in [in_inside + own, trash[0].attr.expect("attributes").ino] {
@@ -86,6 +89,7 @@ async fn no_inode_number_leads_into_the_history_of_others() {
                 Err(ErrorCode::ErrorReadOnly)
             );
         }
+
         tree(&mut session, purge.clone()).await;
         assert_eq!(tree(&mut admin, report(1, Topic::Trash, "")).await.trash.len(), 2);
     }

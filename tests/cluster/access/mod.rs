@@ -102,6 +102,7 @@ impl Secure {
         let mut config = dfs_master::Config::new(1, "127.0.0.1:0", &dir.path().join("master"), key);
         (config.replicas, config.authentication, config.reserve_bytes) = (1, Authentication::Required, 0);
         adjust(&mut config);
+
         let master = dfs_master::start(Env::real(), config).await.expect("the master starts");
         let mut config = crate::chunkd_config(dir.path(), master.address());
         std::fs::remove_file(&config.cluster_key_file).expect("removed");
@@ -110,6 +111,7 @@ impl Secure {
             offline(Role::Chunkd, daemon_age_ms).to_text(),
         )
         .expect("written");
+
         let chunkd = dfs_chunkd::Daemon::start(Env::real(), config).await.expect("the chunk daemon starts");
         let admin = with(offline(Role::Admin, 0));
         let client =
@@ -187,6 +189,7 @@ impl RawSession {
         let request = message!(Request { seq: self.seq, cred: Some(user(0)), op: Some(op) });
         let ended = ErrorCode::ErrorSessionExpired;
         self.frames.unbounded_send(message!(ClientFrame { requests: vec![request] })).map_err(|_| ended)?;
+
         loop {
             let mut frame =
                 timeout(BOUND, self.replies.message()).await.expect("in time").ok().flatten().ok_or(ended)?;

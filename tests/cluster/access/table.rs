@@ -227,6 +227,7 @@ async fn every_operation_follows_the_rule_of_its_identity() {
         let dir = secure.dir(&format!("/{column}"), 0o755).await;
         let path = format!("/{column}/file");
         secure.files.write(&path, "contents").await.expect("written");
+
         let file = secure.set(&path, 0o600, 0).await;
         let create = op!(mutation Create { parent: dir, name: "symlink".into(), kind: v1::Kind::Symlink.into(), target: "x".into() });
         let symlink = secure.attach(&secure.admin, hello()).await.attr(create).await.ino;
@@ -238,11 +239,13 @@ async fn every_operation_follows_the_rule_of_its_identity() {
             6 => message!(IdentityRow { root: elsewhere }),
             _ => IdentityRow::default(),
         };
+
         let env = if column == 0 {
             secure.admin.clone()
         } else {
             secure.identity(&column.to_string(), rule, 0).await
         };
+
         let mut session = secure.attach(&env, v1::Hello { takes_leases: true, ..hello() }).await;
         for (op, results) in operations(dir, file, symlink) {
             let expected = match results.as_bytes()[column] {

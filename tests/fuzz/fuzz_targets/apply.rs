@@ -18,6 +18,7 @@ fn cluster() -> MemKv {
         body: Some(Body::System(v1::System { op: Some(op) })),
         ..v1::Command::default()
     });
+
     // A version without pending replication changes: their invariant needs correct commands from the leader
     // (SetWishes, Reviewed), and the fuzzer sends arbitrary ones.
     let batch = v1::Batch { version: 1, commands: commands.into() };

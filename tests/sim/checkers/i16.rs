@@ -37,6 +37,7 @@ impl Forms {
         let is_current = |chunk: &&ChunkState| {
             chunk.form.is_some() && masters.iter().all(|master| row(master, ChunkId(chunk.chunk)).is_some())
         };
+
         for chunk in state::chunks(kv, ChunkId(0), usize::MAX)
             .expect("the state is in memory")
             .iter()
@@ -49,6 +50,7 @@ impl Forms {
                 self.fragments(masters, chunk, replicas, lost).and_then(|()| objects(chunk, history));
             checked.map_err(|what| format!("I16: chunk {} {what}: {chunk:?}", chunk.chunk))?;
         }
+
         Ok(())
     }
 
@@ -69,6 +71,7 @@ impl Forms {
                 .flatten()
                 .filter(|(_, file)| file.length == form.fragment_len(chunk.committed))
                 .collect();
+
             let mut listed =
                 masters.iter().filter_map(|master| row(master, id)).flat_map(|fragment| fragment.nodes);
             let was_taken = listed.any(|node| !lost.nodes.contains(&NodeId(node)))
@@ -76,12 +79,15 @@ impl Forms {
             if held.is_empty() && !was_taken {
                 return Err(format!("has no complete fragment {id}"));
             }
+
             complete.extend(held.first().map(|(_, file)| *file));
             hosts.extend(held.iter().map(|(host, _)| *host));
         }
+
         if hosts.len() < complete.len() {
             return Err(format!("has {} fragments on only {hosts:?}", complete.len()));
         }
+
         if form.is_coded()
             && complete.len() == form.width()
             && self.compared.insert(complete.iter().map(|file| file.reading).collect())
@@ -92,6 +98,7 @@ impl Forms {
                 return Err("has parity that does not match its data".to_owned());
             }
         }
+
         Ok(())
     }
 }

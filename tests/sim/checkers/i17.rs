@@ -22,6 +22,7 @@ pub fn check(kv: &dyn Kv, acknowledged: &BTreeMap<InodeNo, u64>) -> Result<(), V
             return Err(format!("I17: there is a gap before record {}", page.next));
         }
     }
+
     records.retain(|record| record.error.is_empty() && NAME_CHANGES.contains(&record.op.as_str()));
     for (dir, changes) in acknowledged {
         let prefix = paths::with(kv, |paths| paths.of_name(*dir, b"")).map_err(unreadable)?;

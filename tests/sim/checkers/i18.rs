@@ -62,6 +62,7 @@ pub fn check(transactions: &[Transaction], stored: &[u64]) -> Result<Vec<u64>, V
             None => return Err(format!("I19: {subject} is {status:?}, but was lost without an error")),
         }
     }
+
     Ok(refused)
 }
 

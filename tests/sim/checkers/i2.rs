@@ -48,6 +48,7 @@ impl Committed {
                 if chunk.committed == 0 {
                     continue;
                 }
+
                 // What another master has dropped already may be gone from the disks too.
                 let everywhere = |node: &u64| {
                     let listed = |other: &Arc<SimStorage>| match state::chunk_state(other.kv(), id) {
@@ -56,6 +57,7 @@ impl Committed {
                     };
                     masters.iter().all(listed)
                 };
+
                 for node in chunk.nodes.iter().filter(|node| everywhere(node)) {
                     let row = state::node(kv, NodeId(*node)).map_err(failed)?;
                     let host = row
@@ -69,6 +71,7 @@ impl Committed {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -85,17 +88,20 @@ impl Committed {
         })?;
         let earlier = self.seen.range((chunk, 0)..(chunk, committed)).next_back();
         let earlier = earlier.map(|((_, length), sum)| (*length, *sum));
+
         // Sums of what is committed stay as they were seen first: comparing the same bytes again shows
         // nothing new.
         if !self.compared.insert((held.reading, committed, earlier.map(|(length, _)| length))) {
             return Ok(());
         }
+
         let sum = held.sum_below(committed);
         if *self.seen.entry((chunk, committed)).or_insert(sum) != sum {
             return Err(format!(
                 "I2: {host} has other bytes below the committed length {committed} of chunk {chunk}"
             ));
         }
+
         // What was committed earlier is still the same.
         match earlier {
             Some((length, sum)) if held.sum_below(length) != sum => {

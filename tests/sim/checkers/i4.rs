@@ -37,6 +37,7 @@ impl Owners {
                 }
             }
         }
+
         for (chunk, replicas) in replicas {
             let readings: Vec<u64> = replicas.values().map(|replica| replica.reading).collect();
             if self.compared.get(chunk) != Some(&readings) {
@@ -62,14 +63,17 @@ fn one_writer(chunk: ChunkId, replicas: &BTreeMap<String, Arc<Replica>>) -> Resu
             }
             epoch = epoch.max(record.epoch.get());
         }
+
         if let Some((other, longest)) = longest
             && !longest.agrees_with(replica)
         {
             return Err(format!("I4: {other} and {host} hold different bytes of chunk {chunk}"));
         }
+
         if longest.is_none_or(|(_, longest)| longest.length < replica.length) {
             longest = Some((host, replica));
         }
     }
+
     Ok(())
 }

@@ -18,6 +18,7 @@ pub fn check(masters: &[Arc<SimStorage>], acknowledged: &BTreeMap<InodeNo, u64>)
             let Some(answer::Body::Entry(entry)) = answer.body else {
                 return Err(format!("I6: directory {dir} is gone: {answer:?}"));
             };
+
             // Its own making is version 1.
             let applied = entry.attr.unwrap_or_default().version.saturating_sub(1);
             if applied != *changes {
@@ -28,6 +29,7 @@ pub fn check(masters: &[Arc<SimStorage>], acknowledged: &BTreeMap<InodeNo, u64>)
             }
         }
     }
+
     if acknowledged.values().all(|changes| *changes < 10) {
         return Err("I6: next to nothing was changed".to_owned());
     }

@@ -51,9 +51,11 @@ impl Watch {
                 return Err(format!("I4: {host}: {first}"));
             }
         }
+
         let chunks = crate::chunks::on_disks(&self.disks);
         self.owners.observe(&self.masters, &chunks)?;
         self.lost.nodes = crate::chunks::nodes(&self.disks);
+
         // States that a crash took back know less than there was: what they list may be deleted by now.
         if self.states.is_known(&self.masters)? {
             self.forms.observe(&self.masters, &chunks, &self.lost)?;

@@ -19,6 +19,7 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
     let replicas = chunks::on_disks(disks);
     let mut expected: BTreeSet<(ChunkId, String)> = BTreeSet::new();
     let current_key = state::cluster_row(kv).map_err(failed)?.map_or(0, |cluster| cluster.data_key);
+
     for chunk in state::chunks(kv, ChunkId(0), usize::MAX).map_err(failed)? {
         let id = ChunkId(chunk.chunk);
         if chunk.live > 0 && chunk.phase() != Phase::Sealed {
@@ -30,11 +31,13 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
         if dfs_master::chunks::compact::plan::is_sparse(&chunk) {
             return Err(format!("chunk {id} is half dead and was not compacted: {chunk:?}"));
         }
+
         let whole = state::chunk_state(kv, ChunkId(chunk.fragment_of)).map_err(failed)?;
         let is_needed = whole.map_or(chunk.live, |whole| whole.live) > 0;
         if is_needed && chunk.form().has_replicas() && chunk.nodes.len() != chunk.wanted_replicas as usize {
             return Err(format!("chunk {id} has not the replicas it should: {chunk:?}"));
         }
+
         let none = BTreeMap::new();
         let held = replicas.get(&id).unwrap_or(&none);
         for node in chunk.nodes.iter().copied().map(NodeId) {
@@ -47,6 +50,7 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
             expected.insert((id, host));
         }
     }
+
     let there = replicas.iter().flat_map(|(id, held)| held.keys().map(|host| (*id, host.clone())));
     match there.into_iter().find(|replica| !expected.contains(replica)) {
         Some((id, host)) => Err(format!("{host} keeps a replica of chunk {id} that nobody needs")),

@@ -121,6 +121,7 @@ fn drive(
             }
         }
     }
+
     cluster.watch.at_end(&BTreeMap::new())
 }
 

@@ -98,6 +98,7 @@ async fn closed(worker: &Worker) -> Outcome<()> {
             }
             Ok(write)
         };
+
         if let Some(write) = worker.call("saving a file", save).await? {
             let mut journal = worker.journal.borrow_mut();
             journal.files.insert(format!("{dir_name}/{name}"), vec![write]);

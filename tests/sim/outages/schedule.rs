@@ -134,6 +134,7 @@ impl Schedule {
             }
             start = end + draw(random, 4_000..10_000);
         }
+
         Self { tick: Duration::from_millis(10), session_ttl: world::SESSION_TTL, faults }
     }
 

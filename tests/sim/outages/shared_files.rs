@@ -193,5 +193,6 @@ async fn watch_beacon(worker: &Worker) -> Outcome<()> {
             worker.count(STALE_READ);
         }
     }
+
     Ok(())
 }

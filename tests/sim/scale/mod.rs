@@ -61,6 +61,7 @@ fn a_large_cluster_fails_over_and_repairs() {
         cluster.start_clients(seed);
         cluster.sample("steady");
         assert_eq!(cluster.fleet.copies.get(), 0, "a balanced cluster copies nothing");
+
         cluster.fail_over();
         cluster.lose_daemon();
         cluster.rebalance();
@@ -83,6 +84,7 @@ impl Cluster<'_> {
             .max_message_latency(STEP)
             .tcp_capacity(1 << 16)
             .build();
+
         let preloaded = Arc::new(Preloaded { daemons, rounds: 0.into(), lookups: 0.into() });
         let mut storages = Vec::new();
         for ((id, host), address) in (1..).zip(masters()).zip(addresses()) {
@@ -91,6 +93,7 @@ impl Cluster<'_> {
                 writes: RwLock::default(),
             }));
             storages.push(Arc::clone(&storage));
+
             sim.host(host, move || {
                 let mut config = dfs_master::Config::new(id, &address, Path::new("/data"), key());
                 config.peers = (1..).zip(addresses()).collect();
@@ -103,6 +106,7 @@ impl Cluster<'_> {
                 }
             });
         }
+
         Self { sim, storages, preloaded, fleet: Rc::default(), meter: CpuMeter::default() }
     }
 
@@ -124,11 +128,13 @@ impl Cluster<'_> {
                 assert!(lookups <= STEP_LOOKUPS_MAX, "{name}: {lookups} chunk lookups in one step");
                 heap = heap.max(heap_bytes());
             }
+
             if is_over(self) {
                 break;
             }
             assert!(self.sim.elapsed() - began < PHASE_MAX, "{name}: not over after {PHASE_MAX:?}");
         }
+
         let cpu = self.meter.take(&masters()[self.fleet.leader.get()]);
         println!(
             "{name}: {:.1?} simulated, leader CPU {:.2?}, longest step {:.1?}, peak heap of all hosts {} MiB, {} copies",

@@ -91,6 +91,7 @@ impl Daemon {
         self.fleet.attached_daemons.update(|count| count + 1);
         out.unbounded_send(self.heartbeat(0)).ok()?;
         self.report(&out)?;
+
         let mut beats = timer(&self.env, HEARTBEAT_MS);
         let mut seq = 0;
         let mut answered = 0;
@@ -110,6 +111,7 @@ impl Daemon {
                 }
             }
         }
+
         None
     }
 
@@ -158,6 +160,7 @@ impl Daemon {
             .range((self.node, 0)..(self.node + 1, 0))
             .map(|(_, chunk)| *chunk)
             .collect();
+
         let found = |chunk| v1::ChunkFound {
             chunk,
             epoch: SEALED_EPOCH,
@@ -165,12 +168,14 @@ impl Daemon {
             sealed: true,
             ..v1::ChunkFound::default()
         };
+
         let mut all = self
             .preloaded
             .chunks_on(self.node, 1)
             .filter(|chunk| !missing.contains(chunk))
             .map(found)
             .peekable();
+
         loop {
             let chunks = all.by_ref().take(REPORT_CHUNKS).collect();
             let report = v1::ChunkReport { chunks, last: all.peek().is_none() };
@@ -200,6 +205,7 @@ async fn execute(fleet: Rc<Fleet>, node: u64, order: v1::Order, out: UnboundedSe
         Some(order::Op::Delete(_)) => {}
         other => panic!("unexpected order: {other:?}"),
     }
+
     // The stream may have ended meanwhile.
     drop(out.unbounded_send(NodeFrame { done: Some(done), ..NodeFrame::default() }));
 }
@@ -235,6 +241,7 @@ impl Client {
             max_level: FeatureLevel::NEWEST.get(),
             ..v1::Hello::default()
         };
+
         let (out, frames) = unbounded();
         out.unbounded_send(ClientFrame { hello: Some(hello), ..ClientFrame::default() }).ok()?;
         let mut client = SessionClient::new(channel);
@@ -242,6 +249,7 @@ impl Client {
         self.session = inbound.message().await.ok()??.welcome?.session;
         self.next_request(false);
         out.unbounded_send(self.frame(self.unanswered.values().cloned().collect())).ok()?;
+
         let mut keep_alives = timer(env, KEEP_ALIVE_MS);
         let mut is_served = false;
         loop {
@@ -274,6 +282,7 @@ impl Client {
             );
             self.leases.extend(reply.read_leases.into_iter().chain(reply.write_leases));
         }
+
         let give_back = |recall: &v1::Recall| {
             self.leases.remove(&recall.ino);
             v1::LeaseReturn { ino: recall.ino, grant: recall.grant, ..v1::LeaseReturn::default() }
@@ -303,6 +312,7 @@ impl Client {
         } else {
             request::Op::Query(v1::Query { op: Some(query::Op::Lookup(v1::Lookup { parent, name })) })
         };
+
         self.seq += 1;
         let request = v1::Request {
             seq: self.seq,

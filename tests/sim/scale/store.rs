@@ -73,6 +73,7 @@ impl Preloaded {
             std::cmp::Ordering::Equal => keys::number(from, index).unwrap_or(1).max(1),
             std::cmp::Ordering::Greater => u64::MAX,
         };
+
         let chunks =
             (start(tag::CHUNK, 0)..=self.chunks()).map(|id| (keys::chunk(ChunkId(id)), self.row(id)));
         let first_node = start(tag::REPLICA, 0);
@@ -81,6 +82,7 @@ impl Preloaded {
             self.chunks_on(node, if node == first_node { first_chunk } else { 1 })
                 .map(move |id| (keys::replica(NodeId(node), ChunkId(id)), Vec::new()))
         });
+
         chunks
             .chain(replicas)
             .skip_while(move |(key, _)| key.as_slice() < from)

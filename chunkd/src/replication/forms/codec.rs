@@ -35,6 +35,7 @@ pub fn encode(form: Form, data: Vec<Bytes>) -> io::Result<Vec<Bytes>> {
     let count = form.parity as usize;
     let mut parity: Vec<_> = (0..count).map(|_| Vec::with_capacity(length)).collect();
     let mut encoder = ReedSolomonEncoder::new(data.len(), count, STEP).map_err(io::Error::other)?;
+
     // The check decodes the first M fragments from the last K.
     let decoders = (0..count).map(|lost| Decoder::new(&(form, (count..form.width()).collect(), lost)));
     let mut decoders = decoders.collect::<io::Result<Vec<_>>>()?;
@@ -43,6 +44,7 @@ pub fn encode(form: Form, data: Vec<Bytes>) -> io::Result<Vec<Bytes>> {
         let mut ranges: Vec<&[u8]> = data.iter().map(|range| &range[step.clone()]).collect();
         extend_parity(&mut encoder, &ranges, &mut parity).map_err(io::Error::other)?;
         ranges.extend(parity.iter().map(|range| &range[step.clone()]));
+
         for (decoder, original) in decoders.iter_mut().zip(&ranges) {
             decoded.clear();
             decoder.extend(&mut decoded, &ranges[count..]);
@@ -53,6 +55,7 @@ pub fn encode(form: Form, data: Vec<Bytes>) -> io::Result<Vec<Bytes>> {
             }
         }
     }
+
     Ok(data.into_iter().chain(parity.into_iter().map(Bytes::from)).collect())
 }
 
@@ -130,6 +133,7 @@ fn weights((form, sources, target): &Pattern) -> Result<Weights, Error> {
         [block[element], block[element + BLOCK / 2]] = field.exp[0].to_le_bytes();
         (*index, block.to_vec())
     };
+
     let (originals, others): (Vec<_>, Vec<_>) =
         sources.iter().enumerate().map(unit).partition(|(index, _)| *index < data);
     let mut blocks = reed_solomon_simd::decode(
@@ -140,6 +144,7 @@ fn weights((form, sources, target): &Pattern) -> Result<Weights, Error> {
     )?;
     blocks.extend(originals);
     blocks.extend((data..).zip(reed_solomon_simd::encode(data, parity, blocks.values())?));
+
     let weight = |element: usize| {
         GfElement::from_le_bytes([blocks[target][element], blocks[target][element + BLOCK / 2]])
     };

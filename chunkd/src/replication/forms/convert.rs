@@ -40,6 +40,7 @@ impl<'o> Contents<'o> {
             }
             start += piece.length;
         }
+
         Self { copier, order, runs, readers: Readers::default(), throttle: Throttle::default() }
     }
 
@@ -60,6 +61,7 @@ impl<'o> Contents<'o> {
                     .await?,
             );
         }
+
         Ok(padded(joined(parts), length as usize))
     }
 }
@@ -76,11 +78,13 @@ impl Copier {
                 format!("chunk {}: an invalid erasure code", gather.chunk),
             ));
         }
+
         let encode = async {
             // Streams of its own, so that clients' appends do not queue behind it.
             let mut contents = Contents::new(self, &gather);
             let holders = Forwarder::new(self.env.clone());
             let capacity = form.fragment_len(gather.length);
+
             let mut fragments = vec![0; form.width()];
             for offset in (0..capacity).step_by(RECORD_MAX) {
                 let length = (capacity - offset).min(RECORD_MAX as u64);
@@ -89,14 +93,17 @@ impl Copier {
                 for index in 0..u64::from(form.data) {
                     data.push(contents.read(index * capacity + offset, length).await?);
                 }
+
                 let (ranges, time) =
                     self.env.blocking(move || Ok(with_processor_time(|| codec::encode(form, data)))).await?;
                 self.forms.store.0.counters.encode_micros.add(time.as_micros() as u64);
+
                 for (index, payload) in ranges?.into_iter().enumerate() {
                     let target = &order.targets[index];
                     let checksums = unit_checksums(&payload);
                     fragments[index] =
                         digest(fragments[index], ByteOffset(offset), length as u32, &checksums);
+
                     let chunk = ChunkId(gather.chunk).fragment(index).get();
                     let epoch = Epoch::FIRST.get();
                     let token = target.token.clone();
@@ -113,6 +120,7 @@ impl Copier {
                     };
                     replies.push(holders.forward(&target.address, request).await);
                 }
+
                 for reply in replies {
                     let reply = reply.await.map_err(|_| ErrorCode::ErrorUnavailable)??;
                     reply
@@ -120,6 +128,7 @@ impl Copier {
                         .map_or(Ok(()), |failure| Err(FsError::from(failure).during(reply.failed_address)))?;
                 }
             }
+
             Ok(OrderDone { length: capacity, fragments, ..OrderDone::default() })
         };
         rewrite::checked(&gather, encode).await

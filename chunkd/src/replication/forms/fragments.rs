@@ -29,6 +29,7 @@ impl Forms {
                 format!("chunk {} ends before {}", locator.chunk, range.end),
             ));
         }
+
         let fragment_len = locator.fragment_len();
         let mut parts = Vec::new();
         while !range.is_empty() {
@@ -42,6 +43,7 @@ impl Forms {
             ));
             range.start += length;
         }
+
         try_join_all(parts).await.map(joined)
     }
 
@@ -83,6 +85,7 @@ impl Forms {
         let (first, second) = if is_suspect { (decoded, stored) } else { (stored, decoded) };
         let mut first = pin!(first);
         let second = pin!(second);
+
         let (result, other) = match timeout(HEDGE, &mut first).await {
             Ok(result) => (result, second),
             Err(_) => {
@@ -92,6 +95,7 @@ impl Forms {
                 select(first, second).await.into_inner()
             }
         };
+
         match result {
             Ok(bytes) => Ok(bytes),
             Err(error) => other.await.map_err(|other| least_final(error, other)),
@@ -111,6 +115,7 @@ impl Forms {
         let aligned = ((offset + length as u64).next_multiple_of(ALIGNMENT) - start) as usize;
         let mut order: Vec<_> = (0..form.width()).filter(|index| *index != target).collect();
         order.sort_by_cached_key(|index| (self.is_suspect(locator, *index), !self.holds(locator, *index)));
+
         let mut unasked = order.into_iter().map(|index| async move {
             let mut read = pin!(self.read_stored(locator, index, start, aligned));
             let range = match timeout(HEDGE, &mut read).await {
@@ -122,6 +127,7 @@ impl Forms {
             };
             range.map(|range| (index, range))
         });
+
         let mut reads: FuturesUnordered<_> = unasked.by_ref().take(form.data as usize).collect();
         let mut sources = Vec::new();
         let mut cause = FsError::from(ErrorCode::ErrorNoChunk);
@@ -146,6 +152,7 @@ impl Forms {
         drop(reads);
         sources.sort_unstable_by_key(|(index, _)| *index);
         self.store.0.counters.decoded_bytes.add(aligned as u64);
+
         requested(
             start,
             &self.env.blocking(move || codec::decode(form, &sources, target)).await?,

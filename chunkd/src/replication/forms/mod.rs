@@ -46,6 +46,7 @@ impl Forms {
         if !locator.form().is_coded() {
             return self.store.read(chunk, offset, length).await;
         }
+
         // The usual case: the client has asked the holder, whose stored checksums go out unchanged.
         let index = offset / locator.fragment_len();
         let within = offset % locator.fragment_len();

@@ -82,9 +82,11 @@ impl Peers {
                 ReadStream::open(self.with(address, |peer| peer.client.get_or_insert(client).clone())).await?
             }
         };
+
         let bytes = stream
             .read(chunk, read_stream::token(&self.env, self.key.as_ref(), chunk), offset, length)
             .await?;
+
         // Only now, so that a late response is never taken for that of the next request.
         self.with(address, |peer| peer.idle.extend((peer.idle.len() < IDLE_MAX).then_some(stream)));
         Ok(bytes)

@@ -23,29 +23,34 @@ impl Copier {
         } else {
             (order.chunk, order.length) == (origin.chunk, origin.length)
         };
+
         if !fits || !origin.is_valid() {
             return Err(FsError::new(
                 ErrorCode::ErrorInvalid,
                 format!("chunk {} is not part of its origin", order.chunk),
             ));
         }
+
         for offset in (draft.length()..order.length).step_by(RECORD_MAX) {
             let length = (order.length - offset).min(RECORD_MAX as u64);
             let payload = match index {
                 Some(index) => self.forms.rebuild_range(origin, index, offset, length as usize).await?,
                 None => self.forms.tiers.read(origin, offset..offset + length).await?,
             };
+
             let record = FetchedRecord {
                 offset,
                 checksums: unit_checksums(&payload),
                 payload,
                 ..FetchedRecord::default()
             };
+
             self.add(draft, vec![record])
                 .await
                 .map_err(|(Failed::Here(error) | Failed::There(error))| error)?;
             self.throttle.pass(length * u64::from(origin.form().data.max(1)), order.bytes_per_second).await;
         }
+
         Ok(())
     }
 }
@@ -69,6 +74,7 @@ impl Forms {
         if decoded.is_ok() || form.tier == 0 {
             return decoded;
         }
+
         let from_tier = |index: usize| async move {
             let start = index as u64 * origin.fragment_len() + offset;
             self.tiers
@@ -76,9 +82,11 @@ impl Forms {
                 .await
                 .map(|bytes| (index, padded(bytes, length)))
         };
+
         if target < form.data as usize {
             return Ok(from_tier(target).await?.1);
         }
+
         let data = futures::future::try_join_all((0..form.data as usize).map(from_tier)).await?;
         Ok(self.env.blocking(move || codec::decode(form, &data, target)).await?)
     }

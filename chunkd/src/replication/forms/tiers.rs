@@ -95,6 +95,7 @@ impl Tiers {
         if range.start >= end {
             return Ok(Bytes::new());
         }
+
         let objects = tier.objects(locator.owner, locator.chunk, locator.length);
         let ahead = if end - range.start >= BLOCK / 4 { READAHEAD * BLOCK } else { 0 };
         let blocks =
@@ -103,6 +104,7 @@ impl Tiers {
             .map(|offset| (offset, self.fetch(&tier, &objects, offset)))
             .filter(|(offset, _)| *offset < end)
             .collect();
+
         let mut parts = Vec::new();
         for (offset, fetch) in fetches {
             parts.push(
@@ -128,6 +130,7 @@ impl Tiers {
         if blocks.fetching.len() >= FETCHES_MAX {
             return Err(FsError::new(ErrorCode::ErrorUnavailable, "too many requests wait for the bucket"));
         }
+
         let bucket = tier.bucket.clone()?;
         let tier = Arc::clone(tier);
         let objects = objects.clone();
@@ -136,6 +139,7 @@ impl Tiers {
             let block = objects.read(&bucket, offset).await;
             let mut blocks = lock(&tier.blocks);
             blocks.fetching.remove(&id);
+
             let block = block.map_err(|error| {
                 store.0.counters.tier_errors.add(1);
                 let code = match error.code {
@@ -149,6 +153,7 @@ impl Tiers {
             blocks.cached.put(id, block.clone());
             Ok(block)
         };
+
         let fetch = fetch.boxed().shared();
         blocks.fetching.insert(id, fetch.clone());
         tokio::spawn(fetch.clone());

@@ -38,6 +38,7 @@ async fn written(dir: &Path) -> Vec<Written> {
         (&[300; 20], false, false),
         (&[20_000, 9], false, true),
     ];
+
     let mut all = Vec::new();
     for (number, (lengths, sealed, fenced)) in (1..).zip(shapes) {
         let id = ChunkId(number);
@@ -48,15 +49,18 @@ async fn written(dir: &Path) -> Vec<Written> {
         if fenced {
             store.order(id, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
         }
+
         let length = lengths.iter().sum::<usize>() as u64;
         if sealed {
             store.order(id, ChunkCommand::Seal { epoch: Epoch(3), length }).await.expect("sealed");
         }
+
         let file = std::fs::read(path(dir, id)).expect("read");
         let payload =
             entries(lengths).iter().flat_map(|entry| payload(entry.offset, entry.length as usize)).collect();
         all.push(Written { id, lengths: lengths.to_vec(), sealed, file, payload });
     }
+
     all
 }
 
@@ -76,6 +80,7 @@ async fn readable_bytes(store: &Store, chunk: &Written, length: usize) -> usize 
         assert!(piece.data[..] == whole[start..start + piece.data.len()], "chunk {}: wrong bytes", chunk.id);
         readable += entry.length as usize;
     }
+
     readable
 }
 
@@ -86,11 +91,13 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
     for chunk in &all {
         std::fs::remove_file(path(dir.path(), chunk.id)).expect("removed");
     }
+
     let mut rng = SmallRng::seed_from_u64(7);
     let mut random = |below: usize| usize::try_from(rng.next_u64() % below as u64).expect("small");
     let mut damaged = 0;
     let mut healed = 0;
     let mut shorter = 0;
+
     for case in 0..1000 {
         let chunk = &all[case % all.len()];
         let (at, bit) = match random(4) {
@@ -99,10 +106,12 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
             1 => (chunk.file.len() - 1 - random(150), random(8)),
             _ => (random(chunk.file.len()), random(8)),
         };
+
         let place = path(dir.path(), chunk.id);
         let mut bytes = chunk.file.clone();
         bytes[at] ^= 1 << bit;
         std::fs::write(&place, &bytes).expect("written");
+
         let store = open(dir.path()).await;
         let whole = chunk.payload.len();
         let shown = format!("case {case}, chunk {}, byte {at}", chunk.id);
@@ -139,9 +148,11 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
             }
         }
         drop(store);
+
         // A damaged header may have made the file unrecognisable: it is ignored or removed.
         let _ = std::fs::remove_file(&place);
     }
+
     println!("{damaged} damaged, {healed} healed or without a meaning, {shorter} shorter");
     // Most of what an open chunk has on the disk are zeroes written ahead.
     assert!(damaged > 500, "{damaged} damaged, {healed} healed, {shorter} shorter");

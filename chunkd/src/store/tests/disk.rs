@@ -148,6 +148,7 @@ impl TestDisk {
         *lock(&self.faults.changes_left) = None;
         let mut names = lock(&self.names);
         names.live = names.durable.clone();
+
         for file in names.live.values() {
             let mut file = lock(file);
             file.given_up = None;
@@ -257,6 +258,7 @@ impl DiskFile for TestFile {
         if lock(&self.faults.longest).is_some_and(|longest| end > longest) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         if content.live.len() < end {
             content.live.resize(end, 0);
         }

@@ -132,14 +132,17 @@ async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     build(&store, &[100], true).await;
     let seal = || store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100 });
     seal().await.expect("sealed");
+
     let found = || store.found(ID).map(|found| (found.damaged, found.away));
     let chunk = store.known(ID).expect("known");
     let dir = store.dir_of(ID).expect("it has a file");
     tokio::time::pause();
+
     let hanging = dir.changes.begin();
     tokio::time::advance(HUNG).await;
     assert_eq!(found(), Some((true, true)));
     assert_eq!(code(seal().await), ErrorCode::ErrorIo);
+
     lock(&chunk.state).corruption_found = true;
     assert_eq!(found(), Some((true, false)), "that is known, too");
     assert_eq!(code(seal().await), ErrorCode::ErrorCorrupt);

@@ -109,6 +109,7 @@ async fn any_range_is_answered_with_whole_units_before_and_after_the_seal() {
     let store = open(&disk).await;
     let lengths = [40_000, 1, 16_384, 3, 100_000, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 16_385];
     build(&store, &lengths, false).await;
+
     let whole = bytes_of(&lengths);
     for sealed in [false, true] {
         if sealed {
@@ -117,17 +118,20 @@ async fn any_range_is_answered_with_whole_units_before_and_after_the_seal() {
                 .await
                 .expect("sealed");
         }
+
         for (offset, length) in [(0, whole.len()), (39_999, 3), (50_000, 1), (56_380, 100_100), (156_390, 40)]
         {
             let found = read(&store, offset as u64, length).await.expect("read");
             assert!(found == whole[offset..offset + length], "{offset} {length}");
         }
+
         let piece = store.read(ID, 20_000, 10).await.expect("read");
         assert_eq!((piece.start, piece.data.len()), (CHECKSUM_UNIT as u64, CHECKSUM_UNIT));
         assert_eq!(code(read(&store, whole.len() as u64 - 1, 2).await), ErrorCode::ErrorRange);
         assert_eq!(code(store.read(ID, 0, 0).await), ErrorCode::ErrorInvalid);
         assert_eq!(code(store.read(ChunkId(9), 0, 1).await), ErrorCode::ErrorNoChunk);
     }
+
     let again = open(&disk).await;
     assert!(read(&again, 0, whole.len()).await.expect("read by the footer") == whole);
     assert_eq!(again.report()[0], store.report()[0]);
@@ -171,6 +175,7 @@ async fn streamed_appends_are_evicted_and_small_records_stay_cached() {
     for (entry, sync) in entries.iter().zip([true, false, true, true]) {
         add(&store, 1, entry.offset, entry.length as usize, sync).await.expect("appended");
     }
+
     let page = |position: u64| position / 4096 * 4096;
     let expected = [
         (page(ends[0])..ends[1], false),
@@ -192,11 +197,13 @@ async fn offsets_follow_the_length_and_retries_must_match() {
     assert_eq!(code(add(&store, 1, 30, 10, false).await), ErrorCode::ErrorConflict);
     assert_eq!(code(add(&store, 1, 10, 11, false).await), ErrorCode::ErrorConflict);
     assert_eq!(code(add(&store, 1, 5, 5, false).await), ErrorCode::ErrorConflict);
+
     let other = record(1, 0, payload(77, 10));
     assert_eq!(code(store.append(ID, other, false).await), ErrorCode::ErrorConflict);
     let mut damaged = record(1, 20, payload(20, 10));
     damaged.checksums[0] ^= 1;
     assert_eq!(code(store.append(ID, damaged, false).await), ErrorCode::ErrorCorrupt);
+
     let beyond = record(1, u64::MAX - 3, payload(0, 10));
     assert_eq!(code(store.append(ID, beyond, false).await), ErrorCode::ErrorInvalid);
     assert_eq!(add(&store, 1, 20, 0, true).await.expect("a sync"), WriteProgress { length: 20, synced: 20 });
@@ -216,6 +223,7 @@ async fn a_refused_record_in_a_batch_stops_only_itself_and_those_that_needed_it(
         store.append(ID, record(1, 40, payload(40, 10)), false),
     ])
     .await;
+
     let codes: Vec<_> =
         results.iter().map(|result| result.as_ref().map(|held| held.length).map_err(|e| e.code)).collect();
     let stale = Err(ErrorCode::ErrorStaleEpoch);
@@ -240,16 +248,20 @@ async fn a_fence_holds_after_a_restart_and_where_no_chunk_was() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[10, 10], false).await;
+
     let fenced = store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
     assert_eq!((fenced.epoch, fenced.length), (Epoch(2), 20));
     assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await, Ok(fenced), "again");
     assert_eq!(code(store.order(ID, ChunkCommand::Fence(Epoch(1))).await), ErrorCode::ErrorStaleEpoch);
+
     let nothing = store.order(ChunkId(8), ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
     assert_eq!(nothing.length, 0);
     disk.cut_power(|| false);
+
     let store = open(&disk).await;
     assert_eq!(code(add(&store, 1, 20, 10, false).await), ErrorCode::ErrorStaleEpoch);
     assert_eq!(code(add(&store, 1, 0, 10, false).await), ErrorCode::ErrorStaleEpoch, "a retry too");
+
     let late = store.append(ChunkId(8), record(1, 0, payload(0, 10)), false).await;
     assert_eq!(code(late), ErrorCode::ErrorStaleEpoch);
     assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await, Ok(fenced));
@@ -261,17 +273,20 @@ async fn a_seal_cuts_whole_records_and_is_for_ever() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[10, 20, 30], true).await;
+
     let seal = |epoch, length| ChunkCommand::Seal { epoch: Epoch(epoch), length };
     store.order(ID, ChunkCommand::Fence(Epoch(3))).await.expect("fenced");
     assert_eq!(code(store.order(ID, seal(2, 30)).await), ErrorCode::ErrorStaleEpoch);
     assert_eq!(code(store.order(ID, seal(3, 61)).await), ErrorCode::ErrorRange);
     assert_eq!(code(store.order(ID, seal(3, 11)).await), ErrorCode::ErrorConflict);
     assert_eq!(code(store.order(ChunkId(9), seal(3, 0)).await), ErrorCode::ErrorNoChunk);
+
     let sealed = store.order(ID, seal(3, 30)).await.expect("sealed");
     // Another replica that never had the third record agrees on the digest.
     let other = open(&TestDisk::default()).await;
     build(&other, &[10, 20], true).await;
     assert_eq!(other.order(ID, seal(3, 30)).await, Ok(sealed));
+
     for store in [store, open(&disk).await] {
         assert_eq!(store.order(ID, seal(3, 30)).await, Ok(sealed), "again");
         assert_eq!(code(store.order(ID, seal(3, 10)).await), ErrorCode::ErrorConflict);
@@ -351,6 +366,7 @@ async fn small_appends_find_zeroes_written_ahead_and_nothing_of_them_stays() {
     let store = open(&disk).await;
     let file_len = |disk: &TestDisk| disk.content(&path()).expect("there").len();
     build(&store, &[100], true).await;
+
     let ahead = file_len(&disk);
     assert!(ahead > 200_000, "{ahead}");
     let lengths = [100, 30_000, 1, 4_096];
@@ -358,6 +374,7 @@ async fn small_appends_find_zeroes_written_ahead_and_nothing_of_them_stays() {
         add(&store, 1, entry.offset, entry.length as usize, true).await.expect("appended");
         assert_eq!(file_len(&disk), ahead, "an append over zeroes changes no length");
     }
+
     // A start takes what is left of them for what they are.
     drop(store);
     let end = usize::try_from(entries(&lengths).last().expect("some").end_position()).expect("small");
@@ -365,14 +382,17 @@ async fn small_appends_find_zeroes_written_ahead_and_nothing_of_them_stays() {
     else {
         panic!("not a chunk")
     };
+
     assert_eq!((found.condition, found.remark, found.position), (Condition::Open, None, end as u64));
     assert_eq!(file_len(&disk), end);
     // Streams bring no zeroes, and cut none off.
     let store = open(&disk).await;
     add(&store, 1, found.length, 1 << 20, false).await.expect("appended");
+
     let length = found.length + (1 << 20);
     assert!(file_len(&disk) < end + (1 << 20) + 2_000);
     add(&store, 1, length, 10, true).await.expect("appended");
+
     let before = file_len(&disk);
     let used = store.0.dirs.totals().used_bytes;
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: length + 10 }).await.expect("sealed");
@@ -436,6 +456,7 @@ async fn a_restart_does_not_trust_data_whose_sync_failed() {
     build(&store, &[2000], true).await;
     disk.faults.sync.store(true, Ordering::Relaxed);
     assert_eq!(code(add(&store, 1, 2000, 2000, true).await), ErrorCode::ErrorIo);
+
     disk.faults.sync.store(false, Ordering::Relaxed);
     drop(store);
     // The process ends, the power stays: the kernel still shows what is not on the disk, and calls it clean.
@@ -466,16 +487,20 @@ async fn a_flipped_bit_in_the_middle_is_reported_and_nothing_is_cut() {
     let second = entries(&[100, 100, 100])[1];
     let at = usize::try_from(second.payload_position()).expect("small");
     disk.tamper(&path(), |bytes| bytes[at + 5] ^= 4);
+
     let before = disk.content(&path()).expect("there").len();
     let store = open(&disk).await;
     assert_eq!(disk.content(&path()).expect("there").len(), before, "not cut");
+
     let found = store.report()[0];
     assert!(found.damaged && !found.sealed && found.length == 100);
     assert!(read(&store, 0, 100).await.is_ok());
+
     let error = read(&store, 50, 100).await.expect_err("damaged");
     assert_eq!(error.code, ErrorCode::ErrorCorrupt);
     assert!(error.message.contains("chunk 4660") && error.message.contains("offset 100"), "{error}");
     assert_eq!(code(add(&store, 1, 100, 10, false).await), ErrorCode::ErrorCorrupt);
+
     // A fence is kept after the damage; a seal below it heals the file.
     assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced").length, 100);
     let store = open(&disk).await;
@@ -484,6 +509,7 @@ async fn a_flipped_bit_in_the_middle_is_reported_and_nothing_is_cut() {
         code(store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await),
         ErrorCode::ErrorRange
     );
+
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100 }).await.expect("sealed");
     let found = open(&disk).await.report()[0];
     assert!(found.sealed && !found.damaged && found.length == 100);
@@ -495,12 +521,14 @@ async fn flipped_bits_in_a_sealed_chunk_are_found_by_reads_and_the_store_lives_o
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
+
     let first = entries(&[100, 100])[0];
     let second = entries(&[100, 100])[1];
     disk.tamper(&path(), |bytes| {
         bytes[usize::try_from(first.payload_position()).expect("small") + 3] ^= 1;
         bytes[usize::try_from(second.position).expect("small") + 30] ^= 1;
     });
+
     for store in [&store, &open(&disk).await] {
         let error = read(store, 50, 10).await.expect_err("its payload is damaged");
         assert_eq!(error.code, ErrorCode::ErrorCorrupt);
@@ -509,10 +537,12 @@ async fn flipped_bits_in_a_sealed_chunk_are_found_by_reads_and_the_store_lives_o
         assert_eq!(error.code, ErrorCode::ErrorCorrupt);
         assert!(error.message.contains("offset 100"), "{error}");
     }
+
     // Without the footer the second record's header is needed for the index, too.
     let store = open(&disk).await;
     disk.tamper(&path(), |bytes| bytes.truncate(bytes.len() - 10));
     assert_eq!(code(store.read(ID, 0, 100).await), ErrorCode::ErrorCorrupt);
+
     disk.tamper(&path(), |bytes| bytes[usize::try_from(second.position).expect("small") + 30] ^= 1);
     assert_eq!(code(store.read(ID, 0, 100).await), ErrorCode::ErrorCorrupt, "still its own damage");
     assert!(store.read(ID, 100, 100).await.is_ok());
@@ -550,6 +580,7 @@ async fn a_torn_footer_is_written_again() {
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
+
     let whole = disk.content(&path()).expect("there");
     let report = store.report();
     for cut in 1..=104 {
@@ -557,6 +588,7 @@ async fn a_torn_footer_is_written_again() {
         assert_eq!(open(&disk).await.report(), report);
         assert!(disk.content(&path()).expect("there") == whole);
     }
+
     // Without the Seal record there was no seal.
     disk.tamper(&path(), |bytes| bytes.truncate(whole.len() - 105));
     let store = open(&disk).await;
@@ -574,6 +606,7 @@ async fn foreign_files_are_not_modified() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[100], true).await;
+
     let bytes = disk.content(&path()).expect("there");
     let dir = DataDir::new("/a".into(), None);
     for (id, change) in [(1_u64, 0_usize), (2, 8)] {
@@ -587,15 +620,18 @@ async fn foreign_files_are_not_modified() {
         }
         file.write_all_at(&bytes, 0).expect("written");
     }
+
     disk.open(Path::new("/a/chunks/07/note.txt"), dfs_env::disk::OpenMode::CreateNew).expect("new");
     let store = open(&disk).await;
     assert_eq!(store.report().iter().map(|found| found.chunk).collect::<Vec<_>>(), [ID.get()]);
     assert_eq!(disk.files().len(), 4);
+
     // Nor is it overwritten, and it is no fault of the directory.
     let taken = store.append(ChunkId(1), record(1, 0, payload(0, 10)), false).await;
     assert_eq!(code(taken), ErrorCode::ErrorIo);
     assert!(!store.0.dirs.report()[0].failed);
     assert_eq!(disk.content(&dir.chunk_path(ChunkId(1))), Some(bytes.clone()));
+
     // A file that was being created when the power went holds nothing and goes.
     let torn = dir.chunk_path(ChunkId(3));
     disk.open(&torn, dfs_env::disk::OpenMode::CreateNew)

@@ -46,6 +46,7 @@ async fn a_copy_is_what_its_source_is() {
     let copied = copy(&from, &to, total(&lengths)).await.expect("copied");
     let again = seal(&from, total(&lengths)).await.expect("again");
     assert_eq!(copied, again, "the same epoch, length and digest");
+
     disk.cut_power(|| false);
     for store in [to, open(&disk).await] {
         let found = store.report();
@@ -57,6 +58,7 @@ async fn a_copy_is_what_its_source_is() {
             assert!(bytes == bytes_of(&lengths)[range]);
         }
     }
+
     assert_eq!(disk.files(), [path()], "nothing is left over");
 }
 
@@ -69,10 +71,12 @@ async fn what_is_in_the_wrong_place_or_damaged_is_not_taken() {
     assert_eq!(records.len(), 3);
     assert_eq!(from.records(ID, 10, 30).await.expect("read").len(), 1, "only whole records below the end");
     assert_eq!(code(from.records(ID, 11, 60).await), ErrorCode::ErrorRange);
+
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
     let begun = to.draft(ID, EPOCH, CAPACITY, 60).await.map(drop);
     assert_eq!(code(begun), ErrorCode::ErrorBusy, "one at a time");
     assert_eq!(code(draft.add(&records[1..])), ErrorCode::ErrorCorrupt);
+
     let mut changed = records.clone();
     changed[1].payload = bytes::Bytes::from_static(b"other bytes, as many");
     assert_eq!(code(draft.add(&changed)), ErrorCode::ErrorCorrupt);
@@ -104,6 +108,7 @@ async fn a_copy_whose_disk_refuses_a_write_goes_on_where_it_was() {
     assert_eq!(code(draft.add(&records[1..])), ErrorCode::ErrorNoSpace);
     assert_eq!(draft.length(), 10);
     assert_eq!(code(draft.finish()), ErrorCode::ErrorRange, "no copy with a hole");
+
     *lock(&disk.faults.write_below) = None;
     draft.add(&records[1..]).expect("taken");
     draft.finish().expect("whole");
@@ -145,12 +150,15 @@ async fn damage_that_is_found_is_reported_once_and_healed_by_a_copy() {
     let disk = TestDisk::default();
     let to = open(&disk).await;
     copy(&from, &to, 600).await.expect("copied");
+
     let position = usize::try_from(entries(&lengths)[1].payload_position()).unwrap();
     disk.tamper(&path(), |bytes| bytes[position] ^= 1);
     assert_eq!(code(to.records(ID, 100, 600).await), ErrorCode::ErrorCorrupt);
+
     let found = to.next_reports().await;
     assert!(found.len() == 1 && found[0].damaged && found[0].chunk == ID.get());
     assert_eq!(code(to.records(ID, 100, 600).await), ErrorCode::ErrorCorrupt);
+
     let more = tokio::time::timeout(std::time::Duration::from_millis(20), to.next_reports()).await;
     assert!(more.is_err(), "it is known");
     assert_eq!(to.records(ID, 0, 100).await.expect("good").len(), 1, "what is good is read");
@@ -165,12 +173,15 @@ async fn a_copy_that_is_late_does_not_make_a_sealed_chunk_longer() {
     // It is not sealed yet.
     let from = open(&TestDisk::default()).await;
     build(&from, &lengths, true).await;
+
     let disk = TestDisk::default();
     let to = open(&disk).await;
     build(&to, &lengths[..2], true).await;
+
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
     draft.add(&from.records(ID, 0, 60).await.expect("read")).expect("taken");
     draft.finish().expect("whole");
+
     let sealed = seal(&to, 30).await.expect("sealed");
     assert_eq!(code(to.order(ID, ChunkCommand::Install(Box::new(draft))).await), ErrorCode::ErrorConflict);
     assert_eq!(seal(&to, 30).await, Ok(sealed));
@@ -185,10 +196,12 @@ async fn a_fence_finds_a_copy_only_with_its_name_on_the_disk() {
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
     draft.add(&from.records(ID, 0, 60).await.expect("read")).expect("taken");
     draft.finish().expect("whole");
+
     // The process is killed right after the rename.
     *lock(&disk.faults.changes_left) = Some(0);
     assert!(to.order(ID, ChunkCommand::Install(Box::new(draft))).await.is_err());
     *lock(&disk.faults.changes_left) = None;
+
     let fenced = open(&disk).await.order(ID, ChunkCommand::Fence(EPOCH)).await.expect("fenced");
     assert!(fenced.sealed && fenced.length == 60, "{fenced:?}");
     disk.cut_power(|| false);
@@ -203,6 +216,7 @@ async fn a_copy_leaves_a_directory_that_has_failed_or_is_full() {
         let disk = TestDisk::default();
         let to = store_of(&disk, None, &["/a", "/b"]).await;
         copy(&from, &to, 300).await.expect("copied");
+
         let there = disk.files().remove(0);
         let left = to.0.dirs.all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them");
         if is_full {
@@ -211,6 +225,7 @@ async fn a_copy_leaves_a_directory_that_has_failed_or_is_full() {
             left.fail(&ErrorCode::ErrorIo.into());
             assert!(to.report()[0].damaged, "its disk cannot be relied on");
         }
+
         copy(&from, &to, 300).await.expect("copied");
         assert!(!to.report()[0].damaged);
         let files = disk.files();

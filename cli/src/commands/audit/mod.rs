@@ -96,6 +96,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     if let Some(Command::Verify { anchor }) = args.command {
         return verify::run(context, Pages::new(context, key, ReadAuditRequest::default()), anchor).await;
     }
+
     if let Some(path) = args
         .path
         .as_mut()
@@ -108,6 +109,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             .await?;
         *path = OsStr::from_bytes(&absolute).into();
     }
+
     args.path = args.path.as_deref().map(normalized);
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let since_ms = match args.since {
@@ -116,19 +118,23 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         None if args.follow => u64::MAX,
         None => 0,
     };
+
     let request =
         ReadAuditRequest { from: args.from, since_ms, follow: args.follow, ..ReadAuditRequest::default() };
     let mut pages = Pages::new(context, key, request);
     let mut was_recording = true;
     let line = if context.output.json { to_json } else { to_text };
+
     while let Some((page, from)) = pages.next().await? {
         if std::mem::replace(&mut was_recording, page.recording) && !page.recording {
             print_error("warning: the leader writes no audit records (`audit.enabled` in master.toml)");
         }
+
         let first = page.state.unwrap_or_default().first;
         if let Some(from) = from.filter(|from| *from < first) {
             print_error(&format!("warning: records {from} to {} have expired", first - 1));
         }
+
         let mut text = String::new();
         for stored in &page.blocks {
             let block = chain::decode(stored).map_err(CliError::Failed)?;
@@ -141,6 +147,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         }
         context.output.text(&text)?;
     }
+
     Ok(())
 }
 
@@ -175,12 +182,14 @@ fn to_text(number: u64, time: Timestamp, record: &AuditRecord) -> String {
     let op = field(record.op.as_bytes());
     let path = field(&record.path);
     let repeats = if record.repeats > 0 { record.repeats.to_string() } else { String::new() };
+
     let optional = [
         ("to", &record.new_path[..]),
         ("detail", record.detail.as_bytes()),
         ("error", record.error.as_bytes()),
         ("repeats", repeats.as_bytes()),
     ];
+
     let rest: String = optional
         .iter()
         .filter(|(_, value)| !value.is_empty())

@@ -33,6 +33,7 @@ impl<'c> Pages<'c> {
         if self.is_done {
             return Ok(None);
         }
+
         let mut cause = "the leader does not send it".to_owned();
         for _ in 0..ATTEMPTS {
             let mut stream = match self.stream.take() {
@@ -50,8 +51,10 @@ impl<'c> Pages<'c> {
                 Ok(Err(status)) => status.message().clone_into(&mut cause),
                 Ok(Ok(None)) | Err(_) => {}
             }
+
             sleep(PAUSE).await;
         }
+
         Err(CliError::failed("the audit log", cause))
     }
 

@@ -24,6 +24,7 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
     let is_anchor = |next: u64, hash: &[u8]| {
         anchor.as_ref().is_some_and(|anchor| (anchor.0, &anchor.1[..]) == (next, hash))
     };
+
     let mut is_anchored = false;
     while let Some((page, from)) = pages.next().await? {
         state = page.state.unwrap_or_default();
@@ -36,6 +37,7 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
             is_anchored |= is_anchor(block.first, &block.previous);
         }
     }
+
     verifier.finish(&state).map_err(CliError::Failed)?;
     is_anchored |= is_anchor(state.next, &state.head);
     match anchor.filter(|_| !is_anchored) {
@@ -53,6 +55,7 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
         }
         None => {}
     }
+
     let records = state.next.saturating_sub(state.first);
     let anchor = format!("{}:{}", state.next, hex::encode(&state.head));
     if context.output.json {

@@ -39,6 +39,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if args.local || args.dir.canonicalize().is_ok_and(|dir| mount_table::dfs_mount_of(&dir).is_some()) {
         return run_in(context, &args, Workspace::Local(args.dir.join(name))).await;
     }
+
     context
         .with_remote(async |remote| {
             let typed = args.dir.as_os_str().as_bytes();
@@ -61,6 +62,7 @@ async fn run_in(context: &Context, args: &Args, workspace: Workspace) -> Result 
     let removed = workspace.destroy().await.about(args.dir.display());
     let rates = measured?;
     removed?;
+
     if context.output.json {
         return context.output.value(
             &rates
@@ -69,6 +71,7 @@ async fn run_in(context: &Context, args: &Args, workspace: Workspace) -> Result 
                 .collect(),
         );
     }
+
     let rows: Vec<_> = rates
         .iter()
         .map(|(test, rate, unit)| vec![(*test).to_owned(), format!("{rate:.0}"), (*unit).to_owned()])
@@ -98,6 +101,7 @@ async fn measure(
     let mut data = vec![0; STEP];
     let mut rates = Vec::new();
     rand::fill(&mut data[..]);
+
     for (test, operation, is_stream) in [
         ("stream write", Operation::Write, true),
         ("stream read", Operation::Read, true),
@@ -111,6 +115,7 @@ async fn measure(
         } else {
             (args.files, &data[..SMALL_FILE_BYTES], 1)
         };
+
         let _progress = context.output.activity(test);
         let began = Instant::now();
         for name in (0..files).map(|number| if is_stream { STREAM.to_owned() } else { number.to_string() }) {
@@ -125,6 +130,7 @@ async fn measure(
             }
             tokio::task::consume_budget().await;
         }
+
         if matches!(operation, Operation::Write | Operation::Remove) {
             workspace.sync().await.about(test)?;
         }
@@ -134,6 +140,7 @@ async fn measure(
             if is_stream { "MiB/s" } else { "files/s" },
         ));
     }
+
     // An empty file holds no space in the trash.
     workspace.write(STREAM, &[], 0).await.about(STREAM)?;
     Ok(rates)

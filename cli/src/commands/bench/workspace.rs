@@ -55,6 +55,7 @@ impl Workspace {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -84,6 +85,7 @@ impl Workspace {
                 }
             }
         }
+
         Ok(is_equal)
     }
 

@@ -64,11 +64,13 @@ pub fn tables(reply: &TopReply) -> [String; 4] {
                 .chain([format::name(name(row).as_bytes())])
                 .collect()
         };
+
         table(
             &[">    OPS/S", ">READ/S", ">WRITE/S", ">  LATENCY", heading],
             &rows.iter().map(row).collect::<Vec<_>>(),
         )
     };
+
     let client = |row: &TopRow| {
         let identity = if row.identity.is_empty() { String::new() } else { format!("{}@", row.identity) };
         format!("{} ({identity}{}, session {})", format::name(&row.name), row.host, row.id)
@@ -85,6 +87,7 @@ pub fn tables(reply: &TopReply) -> [String; 4] {
             format::name(daemon.address.as_bytes()),
         ]
     };
+
     [
         of(&reply.clients, "CLIENT", client),
         of(&reply.users, "UID", |row| row.id.to_string()),
@@ -104,6 +107,7 @@ pub fn to_json(reply: &TopReply) -> Value {
         let identity = Some(&row.identity).filter(|name| !name.is_empty());
         json!({"session": row.id, "client": format::name_json(&row.name), "host": row.host, "identity": identity})
     };
+
     let daemon = |daemon: &DaemonLoad| {
         let load = daemon.load.unwrap_or_default();
         json!({
@@ -112,6 +116,7 @@ pub fn to_json(reply: &TopReply) -> Value {
             "read_bytes_per_second": load.read_bytes_per_second, "written_bytes_per_second": load.written_bytes_per_second,
         })
     };
+
     json!({
         "interval_ms": reply.elapsed_ms,
         "total": Rates::of(reply, reply.total).add_to(json!({})),

@@ -35,12 +35,14 @@ impl View {
             .filter(|(at, _)| self.only.is_none_or(|only| only == *at))
             .map(|(_, table)| table)
             .collect();
+
         let mut lines = vec![Line::from(format!("dfs top: {}", self.title)).bold(), Line::from(KEYS).dim()];
         // Short tables leave their lines to the long ones.
         let free = usize::from(frame.area().height).saturating_sub(lines.len() + shown.len());
         let fits =
             |most: &usize| shown.iter().map(|table| table.lines().take(*most).count()).sum::<usize>() <= free;
         let most = (2..=free).take_while(fits).last().unwrap_or(2);
+
         for table in shown {
             let mut rows = table.lines().take(most).map(Line::from);
             lines.extend([Line::default(), rows.next().unwrap_or_default().reversed()]);
@@ -86,6 +88,7 @@ async fn show(context: &Context, args: &Args, terminal: &mut DefaultTerminal) ->
     let mut measuring = Box::pin(next(Duration::ZERO));
     let mut due = None;
     let mut is_changed = true;
+
     loop {
         if std::mem::replace(&mut is_changed, true) {
             terminal.draw(|frame| view.draw(frame)).about("the terminal")?;

@@ -116,25 +116,30 @@ impl BlockCache {
         if run.bytes.is_empty() || !self.keeps(run.bytes.len() as u64) {
             return;
         }
+
         let bytes =
             if run.bytes.len() <= COPY_MAX { Bytes::copy_from_slice(&run.bytes) } else { run.bytes.clone() };
         let mut shard = self.shard(chunk, run.start >> 20).lock().unwrap_or_else(PoisonError::into_inner);
         let key = (chunk, run.start);
         let end = run.start + bytes.len() as u64;
+
         // A shorter run at the same offset would hide the rest of the longer one.
         if shard.runs.peek(&key).is_some_and(|old| old.len() >= bytes.len()) {
             return;
         }
+
         // So would a run that lies entirely within the new one.
         let within: Vec<(ChunkId, u64)> = shard.keys.range(key..(chunk, end)).copied().collect();
         for inner in within {
             shard.remove_if(inner, |inner_end| inner_end <= end);
         }
         shard.used += bytes.len() as u64 + ENTRY;
+
         if let Some((_, old)) = shard.runs.push(key, bytes) {
             shard.used -= old.len() as u64 + ENTRY;
         }
         shard.keys.insert(key);
+
         while shard.used > self.each
             && let Some((key, old)) = shard.runs.pop_lru()
         {

@@ -97,11 +97,13 @@ impl Decryptor {
                 return Ok(plaintext);
             }
         }
+
         let requested = match ticket {
             Some(Ticket::Local(bytes)) => Some(Run { start: from, bytes }),
             Some(Ticket::Flight(flight)) => Some(flight.land().await?),
             None => None,
         };
+
         let fetched = match requested.filter(|run| run.part(from, len).is_some()) {
             Some(run) => run,
             None => self.fetcher.fetch(place, from, len).await?,
@@ -117,6 +119,7 @@ impl Decryptor {
         let peers = self.fetcher.peers();
         let chunk = place.chunk;
         let began = Instant::now();
+
         let mut fresh = false;
         loop {
             let access = self.accesses.get(place, from, len, fresh).await?;
@@ -136,10 +139,12 @@ impl Decryptor {
                     }
                 }
             }
+
             if !may_recover || self.operation_timeout.is_some_and(|bound| began.elapsed() > bound) {
                 let text = format!("chunk {chunk}: no replica has authentic data at offset {from}");
                 return Err(FsError::new(ErrorCode::ErrorIo, text));
             }
+
             if std::mem::replace(&mut fresh, true) {
                 tokio::time::sleep(RETRY).await;
             }

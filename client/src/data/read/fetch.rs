@@ -99,6 +99,7 @@ impl Fetcher {
                 Ok(run) => return Ok(run),
                 Err(error) => error,
             };
+
             waited += began.elapsed().min(ROUND) + pause;
             let late = self.operation_timeout.is_some_and(|bound| waited > bound);
             match error.code {
@@ -116,9 +117,11 @@ impl Fetcher {
                     tracing::debug!(%chunk, %error, "no replica answered a read, trying again");
                 }
             }
+
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(1));
         }
+
         Err(ErrorCode::ErrorIo.into())
     }
 
@@ -132,6 +135,7 @@ impl Fetcher {
         let Some((short_circuit, (peer, files), file)) = near else {
             return self.read_replicas(access, from, len, checksums, None).await;
         };
+
         let mut read = pin!(short_circuit.read(files, file.id, from - file.start, len, checksums));
         match tokio::time::timeout(PATIENCE, &mut read).await {
             Ok(Ok(Some(run))) => Ok(file.in_chunk(run)),
@@ -170,6 +174,7 @@ impl Fetcher {
             order.retain(|peer| !Arc::ptr_eq(peer, &first));
             order.insert(0, first);
         }
+
         let mut waiting = order.into_iter();
         let mut in_flight = FuturesUnordered::new();
         let mut hedge_after = Duration::ZERO;
@@ -185,6 +190,7 @@ impl Fetcher {
                     None => hedge_after = ATTEMPT,
                 }
             }
+
             match tokio::time::timeout(hedge_after, in_flight.next()).await {
                 Ok(Some(Ok(run))) => return Ok(run),
                 Ok(Some(Err(error))) => {
@@ -206,6 +212,7 @@ impl Fetcher {
                 }
             }
         }
+
         Err(worst.unwrap_or_else(|| {
             FsError::new(ErrorCode::ErrorUnavailable, format!("chunk {chunk} has no replica now"))
         }))
@@ -232,6 +239,7 @@ impl Fetcher {
             exact: self.short_is_random && len < CHECKSUM_UNIT && len.is_multiple_of(4096),
             trace: dfs_telemetry::trace::context(),
         };
+
         let patience = ATTEMPT + self.peers.pace.patience(len);
         let tier_only = access.form.is_some_and(|form| form.tier_only);
         let sent = async {
@@ -241,6 +249,7 @@ impl Fetcher {
                 self.peers.send_read(&peer, request).await
             }
         };
+
         let reply = match tokio::time::timeout(patience, sent).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
@@ -254,6 +263,7 @@ impl Fetcher {
                 return Err(FsError::new(ErrorCode::ErrorTimedOut, text));
             }
         };
+
         verify(reply, from, len, checksums).inspect_err(|error| {
             if error.code == ErrorCode::ErrorNoChunk {
                 // The chunk was probably compacted or moved. The caller asks the masters for its new
@@ -262,6 +272,7 @@ impl Fetcher {
             } else {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a replica could not be read");
             }
+
             match error.code {
                 ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk => self.peers.note_damage(&peer, chunk),
                 _ if tier_only => {}
@@ -276,6 +287,7 @@ fn verify(reply: ReadReply, from: u64, len: usize, checksums: Checksums) -> FsRe
     if let Some(failure) = reply.failure {
         return Err(failure.into());
     }
+
     let corrupt = |what: &str| FsError::new(ErrorCode::ErrorCorrupt, format!("corrupt data: {what}"));
     let mut rest: &[u8] = &reply.data;
     for unit in &reply.units {
@@ -289,9 +301,11 @@ fn verify(reply: ReadReply, from: u64, len: usize, checksums: Checksums) -> FsRe
         }
         rest = others;
     }
+
     if !rest.is_empty() {
         return Err(corrupt("bytes without a checksum"));
     }
+
     let run = Run { start: reply.start, bytes: reply.data };
     if run.part(from, len).is_none() {
         return Err(corrupt("the response does not match the requested range"));
@@ -321,12 +335,15 @@ mod tests {
         let code = |reply, from, len| verify(reply, from, len, Checksums::Verify).unwrap_err().code;
         assert_eq!(code(good.clone(), 9, 3), ErrorCode::ErrorCorrupt);
         assert_eq!(code(good.clone(), 12, 6), ErrorCode::ErrorCorrupt);
+
         let mut flipped = good.clone();
         flipped.data = b"abcdefG".to_vec().into();
         assert_eq!(code(flipped, 10, 2), ErrorCode::ErrorCorrupt, "all that came is checked");
+
         let mut short = good.clone();
         short.units.pop();
         assert_eq!(code(short, 10, 2), ErrorCode::ErrorCorrupt);
+
         let mut long = good;
         long.units[1].length = 5;
         assert_eq!(code(long, 10, 2), ErrorCode::ErrorCorrupt);

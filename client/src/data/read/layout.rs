@@ -79,14 +79,17 @@ impl CachedLayout {
             if end <= at {
                 continue;
             }
+
             if slice.file_offset > at {
                 segments.push(Segment { offset: at, length: slice.file_offset - at, slice: None });
                 at = slice.file_offset;
             }
+
             let length = end.min(to) - at;
             segments.push(Segment { offset: at, length, slice: Some(*slice) });
             at += length;
         }
+
         if at < to {
             segments.push(Segment { offset: at, length: to - at, slice: None });
         }
@@ -246,6 +249,7 @@ impl Layouts {
         if to <= from || *inner.last_change(ino) > ticket.0 || !self.is_current(ino, term) {
             return;
         }
+
         let version = version_of(layout);
         let grows = |old: &CachedLayout| {
             old.term == term
@@ -256,6 +260,7 @@ impl Layouts {
                 // Merging with another version would keep the response from ever being valid.
                 && (old.version == version || self.leases.is_none())
         };
+
         let known = if let Some(mut old) = inner.remove(ino).filter(grows) {
             // Extend the window. Its version is that of its oldest part. Defragmentation merges slices
             // without a new version, so trim any slice, old or new, that crosses an end of the response.
@@ -264,6 +269,7 @@ impl Layouts {
                 old.slices.split_off(&to);
             }
             old.punch(from, to);
+
             for slice in &layout.slices {
                 old.insert_tail(*slice, from.max(slice.file_offset));
             }
@@ -288,6 +294,7 @@ impl Layouts {
             return;
         }
         let Some(mut known) = inner.remove(ino) else { return };
+
         if version == Some(known.version + 1) {
             known.version += 1;
         }
@@ -304,6 +311,7 @@ impl Layouts {
                 },
             );
         }
+
         inner.insert(ino, known);
     }
 
@@ -359,6 +367,7 @@ mod tests {
         layouts.committed(INO, &[], None);
         layouts.learn(INO, &layout, 0, 100, ticket);
         assert_eq!(layouts.get(INO, 0, 100, 0), None);
+
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         let seen: Vec<_> = layouts
             .get(INO, 5, 50, 0)
@@ -366,22 +375,26 @@ mod tests {
             .iter()
             .map(|s| (s.offset, s.length, s.slice.map(|slice| slice.chunk)))
             .collect();
+
         assert_eq!(
             seen,
             [(5, 5, None), (10, 10, Some(1)), (20, 10, None), (30, 10, Some(2)), (40, 10, None)]
         );
         assert_eq!(layouts.get(INO, 0, 101, 0), None);
+
         // A later version may be longer, and this layout would show a hole there.
         assert_eq!(layouts.get(INO, 0, 100, 1), None);
         let ticket = layouts.asking();
         assert!(leases.recalled(INO, 1, None).is_ok());
         assert_eq!(layouts.get(INO, 0, 100, 0), None);
+
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         layouts.forget(INO);
         assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
         leases.granted(INO, Kind::Read, 2, SEEN);
         layouts.learn(INO, &layout, 0, 100, ticket);
         assert_eq!(layouts.get(INO, 0, 100, 0), None, "asked for under another lease");
+
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         assert!(layouts.get(INO, 0, 100, 0).is_some());
         let private = Layouts::new(None);
@@ -408,9 +421,11 @@ mod tests {
         };
         let commit = |chunk| [CommitSlice { file_offset: 0, chunk, length: 50, ..CommitSlice::default() }];
         let chunk = |version| layouts.get(INO, 0, 50, version).unwrap()[0].slice.map(|slice| slice.chunk);
+
         layouts.learn(INO, &at_version(4, vec![slice(0, 1, 0, 50)]), 0, 100, layouts.asking());
         layouts.committed(INO, &commit(2), Some(5));
         assert_eq!(chunk(5), Some(2));
+
         // Version 6 is a commit. Version 7 punches a hole over it, and its response arrives first.
         layouts.forget(INO);
         layouts.learn(INO, &at_version(7, Vec::new()), 0, 100, layouts.asking());
@@ -440,12 +455,14 @@ mod tests {
         let (layouts, _) = layouts();
         layouts.learn(INO, &pieces(0, 3), 0, 30, layouts.asking());
         layouts.learn(INO, &one, 30, 100, layouts.asking());
+
         let rest = Segment { offset: 40, length: 50, slice: Some(slice(30, 2, 30, 70)) };
         assert_eq!(layouts.get(INO, 40, 90, 0), Some(vec![rest]));
         // An older response arrives after a newer one.
         layouts.forget(INO);
         layouts.learn(INO, &one, 0, 100, layouts.asking());
         layouts.learn(INO, &pieces(3, 5), 30, 50, layouts.asking());
+
         let chunks = |segments: Vec<Segment>| -> Vec<_> {
             segments.iter().map(|part| (part.offset, part.slice.map(|slice| slice.chunk))).collect()
         };

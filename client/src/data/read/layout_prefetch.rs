@@ -38,6 +38,7 @@ impl LayoutPrefetch {
         let adjacent = [block.checked_sub(1), Some(block + 1)];
         let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);
         let reads_on = adjacent.iter().flatten().any(all);
+
         let (goes_on, now) = match blocks.get(&block) {
             // The block was prefetched, but that did not help: the file has changed since, or another client
             // writes it.

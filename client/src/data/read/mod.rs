@@ -124,6 +124,7 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
         if at >= to {
             return None;
         }
+
         let block = at - at % BLOCK;
         let next = (block + BLOCK).min(to);
         let (low, high) =
@@ -136,6 +137,7 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
             fetch_len: short(high - low),
             envelope: slice.envelope,
         };
+
         at = next;
         Some(part)
     })
@@ -150,18 +152,21 @@ impl Reader {
         let blocks = BlockCache::new(config.read_cache);
         // Readahead data must still be in the cache when it is read.
         let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
+
         let fetcher = Arc::new(Fetcher::new(
             peers,
             Arc::clone(&accesses),
             config.operation_timeout,
             blocks.keeps(BLOCK),
         ));
+
         let decryptor = Decryptor {
             env: env.clone(),
             fetcher: Arc::clone(&fetcher),
             accesses: Arc::clone(&accesses),
             operation_timeout: config.operation_timeout,
         };
+
         Self {
             scattered: AtomicU32::new(0),
             lookups: Lookups::new(),
@@ -244,14 +249,17 @@ impl Reader {
         if let Some(segments) = self.layouts.get(ino, from, to, version) {
             return Ok((segments, to));
         }
+
         let private = Layouts::new(None);
         let mut at = from;
         let mut end = to;
+
         // In a heavily fragmented file, each random read would fetch thousands of slices and evict the cached
         // ones. Allow that only occasionally, in case the hot region has moved.
         let few = !whole
             && self.layouts.is_long(ino, version)
             && !self.scattered.fetch_add(1, Ordering::Relaxed).is_multiple_of(SCATTERED);
+
         let mut most = if few { SLICES_FEW } else { LAYOUT_SLICES_MAX };
         for _ in 0..LAYOUT_ANSWERS_MAX {
             let ticket = self.layouts.asking();
@@ -259,6 +267,7 @@ impl Reader {
             if version != ANY_VERSION && layout.attr.is_some_and(|attr| attr.version != version) {
                 return Err(FsError::new(ErrorCode::ErrorConflict, "another client has changed the file"));
             }
+
             if version == ANY_VERSION {
                 // The layout may be newer than the reader's size: the file may have been truncated since.
                 end = layout.attr.as_ref().map_or(end, |attr| end.min(attr.size.max(from)));
@@ -267,9 +276,11 @@ impl Reader {
             if !few {
                 self.layouts.learn(ino, &layout, at, complete, ticket);
             }
+
             // This read began before any concurrent change, so it can use the response even if the cache
             // rejects it.
             private.learn(ino, &layout, at, complete, private.asking());
+
             if complete >= to {
                 let segments = private.get(ino, from, end, 0);
                 let gaps = || FsError::new(ErrorCode::ErrorIo, "the layout has gaps");
@@ -278,10 +289,12 @@ impl Reader {
             if complete <= at {
                 break;
             }
+
             at = complete;
             // Grow the batch: at a few slices per query, a long read could exceed the query limit.
             most = (most * 8).min(LAYOUT_SLICES_MAX);
         }
+
         Err(FsError::new(ErrorCode::ErrorIo, format!("the master's layout of inode {ino} does not end")))
     }
 
@@ -310,6 +323,7 @@ impl Reader {
             length: FILE_SIZE_MAX - from,
             max_slices,
         });
+
         match self.master.query(&Cred::default(), query).await? {
             Body::Layout(layout) => {
                 let complete = layout::complete_to(&layout, from, FILE_SIZE_MAX, max_slices);
@@ -340,14 +354,17 @@ impl Reader {
         if exceeds_cache {
             self.drop_behind(ino, &plan.ahead);
         }
+
         let pattern = match (plan.sequential, exceeds_cache) {
             (true, _) => Pattern::Sequential,
             (false, false) => Pattern::Random,
             (false, true) => Pattern::Scattered,
         };
+
         let range = offset..end;
         let version = attr.version;
         let mut result = self.read_once(ino, range.clone(), version, pattern, plan.ahead.clone()).await;
+
         // Compaction may have moved the data since the layout was cached, so query the master. It may move
         // again meanwhile.
         for _ in 0..LAYOUTS_MAX {
@@ -359,6 +376,7 @@ impl Reader {
                 _ => return result,
             }
         }
+
         result.map_err(|error| match error.code {
             ErrorCode::ErrorNoChunk => FsError { code: ErrorCode::ErrorIo, ..error },
             _ => error,
@@ -376,6 +394,7 @@ impl Reader {
         let Range { start: offset, end } = range;
         let whole = pattern == Pattern::Sequential;
         let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
+
         // If the cache cannot hold a block, every read would fetch the whole block again.
         let whole = whole && self.blocks.keeps(BLOCK);
         let single = match &segments[..] {
@@ -385,6 +404,7 @@ impl Reader {
             }
             _ => None,
         };
+
         if let Some(part) = single {
             // Zero copy: the result is a slice of the network buffer.
             let cached = self.cached(&part);
@@ -397,6 +417,7 @@ impl Reader {
             self.read_ahead(ino, ahead);
             return self.finish(&part, ticket).await;
         }
+
         self.assemble(ino, &segments, offset..end, whole, ahead).await
     }
 
@@ -426,9 +447,11 @@ impl Reader {
                 segment.slice.map(|slice| (slice, part))
             })
         };
+
         let places =
             used().map(|(slice, part)| ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: part.start });
         self.accesses.prepare(ino, places).await?;
+
         let mut places = Vec::new();
         for (slice, part) in used() {
             let mut at = short_index(part.start - range.start);
@@ -437,6 +460,7 @@ impl Reader {
                 at += part.len;
             }
         }
+
         self.read_ahead(ino, ahead);
         let mut fetched = futures::stream::iter(places)
             .map(|(at, part)| async move {
@@ -446,12 +470,14 @@ impl Reader {
                 Ok::<_, FsError>((at, bytes))
             })
             .buffered(PARTS_AT_ONCE);
+
         while let Some(fetched) = fetched.next().await {
             let (at, bytes) = fetched?;
             // A gap between two parts is a hole.
             data.resize(at, 0);
             data.extend_from_slice(&bytes);
         }
+
         data.resize(len, 0);
         Ok(data.freeze())
     }
@@ -478,10 +504,12 @@ impl Reader {
         if let Some(units) = part.units() {
             return self.send_for_units(units);
         }
+
         let place = part.place;
         let from = part.fetch_from;
         let len = part.fetch_len;
         let covers = (part.from, part.len);
+
         // Neighbouring data is useful only if the cache can hold it.
         let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
         if let Some(Wide { now, next }) = self.small_files.wide(place.chunk, from, len, length) {
@@ -491,6 +519,7 @@ impl Reader {
             }
             return ticket;
         }
+
         let fetcher = Arc::clone(&self.fetcher);
         let blocks = Arc::clone(&self.blocks);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
@@ -566,12 +595,14 @@ impl Reader {
                 }
                 fetched => fetched?,
             };
+
             most = (most * 4).min(CHECKSUM_UNIT);
             self.blocks.put(part.place.chunk, &run);
             let next = end.min(run.start + run.bytes.len() as u64).max(at + 1);
             data.extend_from_slice(&run.part(at, short(next - at)).ok_or_else(other_bytes)?);
             at = next;
         }
+
         Ok(data.freeze())
     }
 
@@ -598,6 +629,7 @@ impl Reader {
         let Some(segments) = self.layouts.get(ino, range.start, range.end, 0) else {
             return;
         };
+
         for segment in segments {
             let Some(slice) = segment.slice else { continue };
             for part in parts(ino, &slice, segment.offset..segment.offset + segment.length, true) {

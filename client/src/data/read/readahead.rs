@@ -47,16 +47,19 @@ impl ReadState {
             *ahead = Window { next: end, window: 0, ahead_to: 0, has_jumped: !is_near };
             return Plan { sequential, ahead: 0..0 };
         }
+
         if end > ahead.next {
             // The window grows only as the program reads on, so reading one header costs one block.
             ahead.window = if ahead.next == 0 { 0 } else { (ahead.window * 2).max(WINDOW_MIN).min(most) };
             ahead.next = end;
         }
+
         let from = ahead.ahead_to.max(end.next_multiple_of(BLOCK));
         let to = end.saturating_add(ahead.window).checked_next_multiple_of(BLOCK).unwrap_or(size).min(size);
         if ahead.window == 0 || most < BLOCK || to <= from {
             return Plan { sequential, ahead: 0..0 };
         }
+
         ahead.ahead_to = to;
         Plan { sequential, ahead: from..to }
     }
@@ -76,6 +79,7 @@ mod tests {
         let mut fetched = MIB;
         let mut offset = 0;
         let mut longest = 0;
+
         while offset < size {
             let plan = state.plan(offset, offset + step, size, 16 * MIB);
             assert!(plan.sequential);
@@ -87,6 +91,7 @@ mod tests {
             longest = longest.max(fetched.saturating_sub(offset));
             offset += step;
         }
+
         assert_eq!(fetched, size);
         assert!(longest > 15 * MIB && longest <= 18 * MIB);
     }

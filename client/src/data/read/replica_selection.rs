@@ -71,6 +71,7 @@ impl Peer {
             p50: Duration::from_millis(1),
             p95: Duration::from_millis(10),
         };
+
         Self {
             address: address.to_owned(),
             links: std::array::from_fn(|_| Mutex::new(None)),
@@ -251,10 +252,12 @@ impl Peers {
         let under_way = self.pace.begin_request(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
         let files = self.short_circuit.is_some() && matches!(peer.files(), Locality::Unknown);
+
         let mut reply = link.send_read(ReadRequest { files, ..request }).await?;
         if let (Some(short_circuit), Some(reported)) = (&self.short_circuit, reply.files.take()) {
             peer.set_files(short_circuit.find(reported));
         }
+
         let took = self.env.clock.boot().saturating_sub(began);
         under_way.came(reply.data.len(), took);
         peer.note(took);

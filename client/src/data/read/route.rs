@@ -27,6 +27,7 @@ impl<'a> StoredFile<'a> {
         if form.has_replicas() {
             return Some(Self { id: chunk, start: 0, holders: &access.replicas });
         }
+
         let length = form.fragment_len(access.length);
         let index = usize::try_from(from / length).ok()?;
         let start = from - from % length;
@@ -52,11 +53,13 @@ pub(super) fn plan(peers: &Peers, access: &ChunkAccess, from: u64) -> (Vec<Arc<P
     if form.has_replicas() {
         return (order, Duration::ZERO);
     }
+
     // All clients prefer the same daemon for a tiered chunk, so that they share its cache.
     let preferred = StoredFile::of(access, from, 1).map_or(&access.replicas[..], |file| file.holders).first();
     order.sort_by_cached_key(|peer| {
         preferred.is_none_or(|preferred| preferred.address != peer.address()) || peers.is_blamed(peer)
     });
+
     if form.tier == 0 {
         // One of any M + 1 holders is up, or the chunk cannot be decoded.
         let spare = order.split_off(order.len().min(form.parity as usize + 1));

@@ -106,6 +106,7 @@ impl Files {
                 read => return read,
             }
         }
+
         let Ok(Ok(index)) = records.footer() else { return Ok(None) };
         let index = Arc::new(index);
         indexes.keep(key, Arc::clone(&index));
@@ -198,6 +199,7 @@ impl ShortCircuit {
             Ok(read)
         });
         let Some(run) = read.await?? else { return Ok(None) };
+
         self.reads.fetch_add(1, Ordering::Relaxed);
         let id = (chunk, files.number);
         if len <= SHORT
@@ -237,6 +239,7 @@ impl ShortCircuit {
             let file = files.open_sealed(&*disk, chunk, OpenMode::Read);
             file.map_or(Ok(()), |file| file.prefetch(0..file.len()?))
         };
+
         tokio::spawn(async move {
             if let Err(error) = env.blocking(bring).await {
                 tracing::warn!(%chunk, %error, "a short-circuit prefetch failed");

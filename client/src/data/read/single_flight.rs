@@ -99,15 +99,18 @@ impl SingleFlight {
         {
             return Ticket::Flight(Flight(entry.landing.clone()));
         }
+
         let (sender, landing) = watch::channel(None);
         inner.next += 1;
         inner.bytes += range.1;
+
         let key = (chunk, range.0);
         let number = inner.next;
         let entry = Entry { end: range.0 + range.1 as u64, number, landing: landing.clone() };
         // A shorter fetch at the same offset keeps its waiters. Later reads join this one.
         inner.entries.insert(key, entry);
         drop(inner);
+
         let airborne = FlightGuard { single_flight: Arc::clone(self), key, number, bytes: range.1 };
         let fetch = fetch();
         let flight = async move {

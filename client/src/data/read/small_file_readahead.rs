@@ -54,11 +54,13 @@ impl SmallFileReadahead {
             seen.put((chunk, region), Fetched::Piece);
             return None;
         }
+
         seen.put((chunk, region), Fetched::Whole);
         let goes_on = before == Some(Fetched::Whole) && after.is_none() && range(region).end < length;
         if goes_on {
             seen.put((chunk, region + 1), Fetched::Whole);
         }
+
         let mut now = range(region);
         now.end = now.end.max(end);
         if known == Some(Fetched::Whole) && end == length {
@@ -110,6 +112,7 @@ mod tests {
             let from = (at >> 34) / 4096 * 4096;
             wide += usize::from(small_files.wide(CHUNK, from, 4096, length).is_some());
         }
+
         assert!(wide < 50, "{wide}");
         for _ in 0..3 {
             assert_eq!(small_files.wide(CHUNK, 0, SHORT + 1, length), None);

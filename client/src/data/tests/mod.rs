@@ -64,6 +64,7 @@ impl FakeMaster {
             // A real master also uses reported daemons as a last resort. They may only have been slow.
             live.clone_from(&books.nodes);
         }
+
         let mut chunks = Vec::new();
         for _ in 0..request.count {
             let chunk = books.chunks.len() as u64 + 1;
@@ -79,6 +80,7 @@ impl FakeMaster {
             books.chunks.insert(chunk, access.clone());
             chunks.push(self.access(&access, Rights::APPEND));
         }
+
         Ok(Body::Chunks(v1::Chunks { chunks }))
     }
 
@@ -89,10 +91,12 @@ impl FakeMaster {
         let mut slices: Vec<v1::Slice> =
             segments.unwrap_or_default().iter().filter_map(|segment| segment.slice).collect();
         let more = slices.len() > ask.max_slices as usize;
+
         slices.truncate(ask.max_slices as usize);
         let end = slices.last().map_or(0, |slice| slice.file_offset + slice.length);
         let complete_to = if more { end } else { ask.offset + ask.length };
         let used: BTreeSet<u64> = slices.iter().map(|slice| slice.chunk).collect();
+
         // Include only a few chunk locations, so that the client must query the others.
         let chunks =
             used.iter().take(2).map(|chunk| self.access(&books.chunks[chunk], Rights::READ)).collect();
@@ -114,15 +118,18 @@ impl Master for FakeMaster {
         if commit.slices.iter().any(|slice| books.fenced.contains(&slice.chunk)) {
             return Err(ErrorCode::ErrorStaleEpoch.into());
         }
+
         let ino = InodeNo(commit.ino);
         if !books.sizes.contains_key(&commit.ino) {
             let asked = self.layouts.asking();
             self.layouts.learn(ino, &v1::Layout::default(), 0, u64::MAX, asked);
         }
         self.layouts.committed(ino, &commit.slices, None);
+
         let end = commit.slices.iter().map(|slice| slice.file_offset + slice.length).max().unwrap_or(0);
         let size = books.sizes.entry(commit.ino).or_default();
         *size = (*size).max(end);
+
         let attr = v1::Attr { ino: commit.ino, size: *size, ..v1::Attr::default() };
         books.commits.push(commit);
         Ok(Body::Entry(v1::Entry { attr: Some(attr), ..v1::Entry::default() }))
@@ -201,6 +208,7 @@ impl Cluster {
             });
             running.push(Some(daemon));
         }
+
         let books = Books {
             replicas,
             chunk_size,
@@ -213,6 +221,7 @@ impl Cluster {
             commits: Vec::new(),
             layout_queries: 0,
         };
+
         let master = Arc::new(FakeMaster {
             key: ClusterKey::new(KEY).unwrap(),
             books: Mutex::new(books),

@@ -12,17 +12,20 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
     write(&data, 7, 0, &bytes, 100_000).await;
     assert_eq!(data.dirty(InodeNo(7)).unwrap().end, bytes.len() as u64);
     assert!(read(&data, 7, bytes.len(), 70_000).await == bytes, "before the flush");
+
     let attr = data.flush(InodeNo(7)).await.unwrap().unwrap();
     assert_eq!(attr.size, bytes.len() as u64);
     assert_eq!(data.dirty(InodeNo(7)), None);
     assert!(data.flush(InodeNo(7)).await.unwrap().is_none());
     assert!(read(&data, 7, bytes.len(), 1 << 20).await == bytes, "after the flush");
+
     let other = cluster.client();
     assert!(read(&other, 7, bytes.len(), 128 << 10).await == bytes, "another client");
     let state = ReadState::default();
     let at = 5_000_001;
     let part = other.read(InodeNo(7), &state, &sized(bytes.len() as u64), at, 4096).await.unwrap();
     assert!(part == bytes[at as usize..at as usize + 4096]);
+
     assert!(
         other
             .read(InodeNo(7), &state, &sized(bytes.len() as u64), bytes.len() as u64, 10)
@@ -30,10 +33,12 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
             .unwrap()
             .is_empty()
     );
+
     // Adjacent records become one slice, and full chunks are handed back for sealing.
     assert!(
         cluster.books(|books| books.commits.iter().map(|commit| commit.slices.len()).sum::<usize>()) <= 8
     );
+
     let given_back = async {
         while cluster.books(|books| books.ended.len()) < 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -45,12 +50,14 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
     const MIB: usize = 1 << 20;
+
     // Each chunk holds a megabyte, and there is no second replica to hedge to.
     let cluster = Cluster::start(1, 1, MIB as u64).await;
     let writer = cluster.client();
     let bytes = pattern(2, 6 * MIB);
     write(&writer, 7, 0, &bytes, MIB).await;
     writer.flush(InodeNo(7)).await.unwrap();
+
     let reader = cluster.client_with(DataConfig { local_reads: false, ..DataConfig::default() });
     let state = ReadState::default();
     let attr = sized(bytes.len() as u64);
@@ -58,6 +65,7 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
         let part = reader.read(InodeNo(7), &state, &attr, at as u64, MIB).await.unwrap();
         assert!(part == bytes[at..at + MIB]);
     }
+
     let two_more = async {
         while reader.reads_asked() < 5 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -69,11 +77,13 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_block_cache_only_the_requested_range_is_fetched() {
     const STEP: usize = 4096;
+
     let cluster = Cluster::start(1, 1, 4 << 20).await;
     let writer = cluster.client();
     let bytes = pattern(3, 4 << 20);
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();
+
     let config = DataConfig { read_cache: 4 << 20, local_reads: false, ..DataConfig::default() };
     let reader = cluster.client_with(config);
     let state = ReadState::default();
@@ -82,6 +92,7 @@ async fn without_a_block_cache_only_the_requested_range_is_fetched() {
         let part = reader.read(InodeNo(7), &state, &attr, at as u64, STEP).await.unwrap();
         assert!(part == bytes[at..at + STEP]);
     }
+
     // Each fetch returns a whole checksum unit, which serves the next reads.
     let asked = reader.reads_asked();
     assert!(asked <= 8, "{asked} questions");
@@ -100,13 +111,16 @@ async fn overwrites_and_holes_read_right_at_every_stage() {
             pattern(round, 1 + usize::from(u16::from_le_bytes(random[4..6].try_into().unwrap())) % 40_000);
         write(&data, 9, offset, &bytes, 7000).await;
         model[offset as usize..offset as usize + bytes.len()].copy_from_slice(&bytes);
+
         if round % 3 == 0 {
             data.flush(InodeNo(9)).await.unwrap();
         }
+
         let state = ReadState::default();
         let whole = data.read(InodeNo(9), &state, &sized(size), 0, model.len()).await.unwrap();
         assert!(whole == model, "round {round}");
     }
+
     data.flush_all().await.unwrap();
     assert!(read(&cluster.client(), 9, model.len(), 33_333).await == model);
 }
@@ -114,10 +128,12 @@ async fn overwrites_and_holes_read_right_at_every_stage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_scattered_slices_take_few_layout_queries() {
     const PIECES: u64 = 4096;
+
     let cluster = Cluster::start(1, 1, 1 << 20).await;
     let data = cluster.client();
     write(&data, 9, 0, b"12345678", 8).await;
     data.flush(InodeNo(9)).await.unwrap();
+
     // Repeat the same eight bytes with holes between them, far from offset 0.
     let first = cluster.books(|books| books.commits[0].slices[0]);
     let begin = 16 << 20;
@@ -125,6 +141,7 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
     let slices = (0..3 * PIECES).map(piece).collect();
     let commit = v1::Commit { ino: 9, slices, ..v1::Commit::default() };
     cluster.master.commit(&Cred::default(), commit, &[]).await.unwrap();
+
     let reader = cluster.client();
     let attr = sized(begin + 3 * PIECES * 16);
     let before = cluster.books(|books| books.layout_queries);
@@ -133,6 +150,7 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
         let bytes = reader.read(InodeNo(9), &ReadState::default(), &attr, at, 16 << 10).await.unwrap();
         assert!(bytes[..] == b"12345678\0\0\0\0\0\0\0\0".repeat(1 << 10));
     }
+
     // The first two reads take one query each, which includes the following slices. The third starts with a
     // small query.
     let asked = cluster.books(|books| books.layout_queries) - before;
@@ -146,6 +164,7 @@ async fn random_reads_are_cached_only_if_the_file_fits_in_the_cache() {
     let writer = cluster.client();
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();
+
     for (read_cache, fetches) in [(16 << 20, 2), (9 << 20, 4)] {
         let reader =
             cluster.client_with(DataConfig { read_cache, local_reads: false, ..DataConfig::default() });

@@ -51,12 +51,14 @@ impl AsyncRead for SlowStream {
             if read.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
+
             this.piece = Bytes::copy_from_slice(read.filled());
             let mut free_at = this.free_at.lock().unwrap();
             let takes = Duration::from_secs(1) * this.piece.len() as u32 / SlowLink::RATE;
             *free_at = Instant::now().max(*free_at) + takes;
             this.due.as_mut().reset(*free_at);
         }
+
         ready!(this.due.as_mut().poll(cx));
         let len = this.piece.len().min(buf.remaining());
         buf.put_slice(&this.piece.split_to(len));

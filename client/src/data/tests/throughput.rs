@@ -7,6 +7,7 @@ use super::*;
 #[ignore = "measures"]
 async fn throughput() {
     const MIB: usize = 1 << 20;
+
     let clock = Env::real().clock;
     let cluster = Cluster::start(3, 3, 64 << 20).await;
     let data = cluster.client();
@@ -14,12 +15,14 @@ async fn throughput() {
     let total = 1024;
     let rate = |since: Duration| total as f64 / (clock.boot() - since).as_secs_f64();
     let began = clock.boot();
+
     for at in 0..total {
         write(&data, 1, (at * MIB) as u64, &piece, MIB).await;
     }
     println!("written to memory: {:.0} MiB/s", rate(began));
     data.flush(InodeNo(1)).await.unwrap();
     println!("written and synced, 3 replicas: {:.0} MiB/s", rate(began));
+
     let other = cluster.client();
     let state = ReadState::default();
     let began = clock.boot();
@@ -31,6 +34,7 @@ async fn throughput() {
             .unwrap()
             .len();
     }
+
     println!("read: {:.0} MiB/s", rate(began));
     let began = clock.boot();
     for ino in 2..1002_u64 {

@@ -12,6 +12,7 @@ async fn small_files_share_a_chunk_and_cost_one_commit_each() {
         let data = Arc::clone(&data);
         flushes.push(tokio::spawn(async move { data.flush(InodeNo(ino)).await }));
     }
+
     for flush in flushes {
         flush.await.unwrap().unwrap().unwrap();
     }
@@ -22,6 +23,7 @@ async fn small_files_share_a_chunk_and_cost_one_commit_each() {
         assert_eq!(used.len(), 1);
         assert!(books.commits.iter().all(|commit| commit.mtime.is_some()));
     });
+
     let other = cluster.client();
     for ino in 1..=200 {
         assert!(read(&other, ino, 3000, 4096).await == pattern(ino, 3000));
@@ -57,6 +59,7 @@ async fn writers_wait_for_memory_and_everything_gets_through() {
             data.flush(InodeNo(ino)).await.unwrap();
         }));
     }
+
     for writer in writers {
         writer.await.unwrap();
     }

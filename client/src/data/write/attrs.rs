@@ -107,6 +107,7 @@ mod tests {
         let change = SetAttr { ino: 7, mode: Some(0o644), mtime: Some(at(1)), ..SetAttr::default() };
         let set = AttrSet::of(&change, at(2)).unwrap();
         assert_eq!((set.mode, set.mtime, set.uid), (Some(0o644), Some(at(1)), None));
+
         for other in [
             SetAttr { size: Some(0), ..change },
             SetAttr { kill_priv: true, ..change },
@@ -115,6 +116,7 @@ mod tests {
         ] {
             assert_eq!(AttrSet::of(&other, at(2)), None);
         }
+
         let touch = SetAttr { mtime: None, mtime_now: true, ..change };
         assert_eq!(AttrSet::of(&touch, at(2)), Some(AttrSet { mtime: Some(at(2)), ..set }));
         let owner = Cred { uid: 5, gid: 5, ..Cred::default() };

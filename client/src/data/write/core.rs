@@ -151,6 +151,7 @@ impl<P: PoolKey> Core<P> {
                 other => actions.push(other),
             }
         }
+
         actions
     }
 
@@ -275,6 +276,7 @@ impl<P: PoolKey> Core<P> {
             self.relieve(true, now);
             return None;
         }
+
         self.buffer(ino, offset, data, mtime, now);
         Some(Ok(()))
     }
@@ -287,14 +289,17 @@ impl<P: PoolKey> Core<P> {
         }
         inode.mtime = mtime;
         inode.forget_set_mtime();
+
         let before = inode.extents.unsent();
         inode.extents.write(offset, data, now);
         // Cannot underflow: the whole written range is unsent now.
         let added = inode.extents.unsent() - before;
         inode.cut_full();
+
         let cut = !inode.queued.is_empty();
         self.used += added;
         self.since_relief += added;
+
         if self.used > self.settings.memory / 4 && self.since_relief >= self.settings.memory / 8 {
             self.relieve(false, now);
         } else if cut {
@@ -372,15 +377,18 @@ impl<P: PoolKey> Core<P> {
         if inode.attrs_unsettled().any(|attrs| attrs.cred != *cred) {
             return false;
         }
+
         // A waiter for the earlier change would also have to wait for this one and the data in between, and
         // could starve.
         let run = inode.attrs.as_ref().map(|attrs| attrs.run);
         if run.is_some_and(|run| inode.waiters.iter().any(|(target, _)| *target >= run)) {
             return false;
         }
+
         // Data written so far is ordered before the change.
         inode.cut_all();
         inode.last_run.0 += 1;
+
         let attrs = PendingAttrs { run: inode.last_run, cred: cred.clone(), set, ctime };
         match inode.attrs.take() {
             Some(before) => inode.set(before, Some(attrs)),
@@ -419,6 +427,7 @@ impl<P: PoolKey> Core<P> {
         if self.inodes.get(&ino).is_none_or(is_done) {
             return Ok(None);
         }
+
         let waiter = waiter(self.id());
         self.flush_batch(now);
         if let Some(inode) = self.inodes.get_mut(&ino) {
@@ -556,10 +565,12 @@ impl<P: PoolKey> Core<P> {
         if let Some(pool) = self.pools.get_mut(&inode.policy) {
             pool.queued -= inode.counted_bytes;
         }
+
         let undecided = inode.is_undecided();
         let mut committing = inode.committing.take();
         let records = committing.as_mut().map_or_else(Vec::new, Committing::drop_bytes);
         self.drop_records(inode.sent.drain(..).chain(records).collect());
+
         if undecided {
             let prepared = inode.prepared.take();
             let rest = inode.without_bytes(committing, prepared);
@@ -610,6 +621,7 @@ impl<P: PoolKey> Core<P> {
         if inode.committing.is_some() || !inode.may_confirm() {
             return;
         }
+
         let mut count = 0;
         if inode.sent.front().is_some_and(|record| record.run <= inode.target) {
             let chunks = &self.chunks;
@@ -618,12 +630,14 @@ impl<P: PoolKey> Core<P> {
             };
             count = inode.sent.iter().take(COMMIT_RECORDS).take_while(|record| synced(record)).count();
         }
+
         let ahead = if hasty && count == 0 { inode.preparable(&self.chunks) } else { 0 };
         let records: Vec<Record> = inode.sent.drain(..count.max(ahead)).collect();
         let attrs = if inode.attrs_are_next() { inode.attrs.take() } else { None };
         if records.is_empty() && attrs.is_none() && !inode.must_confirm(now) {
             return;
         }
+
         self.next_id += 1;
         let id = CommitId(self.next_id);
         // A commit that only confirms changes nothing else.
@@ -635,12 +649,14 @@ impl<P: PoolKey> Core<P> {
         let slices = commit::slices_in(&records, is_encrypted);
         let confirmed = inode.prepared.as_ref().filter(|before| before.ahead.fate == Fate::Stored);
         let mut made = confirmed.map_or_else(Vec::new, |before| before.ahead.slices.clone());
+
         let ahead = if ahead > 0 {
             Some(PreparedSlices { slices: slices.clone(), fate: Fate::Awaited })
         } else {
             made.extend(&slices);
             None
         };
+
         let commit = v1::Commit {
             ino: ino.get(),
             slices,
@@ -652,6 +668,7 @@ impl<P: PoolKey> Core<P> {
             prepare: ahead.is_some(),
             confirms: inode.prepared.as_ref().map(|before| before.ahead.outcome()),
         };
+
         let cred = attrs.as_ref().map_or_else(Cred::default, |attrs| attrs.cred.clone());
         let last_for = inode.last_for();
         inode.committing = Some(Committing { id, kill_priv: writer, records, attrs, ahead });
@@ -670,6 +687,7 @@ impl<P: PoolKey> Core<P> {
         self.health.commit_ended(result.is_ok(), now);
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let Some(commit) = inode.committing.take_if(|commit| commit.id == id) else { return };
+
         match result {
             Ok(attr) => {
                 inode.attr = attr;
@@ -681,6 +699,7 @@ impl<P: PoolKey> Core<P> {
                     Some(ahead) => self.prepared(ino, commit.records, ahead, session, now),
                     None => self.take_out(ino, commit.records),
                 }
+
                 self.wake_satisfied(ino);
                 self.try_commit(ino, now);
                 self.forget_if_done(ino);
@@ -692,6 +711,7 @@ impl<P: PoolKey> Core<P> {
                 // named.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
                 let request_seal = error.code == ErrorCode::ErrorStaleEpoch;
+
                 // If the lease was lost, the next commit starts with a recovery (`vfs/recovery/`).
                 self.take_back(ino, commit);
                 for chunk in chunks {
@@ -725,6 +745,7 @@ impl<P: PoolKey> Core<P> {
                     }
                     self.batch.insert(ino);
                 }
+
                 self.wake_satisfied(ino);
                 self.forget_if_done(ino);
             }
@@ -748,6 +769,7 @@ impl<P: PoolKey> Core<P> {
                 self.fail_inode(ino, &error, now);
             }
         }
+
         self.dispatch(now);
     }
 
@@ -768,6 +790,7 @@ impl<P: PoolKey> Core<P> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let written_since = inode.kill_priv.is_some();
         inode.kill_priv = inode.kill_priv.take().or(commit.kill_priv);
+
         if let Some(mut attrs) = commit.attrs {
             if written_since {
                 attrs.set.kill_priv();
@@ -775,6 +798,7 @@ impl<P: PoolKey> Core<P> {
             let later = inode.attrs.take();
             inode.set(attrs, later);
         }
+
         // Put the records back at the front, so that they are requeued first.
         for record in commit.records.into_iter().rev() {
             if self.chunks.contains_key(&record.chunk) {
@@ -806,11 +830,13 @@ impl<P: PoolKey> Core<P> {
         {
             pool.failures = 0;
         }
+
         let cache_base = match self.chunks.get(&record.chunk) {
             Some(chunk) => Some(if chunk.is_encrypted() { PLAINTEXT_BASE } else { 0 }),
             // The chunk was abandoned, so its kind is no longer known.
             None => (!self.encrypts).then_some(0),
         };
+
         self.release(&record);
         if let Some(base) = cache_base.filter(|_| record.bytes.len() <= KEEP_MAX) {
             self.actions.push(Action::Keep {
@@ -870,9 +896,11 @@ impl<P: PoolKey> Core<P> {
             if inode.is_clean() {
                 continue;
             }
+
             if inode.must_confirm(now) {
                 lonely.push(*ino);
             }
+
             // Dropping the data of a commit in flight could reorder commits.
             let bytes = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
             if bytes
@@ -882,6 +910,7 @@ impl<P: PoolKey> Core<P> {
                 without_space.push((*ino, error));
                 continue;
             }
+
             let old = |since: Option<Duration>| {
                 since.is_some_and(|since| now.saturating_sub(since) >= self.settings.write_behind / 2)
             };
@@ -890,6 +919,7 @@ impl<P: PoolKey> Core<P> {
                 due.push((*ino, unsent));
             }
         }
+
         for (ino, error) in without_space {
             tracing::error!(%ino, %error, "the chunk daemons are full and data was lost");
             self.fail_inode(ino, &error, now);
@@ -897,6 +927,7 @@ impl<P: PoolKey> Core<P> {
         for (ino, unsent) in due {
             self.push(ino, unsent, now);
         }
+
         self.confirm_soon(lonely, now);
         self.flush_batch(now);
         self.dispatch(now);
@@ -921,6 +952,7 @@ impl<P: PoolKey> Core<P> {
             used += queued;
             assert_eq!(inode.in_line, self.line.contains(ino));
             assert!(inode.in_line || inode.queued.is_empty(), "{ino} waits outside the line");
+
             let mut last = RunNo(0);
             for record in inode.in_commits().chain(&inode.sent) {
                 assert!(record.run >= last, "records of {ino} stand in order");
@@ -928,6 +960,7 @@ impl<P: PoolKey> Core<P> {
                 used += record.len();
                 records.insert((record.chunk, record.chunk_end()), *ino);
             }
+
             for run in &inode.queued {
                 assert!(run.no >= last, "runs of {ino} stand in order");
                 last = run.no;
@@ -936,6 +969,7 @@ impl<P: PoolKey> Core<P> {
                 assert!(self.chunks.contains_key(&record.chunk), "a sent record's chunk is known");
             }
         }
+
         assert_eq!(used, self.used);
         assert_eq!(self.unacked, self.chunks.values().map(|chunk| chunk.unacked.len()).sum::<usize>());
         for chunk in self.chunks.values() {
@@ -946,6 +980,7 @@ impl<P: PoolKey> Core<P> {
                 assert_eq!(records.get(&(chunk.id(), *end)), Some(ino));
             }
         }
+
         for (policy, pool) in &self.pools {
             let queued: u64 = self
                 .inodes

@@ -51,6 +51,7 @@ impl<P: PoolKey> Core<P> {
             }
             blocked = if sent { 0 } else { blocked + usize::from(inode.in_line) };
         }
+
         // Dropped inodes leave stale entries in the send queue.
         if self.line.len() > 2 * self.inodes.len() {
             let inodes = &self.inodes;
@@ -70,15 +71,18 @@ impl<P: PoolKey> Core<P> {
         let len = front.bytes.len();
         let last = inode.chunk;
         let tight = self.pools.get(&policy).and_then(|pool| pool.tight);
+
         // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this
         // data.
         let most = tight.filter(|_| !inode.is_followed());
         let Some(id) = self.pick(policy, last, len, most, now) else { return false };
+
         let request_id = self.id();
         let (Some(inode), Some(chunk)) = (self.inodes.get_mut(&ino), self.chunks.get_mut(&id)) else {
             return false;
         };
         let Some(run) = inode.take_queued(chunk.record_limit()) else { return false };
+
         let record = Record {
             run: run.no,
             offset: run.offset,
@@ -89,12 +93,14 @@ impl<P: PoolKey> Core<P> {
             epoch: chunk.epoch(),
             chunk_offset: chunk.end,
         };
+
         chunk.begin(request_id, now);
         chunk.end = record.record_end;
         chunk.unacked.push_back(chunk.end);
         chunk.records.insert(record.chunk_end(), ino);
         self.unacked += 1;
         self.actions.push(append(chunk, request_id, Some((ino, &record)), false));
+
         let full = chunk.room() == 0;
         if tight.is_some() {
             // Under backpressure, later records may have to wait until this one is committed.
@@ -102,9 +108,11 @@ impl<P: PoolKey> Core<P> {
             chunk.want_sync = chunk.end;
             self.sync_wanted.insert(id);
         }
+
         let wanted = record.run <= inode.target;
         inode.chunk = Some(id);
         inode.sent.push_back(record);
+
         let whole = wanted && inode.target_is_sent();
         self.line_up(ino);
         if full {
@@ -129,6 +137,7 @@ impl<P: PoolKey> Core<P> {
         if self.pools.entry(policy).or_default().hold_until > now {
             return None;
         }
+
         let unfit: Vec<ChunkId> = self.pools[&policy]
             .open
             .iter()
@@ -142,6 +151,7 @@ impl<P: PoolKey> Core<P> {
                 })
             })
             .collect();
+
         for id in unfit {
             self.retire(id);
         }
@@ -152,6 +162,7 @@ impl<P: PoolKey> Core<P> {
                 burst.wanted(chunk.end + len as u64);
             }
         }
+
         let takes = |chunk: &OpenChunk<P>| {
             chunk.has_window(len) && most.is_none_or(|most| chunk.may_follow(len, most))
         };
@@ -166,6 +177,7 @@ impl<P: PoolKey> Core<P> {
                 _ => None,
             };
         }
+
         let free = open.iter().filter(|chunk| takes(chunk));
         let usable = free.min_by_key(|chunk| chunk.in_flight()).map(|chunk| chunk.id());
         let congested = open.iter().all(|chunk| chunk.in_flight() > CONGESTED_BYTES);
@@ -188,6 +200,7 @@ impl<P: PoolKey> Core<P> {
         if idle.is_some() || pool.open.len() >= STRIPES {
             return idle.map(OpenChunk::id);
         }
+
         let nth = pool.spares.iter().position(|spare| busy.is_apart(&spare.access))?;
         let spare = pool.spares.remove(nth)?;
         pool.spares.push_front(spare);
@@ -199,6 +212,7 @@ impl<P: PoolKey> Core<P> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
         }
+
         loop {
             let pool = self.pools.get_mut(&policy)?;
             let spare = pool.spares.pop_front()?;
@@ -207,6 +221,7 @@ impl<P: PoolKey> Core<P> {
                 self.seal(id, false, &[]);
                 continue;
             }
+
             pool.open.push(id);
             self.encrypts |= spare.access.key.is_some();
             self.chunks.insert(id, OpenChunk::new(spare, policy, now));
@@ -284,6 +299,7 @@ impl<P: PoolKey> Core<P> {
         if defect::has(Defect::CommittedUnsynced) {
             return self.sync_wanted.clear();
         }
+
         // For each chunk, the index of its last unsent append and the total bytes of its unsent appends.
         let mut appends: HashMap<u64, (usize, u64)> = HashMap::new();
         for (at, action) in self.actions.iter().enumerate() {
@@ -292,18 +308,21 @@ impl<P: PoolKey> Core<P> {
                 (*last, *bytes) = (at, *bytes + stored_length(request, encryption.as_ref()) as u64);
             }
         }
+
         for id in std::mem::take(&mut self.sync_wanted) {
             let request_id = self.id();
             let Some(chunk) = self.chunks.get_mut(&id) else { continue };
             if chunk.want_sync <= chunk.sync_sent {
                 continue;
             }
+
             chunk.begin(request_id, now);
             let (last, bytes) = appends.get(&id.get()).copied().unzip();
             if now >= self.fan_out_from {
                 chunk.burst_if_small(bytes.unwrap_or(0));
             }
             chunk.sync_sent = chunk.end;
+
             match last.and_then(|at| self.actions.get_mut(at)) {
                 Some(Action::Append { request, .. }) => request.sync = true,
                 _ => self.actions.push(append(chunk, request_id, None, true)),
@@ -351,6 +370,7 @@ impl<P: PoolKey> Core<P> {
                 self.health.failed(now);
             }
         }
+
         self.dispatch(now);
     }
 
@@ -371,6 +391,7 @@ impl<P: PoolKey> Core<P> {
                     named.or(replicas.first()).map(|replica| NodeId(replica.node)).into_iter().collect()
                 }
             };
+
             let policy = chunk.policy;
             self.give_up(id, &suspects, &error, true, now);
             if error.code == ErrorCode::ErrorNoSpace {
@@ -379,10 +400,12 @@ impl<P: PoolKey> Core<P> {
             self.dispatch(now);
             return;
         }
+
         match self.last_ack_at.get_mut(from) {
             Some(last_ack) => *last_ack = now,
             None => drop(self.last_ack_at.insert(from.to_owned(), now)),
         }
+
         let Some(held) = chunk.answered(from, &reply) else { return };
         let before = chunk.synced;
         // Ignore any length beyond what was sent.
@@ -392,12 +415,14 @@ impl<P: PoolKey> Core<P> {
         if acked > chunk.acked || synced > before {
             chunk.progress_at = now;
         }
+
         (chunk.acked, chunk.synced) = (acked, synced);
         let policy = chunk.policy;
         while chunk.unacked.front().is_some_and(|end| *end <= acked) {
             chunk.unacked.pop_front();
             self.unacked -= 1;
         }
+
         let owners: BTreeSet<InodeNo> =
             chunk.records.range(before + 1..synced + 1).map(|(_, ino)| *ino).collect();
         self.record_free_space(policy, held.free_bytes, now);
@@ -410,6 +435,7 @@ impl<P: PoolKey> Core<P> {
             }
             self.try_commit(ino, now);
         }
+
         self.seal_if_settled(id);
         self.dispatch(now);
     }
@@ -440,6 +466,7 @@ impl<P: PoolKey> Core<P> {
         for id in chunks {
             self.give_up(id, &[], &error, false, now);
         }
+
         self.leave_to_sealing(session);
         for pool in self.pools.values_mut() {
             (pool.failures, pool.refusals, pool.hold_until) = (0, 0, Duration::ZERO);
@@ -464,6 +491,7 @@ impl<P: PoolKey> Core<P> {
             // Other daemons may be able to reach a replica that this client cannot.
             self.fan_out_from = now + FAN_OUT_BACKOFF;
         }
+
         self.unacked -= chunk.unacked.len();
         self.sync_wanted.remove(&id);
         // Appends not sent yet would only be refused.
@@ -472,6 +500,7 @@ impl<P: PoolKey> Core<P> {
         if request_seal {
             self.seal(id, true, suspects);
         }
+
         let suspect = |access: &ChunkAccess| {
             access.replicas.iter().any(|replica| suspects.contains(&NodeId(replica.node)))
         };
@@ -479,6 +508,7 @@ impl<P: PoolKey> Core<P> {
             pool.failures += 1;
             pool.back_off(now, error.clone());
         }
+
         // Chunks that use the same daemon would only fail later.
         let mut unused = Vec::new();
         let mut affected = Vec::new();
@@ -491,17 +521,20 @@ impl<P: PoolKey> Core<P> {
             let (bad, good) = pool.spares.drain(..).partition(|spare| all_fenced || suspect(&spare.access));
             pool.spares = good;
             unused.push(bad);
+
             let chunks = &self.chunks;
             affected.extend(
                 pool.open.iter().filter(|id| chunks.get(id).is_some_and(|chunk| suspect(&chunk.access))),
             );
         }
+
         for spare in unused.into_iter().flatten() {
             self.seal(ChunkId(spare.access.chunk), false, &[]);
         }
         for id in affected {
             self.retire(id);
         }
+
         let owners: BTreeSet<InodeNo> = chunk.records.into_values().collect();
         for ino in owners {
             self.requeue(ino, id, now);
@@ -523,6 +556,7 @@ impl<P: PoolKey> Core<P> {
                 late.push((*id, owing.into_iter().map(|replica| NodeId(replica.node)).collect::<Vec<_>>()));
             }
         }
+
         late.sort_unstable();
         let error = FsError::new(ErrorCode::ErrorTimedOut, "an append makes no progress");
         for (id, suspects) in late {
@@ -557,12 +591,14 @@ fn append<P: PoolKey>(
         capacity: chunk.access.capacity,
         ..v1::AppendRequest::default()
     };
+
     if let Some((ino, record)) = record {
         request.offset = record.chunk_offset;
         request.ino = ino.get();
         request.file_offset = record.offset;
         request.payload = record.bytes.clone();
     }
+
     let address = chunk.access.replicas.first().map(|replica| replica.address.clone()).unwrap_or_default();
     let encryption =
         chunk.access.key.clone().map(|key| Encryption { key, pieces: vec![request.payload.len()] });

@@ -158,6 +158,7 @@ impl Writer {
             tasks: Mutex::new(Vec::new()),
             this: this.clone(),
         });
+
         let this = writer.this.clone();
         let work = Arc::clone(&writer.work);
         let looks = move || {
@@ -165,6 +166,7 @@ impl Writer {
             work.notify_one();
             ticks(this.clone(), Arc::clone(&work))
         };
+
         let ticks = Task::spawn(&writer.handle, lasting(looks));
         let sessions =
             Task::spawn(&writer.handle, sessions(writer.this.clone(), writer.master.session_changed()));
@@ -214,10 +216,12 @@ impl Writer {
             if actions.is_empty() {
                 break;
             }
+
             // Send commits first. A prepared commit takes longer than its data: the masters log it and then
             // apply it.
             let commits = actions.extract_if(.., |action| matches!(action, Action::Commit { .. }));
             self.commit_together(state, commits);
+
             for action in actions {
                 match action {
                     Action::Append { address, mut request, encryption } => {
@@ -239,11 +243,13 @@ impl Writer {
                                     .or_insert_with(|| self.write_back_error(ino, error))
                                     .clone()
                             };
+
                             let result = match result.map_err(failure) {
                                 // An error that no caller takes is pending again before the lock is released.
                                 Err(_) if flush.purpose != Purpose::Report => Ok(None),
                                 result => result,
                             };
+
                             // The waiter may have given up.
                             drop(flush.done.send(result));
                         }
@@ -252,6 +258,7 @@ impl Writer {
                 }
             }
         }
+
         if !state.followed.is_empty() {
             self.spawn(|this| async move { this.report_followed() });
         }
@@ -365,6 +372,7 @@ impl Writer {
         if let Ok(attr) = &result {
             self.hooks.committed(ino, &made, attr.as_ref());
         }
+
         // If a new session has begun since, the confirmation finds nothing there, which is harmless.
         let session = self.master.session();
         match &result {
@@ -410,6 +418,7 @@ impl Writer {
                 placements: Vec::new(),
                 min_replicas: policy.min_replicas,
             };
+
             let answer = this.master.mutate(&Cred::default(), mutation::Op::AllocChunks(request)).await;
             let result = answer.and_then(|body| match body {
                 Body::Chunks(chunks) => Ok(chunks.chunks),
@@ -482,11 +491,13 @@ impl Writer {
                 #[cfg(test)]
                 Under::Nothing => Some(self.try_write(ino, offset, data)),
             };
+
             match attempt {
                 None => return Ok(false),
                 Some(Some(result)) => return result.map(|()| true),
                 Some(None) => {}
             }
+
             match (self.comes_free(freed, began).await, under) {
                 (Ok(true), _) => {}
                 (Ok(false), _) => tracing::debug!(%ino, "a write waits for memory"),
@@ -578,6 +589,7 @@ impl Writer {
                 }
                 Ok(None) | Err(_) => None,
             };
+
             self.act(&mut state);
             self.work.notify_one();
             waiter.map_err(|error| self.earlier_error(ino, error, reported))?;
@@ -690,12 +702,14 @@ impl Writer {
 
     async fn of_all<F: Future<Output = FsResult<()>>>(&self, flush: impl Fn(InodeNo) -> F) -> FsResult<()> {
         use futures::StreamExt;
+
         let dirty = self.enter().0.core.dirty_inodes();
         let flush = &flush;
         let mut flushes = futures::stream::iter(dirty)
             .map(|ino| async move { (ino, flush(ino).await) })
             .buffer_unordered(FLUSHES_AT_ONCE);
         let mut first = Ok(());
+
         while let Some((ino, flushed)) = flushes.next().await {
             if let Err(error) = flushed {
                 if WriteBackError::is_timeout(&error) {
@@ -707,6 +721,7 @@ impl Writer {
                 first = first.and(Err(error));
             }
         }
+
         first
     }
 

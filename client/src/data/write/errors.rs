@@ -94,10 +94,12 @@ mod tests {
         failure().tell(|_| false);
         assert_eq!(back.take(), [(ino, error.clone()), (ino, error.clone())]);
         assert_eq!(failure().heard(), error);
+
         let first = failure();
         let second = first.clone();
         first.tell(|_| false);
         assert!(back.take().is_empty(), "another one may hear it");
+
         second.tell(|_| true);
         assert!(back.take().is_empty());
     }

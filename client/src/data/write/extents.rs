@@ -127,6 +127,7 @@ impl Extents {
             }
             grow = (buffer.len() < RECORD_MAX).then_some((start, data.len().min(RECORD_MAX - buffer.len())));
         }
+
         let taken = grow.map_or(data.len().min(RECORD_MAX), |(_, capacity)| capacity);
         self.clear(offset, offset + taken as u64);
         let start = grow.map_or(offset, |(start, _)| start);
@@ -144,6 +145,7 @@ impl Extents {
                 self.full.push(start);
             }
         }
+
         self.unsent += taken as u64;
         taken
     }
@@ -179,6 +181,7 @@ impl Extents {
         if self.full.is_empty() {
             return Vec::new();
         }
+
         let mut runs = Vec::new();
         for start in std::mem::take(&mut self.full) {
             let Some(Piece::Unsent { buffer, since }) = self.pieces.get_mut(&start) else { continue };
@@ -188,6 +191,7 @@ impl Extents {
                 runs.push(self.make_run(start, buffer, since, next));
             }
         }
+
         self.oldest = if self.unsent == 0 {
             None
         } else {
@@ -207,6 +211,7 @@ impl Extents {
         if self.unsent == 0 {
             return Vec::new();
         }
+
         let unsent = self.pieces.iter().filter(|(_, piece)| matches!(piece, Piece::Unsent { .. }));
         let starts: Vec<u64> = unsent.map(|(start, _)| *start).collect();
         let mut runs = Vec::new();
@@ -227,6 +232,7 @@ impl Extents {
                 }
             }
         }
+
         if let Some((first, whole, oldest)) = open {
             runs.push(self.make_run(first, whole, oldest, next));
         }
@@ -255,6 +261,7 @@ impl Extents {
             if *of != run {
                 continue;
             }
+
             let (bytes, end) = (bytes.clone(), start + bytes.len() as u64);
             self.pieces.remove(&start);
             if start < from {
@@ -265,10 +272,12 @@ impl Extents {
                 let bytes = bytes.slice(index(to - start)..);
                 self.pieces.insert(to, Piece::Cut { run, bytes });
             }
+
             let low = start.max(from);
             let high = end.min(to);
             taken.push((low, bytes.slice(index(low - start)..index(high - start))));
         }
+
         taken
     }
 
@@ -304,6 +313,7 @@ impl Extents {
                 if low >= high {
                     return None;
                 }
+
                 let part = index(low - start)..index(high - start);
                 let bytes = match piece {
                     Piece::Unsent { buffer, .. } => Bytes::copy_from_slice(&buffer[part]),
@@ -365,6 +375,7 @@ mod tests {
             shown.bytes[range.clone()].copy_from_slice(&bytes);
             shown.dirty[range].fill(1);
         }
+
         assert!(shown.bytes == model.bytes && shown.dirty == model.dirty, "the map and the array differ");
         let end = extents.end().map_or(0, |end| end as usize);
         assert!(end == 0 || model.dirty[end - 1] == 1);
@@ -372,6 +383,7 @@ mod tests {
         for size in [0, end / 2, end] {
             assert_eq!(extents.has_gap_beyond(size as u64), model.dirty[size..end].contains(&0), "{size}");
         }
+
         let unsent: u64 = extents
             .pieces
             .values()

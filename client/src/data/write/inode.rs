@@ -321,12 +321,14 @@ impl<P: PoolKey> Inode<P> {
             record.since,
             &mut self.last_run,
         );
+
         let bytes = self.queue(again);
         if let Some(attrs) = self.attrs.as_mut().filter(|attrs| attrs.run > record.run) {
             // The attributes were set after this data was written, so they must still be committed after it.
             self.last_run.0 += 1;
             attrs.run = self.last_run;
         }
+
         // The write that hid the record's other bytes may not be cut yet. The record's waiters must wait for
         // that write instead. Otherwise, after a crash, the file could show data older than both.
         let awaited = |(target, _): &(RunNo, Waiter)| *target >= record.run;
@@ -334,6 +336,7 @@ impl<P: PoolKey> Inode<P> {
             self.cut_all();
             self.target = self.last_run;
         }
+
         for (target, _) in &mut self.waiters {
             if *target >= record.run {
                 *target = self.last_run;

@@ -35,12 +35,14 @@ impl<P: PoolKey> Core<P> {
         if self.actions.len() < first + 2 {
             return;
         }
+
         let mut open: BTreeMap<ChunkId, Pack> = BTreeMap::new();
         for action in self.actions.split_off(first) {
             let Action::Append { address, request, encryption } = action else {
                 self.actions.push(action);
                 continue;
             };
+
             let chunk = ChunkId(request.chunk);
             let len = stored_length(&request, encryption.as_ref());
             let is_packed = len <= PIECE_MAX && self.has_space_for_packs(chunk);
@@ -49,6 +51,7 @@ impl<P: PoolKey> Core<P> {
                 pack.others.push(request);
                 continue;
             }
+
             if let Some(before) = open.remove(&chunk) {
                 self.join(&before);
             }
@@ -57,6 +60,7 @@ impl<P: PoolKey> Core<P> {
             }
             self.actions.push(Action::Append { address, request, encryption });
         }
+
         for pack in open.values() {
             self.join(pack);
         }
@@ -74,12 +78,14 @@ impl<P: PoolKey> Core<P> {
             return;
         }
         let Some(Action::Append { request, encryption, .. }) = self.actions.get_mut(pack.at) else { return };
+
         let pieces = || std::iter::once(&*request).chain(&pack.others);
         let owners: BTreeSet<InodeNo> = pieces().map(|piece| InodeNo(piece.ino)).collect();
         let payload = pieces().map(|piece| &piece.payload[..]).collect::<Vec<_>>().concat();
         if let Some(encryption) = encryption {
             encryption.pieces = pieces().map(|piece| piece.payload.len()).collect();
         }
+
         // A pack does not correspond to one range of one file.
         (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
         let chunk = ChunkId(request.chunk);

@@ -80,6 +80,7 @@ impl SessionState {
             if let Some(made) = &mut pending.request.behind {
                 made.needs = needs;
             }
+
             let leads = pending.leads;
             let ordered = pending.request.behind.is_some();
             let awaits = pending.place.filter(|_| pending.awaits.is_some());
@@ -87,6 +88,7 @@ impl SessionState {
             if leads {
                 self.async_meta.replay.leaders.insert(seq);
             }
+
             if ordered && needs != 0 {
                 self.async_meta.replay.needed.insert((needs, seq));
             }
@@ -147,16 +149,19 @@ impl SessionState {
             .leaders
             .iter()
             .all(|leader| self.async_meta.replay.back.contains_key(leader));
+
         if self.async_meta.replay.back.values().any(|back| !back)
             || (!all && !self.async_meta.replay.is_idle())
         {
             return;
         }
+
         let back = std::mem::take(&mut self.async_meta.replay.back);
         if !back.is_empty() {
             self.async_meta.replay.sent_again += back.len() as u64;
             self.line_up(back.into_keys().rev());
         }
+
         let pending = |place: &QueuePosition| {
             self.requests.pending.values().any(|pending| pending.place == Some(*place))
         };
@@ -164,6 +169,7 @@ impl SessionState {
             .into_iter()
             .partition(|(place, _)| pending(place));
         self.async_meta.replay.lost = sent;
+
         let lost: Vec<(QueuePosition, FsError)> = lost;
         for (place, error) in lost {
             self.after_bytes(place, Err(error), outcome);
@@ -183,6 +189,7 @@ impl SessionState {
             let async_op = change_in(&pending.request).zip(pending.request.behind.as_ref());
             let (touched, born) =
                 async_op.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
+
             match pending.place {
                 Some(place) => {
                     self.async_meta.replay.awaiting.remove(&place);
@@ -192,6 +199,7 @@ impl SessionState {
                 None => commits.push(pending),
             }
         }
+
         commits.reverse();
         commits.extend(self.async_meta.queue.take(|pending| pending.place.is_none()));
         for pending in commits {
@@ -222,6 +230,7 @@ impl SessionState {
                 }
             }
         }
+
         true
     }
 }

@@ -45,9 +45,11 @@ impl Session {
         {
             return false;
         }
+
         let place = state.async_meta.place([ino], None);
         state.async_meta.tracker.opens(place, ino);
         state.async_meta.tracker.resizes(place, ino);
+
         let op = Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }));
         let request = v1::Request { cred: Some(cred.clone()), op, ..v1::Request::default() };
         state.requests.number(PendingRequest { place: Some(place), ..PendingRequest::new(request, now) });
@@ -66,6 +68,7 @@ impl Session {
         if barrier != Barrier::Nothing {
             self.shared.catch_up(|_| barrier, None).await?;
         }
+
         if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), count, written) {
             return Err(FsError::new(
                 ErrorCode::ErrorConflict,

@@ -120,6 +120,7 @@ impl SessionState {
         let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the mutex that is held here, so from now on they end only after the answer.
         let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
+
         // The master must know that a file is open before its last name is removed.
         let deferred_errors =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
@@ -135,6 +136,7 @@ impl SessionState {
         {
             return Err(MustWait);
         }
+
         let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
         touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
         let place = self.async_meta.place(touched.iter().copied(), born);
@@ -144,9 +146,11 @@ impl SessionState {
         if let Some(ino) = tracker::resized(&change) {
             self.async_meta.tracker.resizes(place, ino);
         }
+
         let request = Request { previous_rights, ..in_order(cred, change, made) };
         let mut pending = PendingRequest::new(request, since);
         (pending.pending_op, pending.place) = (Some(pending_op), Some(place));
+
         let awaits = pending_op.after_bytes.then_some(pending_op.ino.get());
         self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
         self.release();
@@ -176,15 +180,18 @@ impl SessionState {
         let request = in_order(cred, mutation::Op::Commit(commit), v1::Behind::default());
         let mut pending = PendingRequest::new(request, Instant::now());
         (pending.reply, pending.deadline) = (Some(reply), deadline);
+
         let mut outcome = Outcome::default();
         pending.leads = last_for.iter().any(|place| self.async_meta.queue.get(*place).is_some());
         self.async_meta.queue.push_for(ino, pending);
+
         for place in last_for {
             if let Some(pending) = self.async_meta.queue.committed(*place) {
                 pending.awaits = Some(ino);
                 outcome.mistaken.extend(pending.made_after(time));
             }
         }
+
         self.release();
         (answer, outcome)
     }
@@ -203,6 +210,7 @@ impl SessionState {
                 let place = self.async_meta.place([open.ino], None);
                 self.async_meta.tracker.opens(place, open.ino);
                 (pending.place, pending.birth) = (Some(place), self.async_meta.tracker.birth(open.ino));
+
                 if at_once {
                     self.requests.number(pending);
                 } else {
@@ -210,6 +218,7 @@ impl SessionState {
                 }
             }
         }
+
         self.release();
     }
 
@@ -237,6 +246,7 @@ impl SessionState {
         outcome: &mut Outcome,
     ) {
         use mutation::Op::{RemoveXattr, SetXattr, Unlink};
+
         let needs_none = |pending: &PendingRequest| {
             matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
         };
@@ -386,18 +396,22 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         assert!(sent(&mut state).is_empty());
+
         let _answer = commit(&mut state, 1);
         let requests = sent(&mut state);
         assert!(requests.len() == 1 && is_commit(&requests[0]));
+
         // The getattr before a commit does not wait for operations that wait for that commit.
         let query = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
         assert_eq!(state.before(&query), Barrier::All(place));
+
         let before = state.before_commit(&query, FILE);
         assert!(state.async_meta.tracker.is_over(before));
         // The program has written more since. A file's ctime must not go backwards.
         state.followed(place, Ok(Some(v1::Attr { ctime: at(6), ..v1::Attr::default() })));
+
         let requests = sent(&mut state);
         assert_eq!(requests.len(), 1);
         assert_eq!(requests[0].behind.expect("told").made, at(6));
@@ -462,6 +476,7 @@ mod tests {
         let create = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
         submit_op(&mut state, create, made, DIR, false);
         assert!(state.open_delegated(&Cred::default(), InodeNo(9)));
+
         state.register_opens(Opens::Of(9));
         let requests = sent(&mut state);
         let answer = |seq, body| MasterFrame {
@@ -472,6 +487,7 @@ mod tests {
             }],
             ..MasterFrame::default()
         };
+
         let stale = || Body::Failure(FsError::from(ErrorCode::ErrorStale).into());
         for created in [false, true] {
             state.received(answer(requests[1].seq, stale()));
@@ -481,6 +497,7 @@ mod tests {
                 state.received(answer(requests[0].seq, Body::Entry(v1::Entry::default())));
             }
         }
+
         state.received(answer(requests[1].seq, stale()));
         state.retry_deferred();
         assert!(
@@ -505,10 +522,12 @@ mod tests {
         let mut state = connected();
         rename(&mut state, OTHER, true);
         rename(&mut state, FILE, false);
+
         let mut bare = commit(&mut state, 0);
         let mut bytes = commit(&mut state, 1);
         assert!(sent(&mut state).is_empty(), "everything comes after the bytes of the other file");
         deliver(state.expired(8));
+
         let earlier = vec![EarlierSession { session: 3, nonce: 7 }];
         assert!(
             state
@@ -609,23 +628,27 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         unlink(&mut state, OTHER, false);
+
         let _first = last_commit(&mut state, FILE, &[place]);
         let requests = sent(&mut state);
         answer(&mut state, &requests[0], Err(ErrorCode::ErrorStaleEpoch));
         rename(&mut state, OTHER, false);
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack));
         assert!(sent(&mut state).is_empty(), "all that comes back goes in its order");
+
         // The stream may break before the other request is held back. The master still knows that it refused
         // the commit.
         state.connection.disconnected(String::new());
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
+
         let frame = state.frame(Duration::ZERO).expect("something to send");
         assert_eq!((frame.lowest_unanswered, frame.requests.as_slice()), (requests[0].seq, &requests[1..]));
         for request in &frame.requests {
             answer(&mut state, request, Err(ErrorCode::ErrorHeldBack));
         }
         assert!(sent(&mut state).is_empty());
+
         let query = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
@@ -634,6 +657,7 @@ mod tests {
             state.async_meta.tracker.is_over(before),
             "whoever commits does not wait for what waits for him"
         );
+
         let _second = last_commit(&mut state, FILE, &[place]);
         let again = sent(&mut state);
         assert!(again.len() == 4 && is_commit(&again[0]));
@@ -661,6 +685,7 @@ mod tests {
         the_session_is_lost(&mut state);
         assert_eq!((sent(&mut state).len(), state.leasing.leases.lost_at(InodeNo(FILE))), (2, Some(0)));
         assert!(state.sent_after_bytes_of(FILE).is_some(), "whoever commits has to wait for the answer");
+
         let moved = Some(v1::Attr { ino: FILE, version: 9, ..v1::Attr::default() });
         let renamed = Body::Renamed(v1::Renamed { moved, replaced: None });
         reply(&mut state, requests[1].seq, renamed);
@@ -690,18 +715,22 @@ mod tests {
         let mut state = connected();
         let first = rename(&mut state, FILE, true);
         unlink(&mut state, OTHER, false);
+
         let _first = last_commit(&mut state, FILE, &[first]);
         let requests = sent(&mut state);
         answer(&mut state, &requests[0], Err(ErrorCode::ErrorStaleEpoch));
         answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack));
+
         let second = rename(&mut state, OTHER, true);
         let _second = last_commit(&mut state, OTHER, &[second]);
         // The master refuses this one for an unrelated reason.
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorNoSpace));
+
         let again = sent(&mut state);
         assert!(again.len() == 1 && is_commit(&again[0]), "names wait for their bytes: {again:?}");
         let _first = last_commit(&mut state, FILE, &[first]);
         assert_eq!(sent(&mut state).len(), 2);
+
         state.followed(second, Ok(None));
         assert_eq!(sent(&mut state).len(), 1);
     }
@@ -723,6 +752,7 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         unlink(&mut state, OTHER, false);
+
         let _answer = last_commit(&mut state, FILE, &[place]);
         let requests = sent(&mut state);
         answer(&mut state, &requests[0], Err(ErrorCode::ErrorNoSpace));

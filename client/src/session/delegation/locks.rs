@@ -163,11 +163,13 @@ mod tests {
         let mut state = connected();
         let first = lock(FILE, 1, 0, Type::Write);
         assert!(state.lock_locally(&first).is_none(), "others may have some");
+
         let seq = request_lock(&mut state, first);
         give(&mut state, seq);
         frame(&mut state);
         assert!(state.lock_locally(&lock(FILE, 1, 20, Type::Read)).is_some_and(|done| done.is_ok()));
         assert!(state.lock_locally(&lock(FILE, 2, 0, Type::Read)).is_some_and(|done| done.is_err()));
+
         let waits = Lock { wait: true, ..lock(FILE, 2, 0, Type::Read) };
         assert!(state.lock_locally(&waits).is_none());
         assert_eq!(
@@ -194,6 +196,7 @@ mod tests {
             assert!(state.lock_locally(&lock(FILE, 2, 20, Type::Write)).is_some());
             state
         };
+
         // With the next lock request for the file.
         let mut state = delegated_state();
         let waits = request_lock(&mut state, Lock { wait: true, ..lock(FILE, 3, 20, Type::Write) });
@@ -204,15 +207,18 @@ mod tests {
             state.lock_locally(&lock(FILE, 2, 20, Type::Unlock)).is_none(),
             "somebody waits for it there"
         );
+
         // With the lease return.
         let mut state = delegated_state();
         let term = state.leasing.leases.tenure(InodeNo(FILE));
         let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into() };
         state.received(MasterFrame { recalls: vec![recall], ..MasterFrame::default() });
         assert!(state.lock_locally(&lock(FILE, 2, 20, Type::Unlock)).is_none());
+
         state.give_back(InodeNo(FILE), term, Some(Kind::Read), || true).expect("clean");
         let next = frame(&mut state);
         assert_eq!((reported(&next).len(), next.returned.len()), (1, 1));
+
         // With the hello of a new stream, which reports all locks.
         let mut state = delegated_state();
         assert_eq!(state.hello("n", "h", Duration::ZERO).locks.len(), 2);

@@ -56,11 +56,13 @@ impl ClientState {
         {
             return;
         }
+
         let recalls_entries = self.async_meta.order().0.entry_misses.is_recent(leases.now());
         if let Err(error) = self.take_lease(cred, dir, LeaseKind::LeaseWrite).await {
             tracing::debug!(%dir, %error, "no write lease on a contended directory");
             return self.async_meta.order().0.contended.slice_ended(dir, 0, leases.now());
         }
+
         // Before the first use of the lease, so that the waits do not end its time slice.
         self.async_meta.order().0.listed = None;
         if recalls_entries {
@@ -87,11 +89,13 @@ impl ClientState {
         let Some(cookie) = self.async_meta.order().next_page(dir, term, recall) else {
             return false;
         };
+
         let ticket = self.cache.ticket();
         let query =
             v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true, recall };
         let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
         let Ok(answer::Body::DirPage(page)) = response.result else { return false };
+
         let ticket = ticket.at(response.seen);
         for entry in &page.entries {
             if let Some(attr) = &entry.attr {
@@ -99,6 +103,7 @@ impl ClientState {
                 self.cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
             }
         }
+
         let mut order = self.async_meta.order();
         let has_write_lease = leases.may_write(dir);
         // If another client reads the directory too, its entries stay shared for the rest of this lease term.
@@ -107,9 +112,11 @@ impl ClientState {
         if recall {
             order.0.entry_misses.resume(leases.now());
         }
+
         if !has_write_lease {
             return false;
         }
+
         // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no
         // write lease.
         let is_leased = |ino| leases.may_write(ino);
@@ -124,10 +131,12 @@ impl ClientState {
         if !self.allows_async(cred) {
             return false;
         }
+
         let leases = self.session.leases();
         if leases.may_write(ino) || !self.async_meta.order().sets_many(leases.now()) {
             return false;
         }
+
         let home = self.cache.home_of(ino).filter(|dir| !self.session.is_contested(*dir));
         let taken = match home {
             Some(dir) => self.take_entries(dir).await,

@@ -200,22 +200,26 @@ impl ClientState {
         if what.anonymous || !self.allows_async(cred) || !may_make(cred, what) || !is_plain(&what.name) {
             return None;
         }
+
         let mut order = self.async_meta.order();
         let parent = InodeNo(what.parent);
         let mut dir = self.names_of(cred, parent)?;
         if self.cache.name(parent, &what.name)?.0.is_some() {
             return None;
         }
+
         let session = crate::Master::session(&*self.session);
         let (ino, more) = order.0.numbers.next(session);
         if let Some(buckets) = more {
             self.async_meta.reserve(&self.session, buckets);
         }
+
         let now = self.time_after(&[&dir]);
         let attr = dir.newborn(cred, what, ino?, now);
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
         self.submit_async(cred, mutation::Op::Create(what.clone()), made, &dir, false)?;
         order.0.numbers.used();
+
         let ino = InodeNo(attr.ino);
         dir.gains_entry(is_dir(&attr), now);
         self.cache.did(&dir);
@@ -224,6 +228,7 @@ impl ClientState {
         if is_dir(&attr) {
             self.cache.did_make_dir(&attr);
         }
+
         if !what.open {
             order.0.idle_leases.add(parent, ino, |ino| self.session.leases().may_write(ino));
         }
@@ -241,12 +246,14 @@ impl ClientState {
         if !self.allows_async(cred) || !is_plain(name) {
             return None;
         }
+
         let mut order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr: victim, bytes } = self.loses_name(self.cache.name(parent, name)?.0?)?;
         if is_dir(&victim) != directory || (directory && victim.size > 0) || victim.has_snapshots {
             return None;
         }
+
         let now = self.time_after(&[&dir, &victim]);
         let change =
             v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory };
@@ -255,6 +262,7 @@ impl ClientState {
         dir.loses_entry(directory, now);
         self.cache.did(&dir);
         self.cache.did_names(parent, dir.version, Some(name), None);
+
         if directory {
             order.0.idle_leases.take(InodeNo(victim.ino));
         }
@@ -275,6 +283,7 @@ impl ClientState {
         if !self.allows_async(cred) || !is_plain(name) || !is_plain(new_name) {
             return None;
         }
+
         let mut order = self.async_meta.order();
         let mut from = self.names_of(cred, parent)?;
         let mut to = self.names_of(cred, new_parent)?;
@@ -285,14 +294,17 @@ impl ClientState {
             Some(ino) => Some(self.loses_name(ino).filter(|replaced| !replaced.bytes)?.attr),
             None => None,
         };
+
         if bytes && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
             // The target's buffered data would be dropped before the data that replaces it is certain to be
             // committed.
             return None;
         }
+
         // Checking that a directory does not move below itself needs all its new ancestors.
         let moves_dir = is_dir(&moved) && parent != new_parent;
         let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
+
         // The master decides which versions a file has after it replaces another, or moves in.
         let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
         // Workers claim jobs by rename. If the network failed now, another client could win the same name. So
@@ -308,6 +320,7 @@ impl ClientState {
         {
             return None;
         }
+
         let now = self.time_after(&[&from, &to, &moved, replaced.as_ref().unwrap_or(&moved)]);
         let change = v1::Rename {
             parent: parent.get(),
@@ -318,6 +331,7 @@ impl ClientState {
             exchange: false,
             whiteout: false,
         };
+
         let new_name = change.new_name.clone();
         let made = v1::Behind {
             made: Some(now),
@@ -325,6 +339,7 @@ impl ClientState {
             replaced: replaced.as_ref().map_or(0, |replaced| replaced.ino),
             needs: 0,
         };
+
         let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
         self.session.leases().renamed(InodeNo(moved.ino));
         if parent == new_parent {
@@ -340,6 +355,7 @@ impl ClientState {
             self.cache.did(&to);
             self.cache.did_names(parent, from.version, Some(name), None);
             self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
+
             // Index the lease under the new directory, so that a client that reads the directory needs no
             // callback for this inode.
             order
@@ -347,6 +363,7 @@ impl ClientState {
                 .idle_leases
                 .add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
+
         self.cache.did_beside_bytes(&moved, bytes, |attr| attr.changed(now));
         if let Some(replaced) = replaced {
             self.did_lose_name(&replaced, false, now);
@@ -361,6 +378,7 @@ impl ClientState {
         if !self.allows_async(cred) || !is_plain(name) {
             return None;
         }
+
         let _order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr, bytes } = self.named(ino)?;
@@ -371,18 +389,21 @@ impl ClientState {
         {
             return None;
         }
+
         let now = self.time_after(&[&dir, &attr]);
         let new_name = bytes::Bytes::copy_from_slice(name);
         let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let place = self.submit_async(cred, mutation::Op::Link(change), made, &attr, bytes)?;
         dir.gains_entry(false, now);
+
         let gains_name = |attr: &mut Attr| {
             attr.nlink += 1;
             attr.changed(now);
         };
         self.cache.did(&dir);
         self.cache.did_names(parent, dir.version, None, Some((&new_name, &attr)));
+
         let linked = self.cache.did_beside_bytes(&attr, bytes, gains_name);
         self.follow(&attr, bytes, place);
         Some(linked)
@@ -394,6 +415,7 @@ impl ClientState {
         if !self.allows_async(cred) {
             return None;
         }
+
         let _order = self.async_meta.order();
         let mut attr = self.at_rest(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
@@ -402,6 +424,7 @@ impl ClientState {
         if no_mode || !set.is_certain(cred, &attr) {
             return None;
         }
+
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let change = v1::SetAttr { ino: attr.ino, ..set.change() };
         self.submit_async(cred, mutation::Op::SetAttr(change), made, &attr, false)?;
@@ -421,16 +444,19 @@ impl ClientState {
         if !leases.may_write(dir) || self.cache.unknown_after(dir).is_none() {
             return false;
         }
+
         let names = self.cache.attr(dir).map(|(attr, _)| attr.size);
         let small = names.filter(|names| *names < ENTRIES_LEARNED_MAX as u64);
         if !small.is_some_and(|names| self.async_meta.order().lists(dir, names, leases.now())) {
             return false;
         }
+
         let mut last_cookie = None;
         while let Some(cookie) = self.cache.unknown_after(dir) {
             if last_cookie.is_some_and(|last_cookie| last_cookie >= cookie) {
                 return false;
             }
+
             last_cookie = Some(cookie);
             let ticket = self.cache.ticket();
             let query = v1::ReadDir {
@@ -440,10 +466,12 @@ impl ClientState {
                 plus: false,
                 ..Default::default()
             };
+
             let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
             let Ok(answer::Body::DirPage(page)) = response.result else { return false };
             self.cache.put_page(&ticket.at(response.seen), dir, cookie, &page);
         }
+
         true
     }
 
@@ -488,6 +516,7 @@ impl ClientState {
             dirs.into_iter().all(|ino| idle_leases.add(dir, ino, |_| true));
             others
         };
+
         for ino in others {
             if !self.files.is_open(ino) {
                 self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
@@ -510,6 +539,7 @@ impl ClientState {
             }
             let_go(&self.session, &self.data, InodeNo(made.ino));
         }
+
         if let Some(ino) = tracker::resized(change).map(InodeNo) {
             self.data.forget_layout(ino);
             self.session.leases().resized(ino, 0);
@@ -522,6 +552,7 @@ impl ClientState {
                 self.data.keep_error(ino, error.clone());
             }
         }
+
         for ino in touched.iter().copied() {
             self.xattrs.forget(ino);
             self.cache.disown_attr(ino);
@@ -543,6 +574,7 @@ impl ClientState {
         if !self.allows_async(cred) {
             return None;
         }
+
         let _order = self.async_meta.order();
         let Named { attr, bytes } = self.named(ino)?;
         // A later chmod may reach the master first, together with the data.
@@ -552,6 +584,7 @@ impl ClientState {
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let submit = || self.submit_async(cred, change.clone(), made, &attr, bytes);
         let place = self.xattrs.change(&attr, term, change, submit)?;
+
         self.cache.did_beside_bytes(&attr, bytes, |attr| {
             attr.bare = false;
             attr.changed(now);
@@ -581,6 +614,7 @@ impl ClientState {
             ctime: made.made,
             after_bytes,
         };
+
         let rights = v1::Rights { mode: before.mode, uid: before.uid, gid: before.gid };
         let previous_rights = matches!(change, mutation::Op::SetAttr(_)).then_some(rights);
         let place = self.session.submit_async(cred, change, made, pending_op, previous_rights)?;

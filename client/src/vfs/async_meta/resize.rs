@@ -81,6 +81,7 @@ impl ClientState {
 // A wait for the lease could deadlock: the kernel writes no mapped pages back while it truncates.
 && self.session.leases().may_write(ino)
             && self.cache.last_attr(ino).is_some_and(|attr| outcome(change, &self.overlaid(attr)).is_some());
+
         let mut resized = None;
         if is_candidate {
             resized = self.resize_async(cred, ino, change);
@@ -89,6 +90,7 @@ impl ClientState {
                 resized = self.resize_async(cred, ino, change);
             }
         }
+
         if resized.is_none() && self.async_meta.moved_bytes.load(Ordering::Relaxed) >= super::MOVED_BYTES_MAX
         {
             self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
@@ -104,6 +106,7 @@ impl ClientState {
         if !self.data.touch_between_commits(ino, now) {
             return None;
         }
+
         let (mut attr, _) = self.cache.attr(ino)?;
         let shown = self.overlaid(attr);
         let (size, blocks) = outcome(change, &shown)?;
@@ -113,6 +116,7 @@ impl ClientState {
         if !is_plain || cuts_buffered_data || !self.may_charge(size.saturating_sub(shown.size)) {
             return None;
         }
+
         self.submit_async(
             cred,
             change.clone(),
@@ -120,6 +124,7 @@ impl ClientState {
             &attr,
             false,
         )?;
+
         // The block count includes the estimate for buffered writes until their commit replaces it.
         (attr.size, attr.blocks) = (size, if size == 0 { 0 } else { shown.blocks + blocks });
         attr.modified(now);

@@ -18,6 +18,7 @@ impl Client {
         check_name(name)?;
         // The kernel looks a name up before it changes it.
         self.inner.take_turn(cred, parent).await;
+
         match self.cached_lookup(parent, name) {
             Some(Ok((attr, _))) => Ok(attr),
             // Other users may lack the permission to learn that the name is absent.
@@ -197,14 +198,17 @@ impl Client {
             self.inner.attr_now(ino).await?;
             self.inner.check_mutable(ino, 0).await?;
         }
+
         // A shell closes a duplicate descriptor between O_TRUNC and the first write. That is no version.
         if change.size > Some(0) {
             self.inner.mark_modified(ino);
         }
+
         let lighter = self.inner.without_size(&change).unwrap_or(change);
         if let Some(attr) = self.inner.set_with_bytes(cred, &lighter) {
             return Ok(attr);
         }
+
         self.inner.session.before_change(&[], change.size.is_some()).await?;
         let mut async_result = self.inner.set_async(cred, &lighter);
         let may_be_async = || AttrSet::of(&change, self.inner.master.now()).is_some();
@@ -219,6 +223,7 @@ impl Client {
         {
             return Ok(attr);
         }
+
         // A commit that came later would bring back the old size, or the time of the write.
         self.inner.flush_if_dirty(ino).await?;
         if change.atime.is_some() || change.atime_now {
@@ -227,6 +232,7 @@ impl Client {
         if change.size.is_some() && cred.uid != 0 {
             change.kill_priv = true;
         }
+
         let resized = change.size.is_some();
         let policy = change.sets_policy();
         let (made, answer) =
@@ -234,6 +240,7 @@ impl Client {
         if resized {
             self.inner.data.forget_layout(ino);
         }
+
         match answer.and_then(entry) {
             Ok(attr) => {
                 self.inner.cache.learn(&made.ticket, &attr);
@@ -303,10 +310,12 @@ impl ClientState {
         if self.is_squashed(cred) {
             return None;
         }
+
         let (known, _) = self.cache.attr(ino)?;
         if !set.is_certain(cred, &self.overlaid(known)) {
             return None;
         }
+
         self.session
             .leases()
             .writing(ino, None, || self.data.set_attrs(ino, cred, set))
@@ -323,6 +332,7 @@ impl ClientState {
         if attr.kind != v1::Kind::File as i32 {
             return self.with_atime(attr);
         }
+
         // The cache gets a commit's answer before the data leaves memory. Read in the other order, the
         // attributes could predate the commit while the data is gone, and the file would seem shorter than it
         // was.
@@ -331,6 +341,7 @@ impl ClientState {
         if let Some(known) = self.cache.last_attr(ino).filter(|known| known.version > attr.version) {
             attr = known;
         }
+
         if let Some(dirty) = dirty {
             let committed_blocks = attr.blocks;
             if dirty.end > attr.size {
@@ -344,16 +355,19 @@ impl ClientState {
                 };
                 attr.size = dirty.end;
             }
+
             if dirty.whole && dirty.end == attr.size {
                 // All its holes are filled, as in a file that was first extended to its size and then
                 // written.
                 attr.blocks = committed_blocks.max(attr.size.div_ceil(512));
             }
+
             let mut changed = |seen: Timestamp| {
                 if attr.ctime.is_none_or(|time| time.key() < seen.key()) {
                     attr.ctime = Some(seen);
                 }
             };
+
             if dirty.end > 0 {
                 changed(dirty.mtime);
                 // Even if a program had set a time in the future.
@@ -361,11 +375,13 @@ impl ClientState {
                 // A program that copies sparse files treats a file without blocks as one hole.
                 attr.blocks = attr.blocks.max(1);
             }
+
             if let Some((set, ctime)) = dirty.set {
                 changed(ctime);
                 set.show(&mut attr);
             }
         }
+
         self.with_atime(attr)
     }
 

@@ -46,6 +46,7 @@ impl Client {
         if cookie == 0 {
             inner.statahead.arrives(ino).await;
         }
+
         // Read the edition before the page is validated, so that the page is of this edition or a later one.
         let edition = inner.cache.edition(ino);
         // The permission to list the directory was checked when it was opened.
@@ -53,6 +54,7 @@ impl Client {
             Some(page) => (page, edition),
             None => inner.fetch_page(cred, ino, cookie, max, plus).await?,
         };
+
         if cookie == 0 {
             inner.directory_accessed(ino);
             if plus
@@ -87,6 +89,7 @@ impl Client {
         if self.inner.session.squashes_root() {
             return None;
         }
+
         let mut page = self.inner.cache.page(dir, cookie, max as usize)?;
         if plus {
             let leases = self.inner.session.leases();
@@ -99,6 +102,7 @@ impl Client {
                 entry.attr = Some(self.inner.cache.attr_listed(ino)?);
             }
         }
+
         Some(page)
     }
 }
@@ -131,6 +135,7 @@ impl ClientState {
             other => return Err(unexpected(&other)),
         };
         cache.put_page(&ticket, dir, cookie, &page);
+
         for entry in &mut page.entries {
             if let Some(attr) = &mut entry.attr {
                 cache.put_attr(&ticket, attr);
@@ -152,6 +157,7 @@ impl ClientState {
             if self.cache.page(next, 0, 1).is_some() {
                 continue;
             }
+
             let inner = Arc::clone(self);
             let cred = cred.clone();
             let asks = async move {

@@ -71,6 +71,7 @@ impl Client {
             inner.session.report_open(cred, ino).await;
             return Ok(OpenFile::new(state, flags, cred.uid, &inner.fences));
         }
+
         let opening = Opening::begin(inner, ino);
         inner.settle_attrs(ino).await?;
         let ticket = inner.cache.ticket();
@@ -83,6 +84,7 @@ impl Client {
             append: flags.append,
             beside: flags == to_read && inner.data.reads_on(ino),
         };
+
         let cached = flags.truncate.then(|| inner.open_to_overwrite(cred, query)).flatten();
         let (opened, ticket) = if cached.is_some() {
             (v1::Opened { attr: cached, ..v1::Opened::default() }, ticket)
@@ -93,6 +95,7 @@ impl Client {
                 other => return Err(unexpected(&other)),
             }
         };
+
         let file = OpenFile::new(opening.done(), flags, cred.uid, &inner.fences);
         let attr = match attr_of(opened.attr) {
             Ok(attr) => attr,
@@ -101,6 +104,7 @@ impl Client {
                 return Err(error);
             }
         };
+
         if cached.is_none() {
             inner.cache.put_attr(&ticket, &attr);
         }
@@ -110,6 +114,7 @@ impl Client {
                 inner.data.learn_layout(InodeNo(attr.ino), layout, layout_ticket);
             }
         }
+
         if flags.write || flags.append {
             inner.follow_policy(&attr);
             file.state.keeps_versions.store(attr.versions > 0, Ordering::Relaxed);
@@ -159,9 +164,11 @@ impl Client {
             if offset >= attr.size || len == 0 {
                 return Ok(Bytes::new());
             }
+
             if !file.noatime.load(Ordering::Relaxed) {
                 inner.accessed(&attr);
             }
+
             let left = usize::try_from(attr.size - offset).unwrap_or(usize::MAX);
             if attempt >= READ_ATTEMPTS {
                 attr.version = ANY_VERSION;
@@ -176,6 +183,7 @@ impl Client {
                 result => return result.inspect(|bytes| transfer.read(bytes.len())),
             }
         }
+
         unreachable!("the last attempt takes any version")
     }
 
@@ -195,9 +203,11 @@ impl Client {
         {
             return None;
         }
+
         if let Err(error) = check_writable(file).and_then(|()| check_end(offset, data.len() as u64)) {
             return Some(Err(error));
         }
+
         inner.mark_written(file, privileges, false);
         let leases = inner.session.leases();
         let transfer = inner.transfer(file.ino, file.uid);
@@ -299,6 +309,7 @@ impl Client {
         let leases = inner.session.leases();
         check_writable(file)?;
         inner.check_mutable(ino, u64::MAX).await?;
+
         let loses = inner.loses_privileges(file, privileges);
         inner.mark_written(file, privileges, loses);
         loop {
@@ -306,11 +317,13 @@ impl Client {
             // No other client can move the end while this client holds the write lease.
             inner.take_write_lease(ino).await?;
             inner.check_mutable(ino, u64::MAX).await?;
+
             // Recovery moves the end, so it must be over before the size is read.
             let term = leases.term(ino).filter(|_| leases.lost_at(ino).is_none());
             let offset = inner.attr_now(ino).await?.size;
             check_end(offset, data.len() as u64)?;
             inner.take_credit(ino, offset + data.len() as u64).await?;
+
             let write = || {
                 let marked = mark();
                 inner.data.try_append(ino, offset, data).map(|result| result.map(|()| marked))
@@ -361,11 +374,13 @@ impl Client {
             report(Ok(()));
             return;
         }
+
         let inner = &self.inner;
         if let Err(error) = self.keep_version(file).await {
             inner.deliver(file.ino, Err(error), report);
             return;
         }
+
         let may_leave = !inner.config.flush_on_close
             && !file.state.is_near_quota()
             && inner.background.count() < LEFT_MAX;
@@ -388,6 +403,7 @@ impl Client {
                 }
             }
         }
+
         self.fsync_for(file.ino, report).await;
     }
 
@@ -451,6 +467,7 @@ impl Client {
         if let Err(error) = self.keep_version(&file).await {
             tracing::warn!(ino = %file.ino, %error, "a version of a file was not kept");
         }
+
         let inner = &self.inner;
         let ino = file.ino;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
@@ -459,6 +476,7 @@ impl Client {
         if remains == AfterClose::Nothing {
             inner.abandon(ino);
         }
+
         if inner.data.dirty(ino).is_none() {
             if remains != AfterClose::Open && file.state.written.load(Ordering::Relaxed) {
                 inner.recovery.baselines.forget(ino);
@@ -472,11 +490,13 @@ impl Client {
             }
             return inner.session.close(ino).await;
         }
+
         let data = Arc::clone(&inner.data);
         let session = Arc::clone(&inner.session);
         let files = Arc::clone(&inner.files);
         let baselines = Arc::clone(&inner.recovery.baselines);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
+
         inner.background.spawn(async move {
             // An error is kept for the next caller, because no caller waits here.
             for look in 0.. {
@@ -488,6 +508,7 @@ impl Client {
                 }
                 tokio::time::sleep(LOOK).await;
             }
+
             if !files.is_open(ino) && data.dirty(ino).is_none() {
                 baselines.forget(ino);
             }
@@ -496,10 +517,12 @@ impl Client {
             } else if remains == AfterClose::Named && !keeps_lease && !files.is_open(ino) {
                 session.write_no_more(ino, || data.dirty(ino).is_none());
             }
+
             if let Err(error) = session.close(ino).await {
                 tracing::warn!(%ino, %error, "a file could not be closed at the master");
             }
         });
+
         Ok(())
     }
 }
@@ -583,6 +606,7 @@ impl ClientState {
             if done == data.len() {
                 return Ok(());
             }
+
             match self.lease_for_write(ino, under).await {
                 // The kernel drops a page whose write-back fails.
                 Err(error) if matches!(under, Under::AnyLease(_)) && self.may_retry(&error) => {
@@ -590,6 +614,7 @@ impl ClientState {
                 }
                 leased => leased?,
             }
+
             if matches!(under, Under::WriteLease(_)) {
                 // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;

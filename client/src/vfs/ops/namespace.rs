@@ -27,9 +27,11 @@ impl Client {
         if !what.anonymous {
             check_name(&what.name)?;
         }
+
         let parent = InodeNo(what.parent);
         self.inner.take_turn(cred, parent).await;
         self.inner.session.before_change(&[parent], false).await?;
+
         let mut made = self.inner.create_async(cred, &what);
         if made.is_none() && self.inner.learn_names(parent).await {
             made = self.inner.create_async(cred, &what);
@@ -37,6 +39,7 @@ impl Client {
         if let Some(attr) = made {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
         }
+
         let began = self.inner.session.leases().now();
         let made = self.create_sync(cred, what).await;
         self.inner.changed_synchronously(parent, began).await;
@@ -58,6 +61,7 @@ impl Client {
         let touched = if anonymous { Touched::default() } else { Touched::name(parent, &name) };
         let (change, answer) = self.inner.change(cred, mutation::Op::Create(what), touched).await;
         let ticket = change.ticket;
+
         let made = answer.and_then(|body| match body {
             answer::Body::Entry(made) => {
                 let attr = attr_of(made.attr)?;
@@ -71,6 +75,7 @@ impl Client {
             }
             other => Err(unexpected(&other)),
         });
+
         match made {
             Ok(made) => {
                 cache.learn(&ticket, &made.attr);
@@ -111,6 +116,7 @@ impl Client {
                 self.inner.files.unlinked(ino);
                 self.inner.session.leases().made_unseen(ino);
             }
+
             // A new file has no slices, so its first read needs no query. The exception is a file that
             // another local program has already written to, which the attributes show.
             if made.attr.size == 0 {
@@ -118,14 +124,17 @@ impl Client {
                     v1::Layout { complete_to: u64::MAX, attr: Some(made.attr), ..v1::Layout::default() };
                 self.inner.data.learn_layout(ino, &layout, self.inner.data.asking());
             }
+
             self.inner.follow_policy(&made.attr);
             return Ok((made, OpenFile::new(state, flags, cred.uid, &self.inner.fences)));
         }
+
         // The file existed, and the create did not check the permission to open it. The open that the create
         // counted is closed only after the checked open is counted, so that the file cannot vanish in
         // between.
         let opened = self.open(cred, ino, flags).await;
         self.inner.session.close(ino).await?;
+
         let file = opened?;
         match self.inner.attr_now(ino).await {
             Ok(attr) => Ok((Entry { attr, created: false }, file)),
@@ -180,16 +189,19 @@ impl Client {
             inner.take_turn(cred, parent).await;
         }
         inner.session.before_change(&[parent, new_parent], true).await?;
+
         let old = (parent, name);
         let new = (new_parent, new_name);
         let try_async = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
         if try_async().is_some() {
             return Ok(());
         }
+
         if !exchange && inner.lacks_entry(parent, name) {
             // One recall for a page of files, instead of one for each rename.
             inner.take_entries(parent).await;
         }
+
         let mut flushed = inner.flush_named(cred, parent, name).await?;
         if exchange {
             flushed |= inner.flush_named(cred, new_parent, new_name).await?;
@@ -241,6 +253,7 @@ impl Client {
         let replaced = known(new_parent, new_name);
         let touched = Touched::name(parent, name).and_name(new_parent, new_name).and(moved).and(replaced);
         let (made, answer) = self.inner.change(cred, mutation::Op::Rename(change.clone()), touched).await;
+
         for dir in [parent, new_parent] {
             cache.forget_attr(dir);
             cache.changed_names(dir);
@@ -275,6 +288,7 @@ impl Client {
         // its data.
         self.inner.files.linked(ino);
         self.inner.session.before_change(&[new_parent], false).await?;
+
         let mut made = self.inner.link_async(cred, ino, new_parent, new_name);
         if made.is_none() && self.inner.flush_for_names(ino).await? {
             made = self.inner.link_async(cred, ino, new_parent, new_name);
@@ -282,16 +296,19 @@ impl Client {
         if let Some(attr) = made {
             return Ok(self.inner.overlaid(attr));
         }
+
         self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let change = v1::Link {
             ino: ino.get(),
             new_parent: new_parent.get(),
             new_name: Bytes::copy_from_slice(new_name),
         };
+
         let cache = &self.inner.cache;
         let touched = Touched::name(new_parent, new_name).and(Some(ino));
         let (made, answer) = self.inner.change(cred, mutation::Op::Link(change), touched).await;
         cache.changed_names(new_parent);
+
         match answer.and_then(entry) {
             Ok(attr) => {
                 cache.dir_changed(new_parent, attr.ctime, 1, 0);
@@ -327,6 +344,7 @@ impl ClientState {
         check_name(name)?;
         self.take_turn(cred, parent).await;
         self.session.before_change(&[parent], true).await?;
+
         let mut removed = self.remove_async(cred, parent, name, directory);
         if removed.is_none() && self.lacks_entry(parent, name) && self.take_entries(parent).await {
             removed = self.remove_async(cred, parent, name, directory);
@@ -334,6 +352,7 @@ impl ClientState {
         if removed.is_some() {
             return Ok(());
         }
+
         let began = self.session.leases().now();
         let removed = self.remove_sync(cred, parent, name, directory).await;
         self.missed_entry();
@@ -367,6 +386,7 @@ impl ClientState {
         let touched = Touched::name(parent, name).and(known);
         let (made, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;
         self.cache.changed_names(parent);
+
         match answer {
             Ok(answer::Body::Unlinked(v1::Unlinked { attr })) => {
                 self.cache.set_name(&made.ticket, parent, name, None);
@@ -395,18 +415,21 @@ impl ClientState {
         if let Some(moved) = moved {
             self.session.leases().renamed(moved);
         }
+
         // Renaming one link onto another of the same inode leaves both names, and the master answers as if
         // nothing had been replaced. With several links, the client cannot tell the two cases apart.
         let links = |attr: &Attr| !is_dir(attr) && attr.nlink > 1;
         let same = old == new || (replaced.is_none() && renamed.moved.as_ref().is_some_and(links));
         // The answer does not include a whiteout's inode number.
         let unknown = change.whiteout || moved.is_none() || same;
+
         match (change.exchange, replaced) {
             (true, None) => self.cache.forget_name(old.0, old.1),
             (false, _) if unknown => self.cache.forget_name(old.0, old.1),
             (true, Some(replaced)) => self.cache.set_name(ticket, old.0, old.1, Some(replaced)),
             (false, _) => self.cache.set_name(ticket, old.0, old.1, None),
         }
+
         match moved {
             Some(moved) => self.cache.set_name(ticket, new.0, new.1, Some(moved)),
             None => self.cache.forget_name(new.0, new.1),
@@ -414,6 +437,7 @@ impl ClientState {
         if let Some(attr) = renamed.moved.filter(|attr| old.0 != new.0 && !is_dir(attr)) {
             self.moved(new.0, InodeNo(attr.ino));
         }
+
         for attr in [renamed.moved, renamed.replaced].into_iter().flatten() {
             self.learn_linked(ticket, &attr);
         }
@@ -441,9 +465,11 @@ impl ClientState {
         if attr.nlink > 0 || self.files.unlinked(ino) {
             return;
         }
+
         if attr.kind == v1::Kind::File as i32 {
             self.abandon(ino);
         }
+
         // Other clients that have the file open wait for this lease until its data is stored.
         if self.data.dirty(ino).is_none() {
             self.session.leases().forget(ino);

@@ -50,21 +50,25 @@ impl Client {
         if length == 0 {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "an empty range"));
         }
+
         check_end(offset, length)?;
         let inner = &self.inner;
         if !punch_hole && !zero_range {
             self.check_free_space(file.ino, length).await?;
         }
         inner.mark_modified(file.ino);
+
         let change = v1::Fallocate { ino: file.ino.get(), offset, length, keep_size, punch_hole, zero_range };
         inner.session.before_change(&[], false).await?;
         if inner.resize(cred, file.ino, &mutation::Op::Fallocate(change)).await?.is_some() {
             return Ok(());
         }
+
         inner.flush_if_dirty(file.ino).await?;
         let touched = Touched::inode(file.ino);
         let (made, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
         inner.data.forget_layout(file.ino);
+
         match answer.and_then(entry) {
             Ok(attr) => {
                 inner.cache.learn(&made.ticket, &attr);
@@ -83,12 +87,14 @@ impl Client {
         if length < ALLOCATED_UNASKED {
             return Ok(());
         }
+
         let attr = self.inner.attr_now(ino).await?;
         let missing = length.saturating_sub(attr.blocks.saturating_mul(512));
         // Free space is reported for files with the cluster's default replication factor.
         let usual = u64::from(self.inner.master.defaults().replicas.max(1));
         let replicas = if attr.replicas == 0 { usual } else { usual.min(attr.replicas.into()) };
         let needed = missing.saturating_mul(replicas) / usual;
+
         for first in [true, false] {
             let v1::FsStats { free_bytes, given_up_bytes, .. } = self.statfs().await?;
             // Free space fluctuates, so allow a margin.
@@ -100,6 +106,7 @@ impl Client {
                 tokio::time::sleep(SPACE_REPORT_PERIOD).await;
             }
         }
+
         Err(FsError::new(ErrorCode::ErrorNoSpace, format!("no free space for {missing} bytes")))
     }
 
@@ -116,6 +123,7 @@ impl Client {
         if offset >= size {
             return Err(past_the_end());
         }
+
         let mut at = offset;
         let mut batch = SEEK_SLICES;
         while at < size {
@@ -125,6 +133,7 @@ impl Client {
             if let Some(found) = scan(&slices, &mut at, size, kind) {
                 return Ok(found);
             }
+
             let scanned = if complete_to < size { complete_to - complete_to % BLOCK } else { size };
             if kind == SeekKind::Hole && scanned > at {
                 return Ok(at);
@@ -134,6 +143,7 @@ impl Client {
             }
             (at, batch) = (at.max(scanned), (batch * 4).min(limits::LAYOUT_SLICES_MAX));
         }
+
         match kind {
             SeekKind::Data => Err(past_the_end()),
             SeekKind::Hole => Ok(size),
@@ -158,10 +168,12 @@ impl Client {
         check_end(to_offset, length)?;
         let inner = &self.inner;
         inner.settle_lost(from.ino).await?;
+
         let left = inner.attr_now(from.ino).await?.size.saturating_sub(from_offset);
         if left == 0 {
             return Ok(0);
         }
+
         if let Ok(few) = usize::try_from(length.min(left))
             && few <= COPIED_MAX
             && from.ino != to.ino
@@ -170,6 +182,7 @@ impl Client {
             self.write(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
             return Ok(bytes.len() as u64);
         }
+
         inner.mark_modified(to.ino);
         self.clone_range(cred, from, from_offset, to, to_offset, length).await
     }
@@ -187,6 +200,7 @@ impl Client {
         let inner = &self.inner;
         inner.flush_if_dirty(from.ino).await?;
         inner.flush_if_dirty(to.ino).await?;
+
         let change = v1::CopyRange {
             from: from.ino.get(),
             from_offset,
@@ -195,9 +209,11 @@ impl Client {
             length,
             kill_priv: !inner.taken_for(cred).is_root(),
         };
+
         let touched = Touched::inode(to.ino);
         let (made, answer) = inner.change(cred, mutation::Op::CopyRange(change), touched).await;
         inner.data.forget_layout(to.ino);
+
         match answer {
             Ok(answer::Body::Copied(copied)) => {
                 match &copied.attr {

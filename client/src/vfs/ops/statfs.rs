@@ -13,11 +13,13 @@ impl Client {
         if self.inner.session.level() < FeatureLevel::V4 {
             return self.statfs().await;
         }
+
         let query = v1::TreeQuery {
             ino: ino.get(),
             topic: v1::tree_query::Topic::Space.into(),
             ..v1::TreeQuery::default()
         };
+
         match self.inner.master.query(&own_cred(), query::Op::Tree(query)).await {
             Ok(answer::Body::StatFs(stats)) => Ok(stats),
             Ok(other) => Err(unexpected(&other)),

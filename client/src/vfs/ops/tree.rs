@@ -75,6 +75,7 @@ impl Client {
             name: Bytes::copy_from_slice(name),
             cursor: Bytes::new(),
         };
+
         // `dfs stat` and `dfs df` do without this report.
         let retries = if topic == Topic::Storage { 0 } else { COUNTING_RETRIES };
         let mut all = TreeReport::default();
@@ -86,6 +87,7 @@ impl Client {
             all.trash.extend(page.trash);
             all.exclusive_bytes += page.exclusive_bytes;
             all.schedule = page.schedule;
+
             if let Some(storage) = page.storage {
                 all.storage.get_or_insert_default().add(storage);
             }
@@ -94,6 +96,7 @@ impl Client {
             }
             query.cursor = page.next;
         }
+
         all.snapshots.sort_by_key(|snapshot| (snapshot.number, snapshot.attr.map(|attr| attr.ino)));
         all.trash.sort_by_key(|entry| entry.key.map(|key| key.number));
         Ok(all)

@@ -61,10 +61,12 @@ impl Client {
                 format!("a value of {} bytes; {} are allowed", value.len(), limits::XATTR_VALUE_MAX),
             ));
         }
+
         if name == CAPABILITY {
             // The commit of an earlier write would clear it.
             self.inner.flush_if_dirty(ino).await?;
         }
+
         let change = v1::SetXattr {
             ino: ino.get(),
             name: Bytes::copy_from_slice(name),
@@ -111,10 +113,12 @@ impl Client {
         if try_async() || (is_bare() && self.inner.lease_siblings(cred, ino).await && try_async()) {
             return Ok(());
         }
+
         self.inner.settle_attrs(ino).await?;
         let (made, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
         // While this mutation is in flight, no other xattr change of the inode is asynchronous.
         self.inner.xattrs.forget(ino);
+
         match answer.and_then(entry) {
             Ok(attr) => {
                 self.inner.cache.learn(&made.ticket, &attr);

@@ -30,6 +30,7 @@ impl SentCommit {
             length,
             envelope,
         };
+
         let slices = commit.slices.iter().map(slice).collect();
         Self {
             ino: InodeNo(commit.ino),

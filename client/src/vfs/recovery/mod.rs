@@ -269,6 +269,7 @@ impl ClientState {
                 slices.extend(page.slices);
             }
         }
+
         Ok(slices)
     }
 
@@ -296,6 +297,7 @@ impl ClientState {
                 moved.extend(layout.iter().filter_map(|slice| plan::trim(slice, &range)));
             }
         }
+
         moved
     }
 

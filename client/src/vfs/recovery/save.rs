@@ -376,6 +376,7 @@ impl Client {
                 }
             }
         }
+
         inner.retry(|| self.fsync(copy.ino)).await
     }
 }

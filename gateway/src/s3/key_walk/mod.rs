@@ -65,15 +65,18 @@ impl Store<'_> {
                 Err(_) => None,
             };
         }
+
         let Some(top) = top.filter(|_| selection.limit > 0) else { return Ok(Page::default()) };
         let (mut keys, end) = self.walk(top, top_key, selection).await?;
         let next = (keys.len() > selection.limit).then(|| keys[selection.limit - 1].0.clone());
         keys.truncate(selection.limit);
+
         let entries = futures::stream::iter(keys)
             .map(|key| resolve(&self.tenant.etags, key))
             .buffered(PARALLEL)
             .try_collect::<Vec<_>>()
             .await?;
+
         let has_records = entries
             .iter()
             .flatten()
@@ -104,6 +107,7 @@ impl Store<'_> {
                 levels.pop();
                 continue;
             };
+
             level.next += 1;
             let Some(key) = str::from_utf8(name)
                 .ok()
@@ -112,6 +116,7 @@ impl Store<'_> {
             else {
                 continue;
             };
+
             if let Some(group) = selection.group(&key) {
                 if group > after && keys.last().is_none_or(|(last, _)| last != group) {
                     keys.push((group.to_owned(), Found::Prefix));
@@ -125,6 +130,7 @@ impl Store<'_> {
                 }
             }
         }
+
         Ok((keys, levels.pop()))
     }
 
@@ -145,6 +151,7 @@ impl Store<'_> {
                     .map(|object| (key.clone(), Found::Directory(Box::new(object)))),
             );
         }
+
         let next = match lowest.strip_prefix(&key).map(str::as_bytes) {
             Some(rest) => names
                 .partition_point(|name| **name < *rest && !(name.ends_with(b"/") && rest.starts_with(name))),

@@ -70,6 +70,7 @@ impl Waiting {
         if self.0.len() >= WAITING_MAX && !self.0.contains_key(&id) {
             return;
         }
+
         let fresh = Seen {
             live: chunk.live,
             gain: gain(chunk),
@@ -80,6 +81,7 @@ impl Waiting {
             suspect: false,
             form: chunk.form,
         };
+
         let seen = self.0.entry(id).or_insert(fresh);
         if seen.live != chunk.live {
             (seen.live, seen.gain, seen.changed_at) = (chunk.live, gain(chunk), now);
@@ -163,6 +165,7 @@ pub fn select_sources(
     } else if copied.get() > 0 {
         return Vec::new();
     }
+
     let mut chosen: Vec<ChunkState> = Vec::new();
     let mut sum = 0;
     for chunk in chunks {
@@ -176,6 +179,7 @@ pub fn select_sources(
             chosen.push(chunk);
         }
     }
+
     chosen
 }
 
@@ -229,6 +233,7 @@ impl Recipe {
         if !fits || self.pieces.len() >= GATHER_PIECES_MAX {
             return false;
         }
+
         self.pieces.push(GatherPiece {
             source,
             offset: at.get(),
@@ -236,12 +241,14 @@ impl Recipe {
             ino: extent.first_ino,
             file_offset: extent.first_offset,
         });
+
         self.moves.push(Move {
             chunk: chunk.get(),
             extent: at.get(),
             length: extent.length,
             to_offset: self.length,
         });
+
         self.length += extent.length;
         true
     }
@@ -281,6 +288,7 @@ mod tests {
         waiting.note(&chunk(1, 40, 100), 0, at(0));
         waiting.note(&chunk(2, 10, 100), 0, at(0));
         assert_eq!((waiting.due(at(9), AFTER), waiting.total()), (vec![], (2, 150)));
+
         waiting.note(&chunk(1, 30, 100), 0, at(9));
         waiting.note(&chunk(2, 10, 100), 0, at(9));
         assert_eq!(waiting.due(at(10), AFTER), ids(&[2]));
@@ -288,11 +296,13 @@ mod tests {
         for second in 10..60 {
             waiting.note(&chunk(1, 100 - second, 1000), 0, at(second));
         }
+
         assert_eq!(waiting.due(at(59), AFTER), ids(&[2]));
         assert_eq!(waiting.due(at(60), AFTER), ids(&[1, 2]));
         waiting.back_off(ChunkId(1), at(60), AFTER, true);
         assert!(waiting.is_suspect(ChunkId(1)) && !waiting.is_suspect(ChunkId(2)));
         assert_eq!((waiting.due(at(60), AFTER), waiting.due(at(70), AFTER)), (ids(&[2]), ids(&[2, 1])));
+
         waiting.back_off(ChunkId(1), at(70), AFTER, false);
         assert_eq!((waiting.due(at(80), AFTER), waiting.due(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
         // A chunk that needs no compaction any more leaves the queue.
@@ -310,6 +320,7 @@ mod tests {
             let chosen = select_sources(all.clone(), ByteLen(100), &nodes, ByteLen(copied));
             chosen.iter().map(|chunk| chunk.chunk).collect::<Vec<u64>>()
         };
+
         let choose = |free| beside(free, 0);
         assert_eq!(choose(1 << 30), [1, 2, 5]);
         assert_eq!(choose(80), [1, 2], "the daemons are nearly full");
@@ -318,6 +329,7 @@ mod tests {
         assert_eq!(beside(1 << 30, 100), [1, 2, 5]);
         assert_eq!(beside(80, 40), [2], "the others take what they were promised");
         assert!(beside(80, 70).is_empty(), "there may be space when these are done");
+
         let one = select_sources(vec![chunk(1, 400, 1000)], ByteLen(100), &[node(1)], ByteLen(0));
         assert_eq!(one.len(), 1, "it may be a larger one");
     }
@@ -368,14 +380,17 @@ mod tests {
         };
         let mut nodes: Vec<Candidate> = (1..=4).map(node).collect();
         assert_eq!(choose(&nodes, 3), Some(vec![NodeId(2), NodeId(3), NodeId(4)]));
+
         nodes[1].draining = true;
         let mut elsewhere = choose(&nodes, 3).expect("there are three");
         elsewhere.sort();
         assert_eq!(elsewhere, [NodeId(1), NodeId(3), NodeId(4)]);
+
         // A suspect daemon usually comes back: the chunk has three good replicas, so two are too few.
         nodes[0].health = Health::Suspect;
         assert_eq!(choose(&nodes, 3), None);
         assert_eq!(choose(&nodes, 2).map(|nodes| nodes.len()), Some(2), "there is no third daemon");
+
         nodes.iter_mut().for_each(|node| node.free = ByteLen(9));
         assert_eq!(choose(&nodes, 0), None, "none has space");
     }

@@ -158,6 +158,7 @@ impl Compactions {
                 End::Failed { suspect } => inner.waiting.back_off(id, now, BACKOFF, suspect),
             }
         }
+
         match end {
             End::Made => {
                 inner.progress.compacted += sources.len() as u64;
@@ -185,15 +186,18 @@ impl BackgroundJob for Compactor {
         let mut running = FuturesUnordered::new();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             if compactions.inner().closed {
                 return;
             }
+
             while running.len() < COMPACTIONS_AT_ONCE
                 && let Some(sources) = next(&manager)
             {
                 running.push(compact(&manager, sources));
             }
+
             tokio::select! {
                 Some(result) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
@@ -231,12 +235,14 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     let now = manager.now();
     let mut chunks = Vec::new();
     let current_key = manager.current_key();
+
     let mut verdicts = BTreeMap::new();
     for id in compactions.due(now, manager.leader.master.settings.compact_after) {
         let form = compactions.inner().waiting.form(id);
         if form.is_some_and(|form| !*verdicts.entry(form).or_insert_with(|| may_expand(manager, form))) {
             continue;
         }
+
         match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, current_key)) {
             Some(chunk) => chunks.push(chunk),
             None => compactions.inner().waiting.forget(id),
@@ -245,6 +251,7 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
             break;
         }
     }
+
     let candidates = manager.nodes.candidates();
     let mut inner = compactions.inner();
     let is_suspect = |chunk: &ChunkState| inner.waiting.is_suspect(ChunkId(chunk.chunk));
@@ -254,6 +261,7 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
         // A chunk with lost bytes must not block the others for ever.
         chunks.retain(|chunk| !is_suspect(chunk));
     }
+
     let attained = chunks.first()?.attained_form();
     chunks.retain(|chunk| chunk.attained_form() == attained);
     // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the
@@ -297,6 +305,7 @@ async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Resu
             tokio::task::yield_now().await;
         }
     }
+
     Ok(recipe)
 }
 
@@ -310,16 +319,19 @@ async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -
     } else {
         rewrite::make(manager, &what).await?
     };
+
     let made = match made {
         Ok(made) => made,
         Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
         Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
         Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
     };
+
     let id = made.id;
     if !commit(manager, made, &moves).await? {
         return Ok(End::Failed { suspect: false });
     }
+
     tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
     Ok(End::Made)
 }
@@ -370,6 +382,7 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
                 false
             }
         };
+
         let mut left: Vec<Move> = Vec::new();
         for some in moves.chunks(PAGE) {
             left.extend(some.iter().filter(there).copied());
@@ -378,6 +391,7 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
         if left.is_empty() {
             return Ok(());
         }
+
         for step in left.chunks(MOVES_PER_COMMAND) {
             tokio::time::sleep(PAUSE).await;
             if !relocate(manager, to, None, step).await? {
@@ -385,6 +399,7 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
             }
         }
     }
+
     Ok(())
 }
 
@@ -397,9 +412,11 @@ pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLead
             Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
             Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
         };
+
     // After a restore, the lost history may have turned reserved ids into chunks that a newer backup refers
     // to. They are kept, like the chunks created after the backup.
     reserved.retain(|chunk| !cluster.newer.iter().any(|range| chunk.get() < range.from));
+
     for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
         let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
         if let Err(error) = master.system(system::Op::ReleaseChunks(release)).await? {

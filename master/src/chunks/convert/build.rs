@@ -25,6 +25,7 @@ pub async fn build(
     if form.tier != 0 || what.sources[0].form().tier_only {
         gather.wait_ms += 2000 * what.length / dfs_bucket::BYTES_PER_SECOND_MIN;
     }
+
     // A daemon that has the first source reads it locally. The choice is random, so that a retry can avoid a
     // faulty one.
     let (servers, _) = stripe::route(manager, &what.sources[0]);
@@ -36,6 +37,7 @@ pub async fn build(
     let order = |op: Op| async move {
         repair::order_within(manager, worker, &op, wait).await.map_err(at(manager, worker))
     };
+
     if form.tier != 0 {
         order(Op::Upload(UploadOrder {
             contents: Some(gather.clone()),
@@ -44,6 +46,7 @@ pub async fn build(
         }))
         .await?;
     }
+
     if form.is_coded() {
         let target = |(node, id)| FragmentTarget {
             address: manager.nodes.address(node).unwrap_or_default(),
@@ -61,6 +64,7 @@ pub async fn build(
             .map_err(|_| "a replica could not be built; the leader's log names the daemon")?;
         read_back(manager, made, what.length).await?;
     }
+
     Ok(())
 }
 
@@ -90,6 +94,7 @@ async fn verify(
     if defect::has(Defect::FragmentsUnverified) {
         return Ok(sealed);
     }
+
     let verified = repair::order_within(
         manager,
         node,
@@ -97,6 +102,7 @@ async fn verify(
         repair::transfer_timeout(length, 0),
     )
     .await?;
+
     // A daemon that restarted and found the footer damaged skips the file as unsealed.
     if verified.sealed && verified.length == length {
         Ok(verified)

@@ -38,12 +38,14 @@ async fn pass(manager: &ChunkManager) -> JobResult {
             *due.entry(Class::of(&chunk, form)).or_default() += extent.length;
         })
         .await?;
+
         if chunk.phase() == Phase::Sealed || due.is_empty() {
             manager.conversions.queue().set_due(id, &due, manager.now());
         } else {
             manager.jobs.seal(id, false);
         }
     }
+
     Ok(())
 }
 
@@ -61,12 +63,14 @@ pub(super) async fn visit_due(
     if chunk.live == 0 || chunk.data_key != cluster.data_key {
         return Ok(());
     }
+
     let now_s = (manager.leader.master.env.clock.system_ms() / 1000)
         .cast_signed()
         .max(cluster.now.map_or(0, |now| now.seconds));
     let mut policies = Policies::new(tiers::read(&*kv)?, now_s);
     let moves_all =
         chunk.form.is_some() && (is_sparse(chunk) || manager.conversions.queue().damaged.contains(&id));
+
     loop {
         let page = state::extents(&*kv, id, from, PAGE)?;
         for (at, extent) in &page {
@@ -79,6 +83,7 @@ pub(super) async fn visit_due(
         let Some((at, last)) = page.get(PAGE - 1) else { break };
         from = *at + ByteLen(last.length);
     }
+
     manager.conversions.queue().expire_by(
         id,
         manager.now().saturating_add(Duration::from_secs(policies.changes_at_s.abs_diff(now_s))),
@@ -110,14 +115,17 @@ pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo,
     {
         report.forms.clone_from(&manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner).forms);
     }
+
     for at in 0..report.forms.len() {
         report.forms[at].tier =
             report.tier_name(report.forms[at].form.unwrap_or_default().tier).unwrap_or_default().to_owned();
     }
+
     let mut queue = manager.conversions.queue();
     for chunk in report.pending_chunks.drain(..).filter(|_| query.topic() == Topic::Conversion) {
         queue.hurry(ChunkId(chunk), manager.now());
     }
+
     let unreachable = report.tiers.iter().find(|tier| !manager.tiers.is_reachable(tier.id));
     report.delay =
         unreachable.map_or_else(|| queue.delay.clone(), |tier| format!("tier {} is unreachable", tier.name));

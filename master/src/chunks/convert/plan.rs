@@ -151,6 +151,7 @@ impl Queue {
         self.waiting.retain(|class, chunks| {
             due.contains_key(class) || chunks.remove(&chunk).is_none() || !chunks.is_empty()
         });
+
         for (class, bytes) in due {
             let chunks = self.waiting.entry(*class).or_default();
             if chunks.len() < QUEUED_MAX {
@@ -186,6 +187,7 @@ impl Queue {
                 < class.pool().map_or(LOCAL_AT_ONCE, |_| TIER_AT_ONCE)
                 && class.tiers().all(&is_reachable)
         };
+
         let batches = self.waiting.iter().filter(|(class, _)| may_run(class)).filter_map(|(class, all)| {
             let mut ready = all
                 .iter()
@@ -195,6 +197,7 @@ impl Queue {
             let mut chunks = vec![*id];
             let mut bytes = first.bytes;
             let mut is_full = first.failures >= ALONE;
+
             for (id, waiting) in ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ALONE) {
                 if bytes + waiting.bytes <= capacity && chunks.len() < GATHER_SOURCES_MAX {
                     chunks.push(*id);
@@ -203,9 +206,11 @@ impl Queue {
                     is_full = true;
                 }
             }
+
             (is_full || 2 * bytes >= capacity || first.since + delay <= now)
                 .then_some((first.retry_at, Batch { class: *class, chunks }))
         });
+
         let (_, batch) = batches.min_by_key(|(ready_at, _)| *ready_at)?;
         *self.running.entry(batch.class.pool()).or_default() += 1;
         Some(batch)
@@ -225,6 +230,7 @@ impl Queue {
                 waiting.retry_at = now + BACKOFF * (1 << waiting.failures.clamp(1, DOUBLINGS));
             }
         }
+
         let status = &mut self.status[usize::from(batch.class.pool().is_some())];
         status.failed += u64::from(result.is_err());
         (self.delay, status.error) = match result {
@@ -252,12 +258,14 @@ impl Queue {
             .iter()
             .filter(|(class, _)| class.pool().is_some() == tiering)
             .flat_map(|(_, chunks)| chunks.values());
+
         let running = self
             .running
             .iter()
             .filter(|(pool, _)| pool.is_some() == tiering)
             .map(|(_, count)| *count as u64)
             .sum();
+
         let waiting_bytes = waiting.map(|waiting| waiting.bytes).sum();
         let status = &self.status[usize::from(tiering)];
         ConversionStatus {

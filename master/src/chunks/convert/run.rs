@@ -66,6 +66,7 @@ async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeadin
         }
         Err(JobError::Refused(failure)) => Err(failure),
     };
+
     if matches!(result, Err(Failure::NoPlace(_))) {
         // It keeps its slot for a moment, or a long queue would be tried in a busy loop.
         tokio::time::sleep(TICK).await;
@@ -86,11 +87,13 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
     if recipe.length == 0 {
         return Ok(0);
     }
+
     let what = Rewrite { sources: &sources, pieces: &recipe.pieces, length: recipe.length, replicas };
     let tiers = tiers::read(&*manager.kv())?;
     let nodes = place(manager, &what, target)?.into_iter().map(NodeId::get).collect();
     let form = (target != Form::default()).then_some(target);
     let owner = tiers.get(target.tier).map_or(0, |tier| tier.owner);
+
     let Ok(made) = rewrite::reserve_placed(
         manager,
         NewChunk { length: recipe.length, nodes, replicas, data_key, form, owner, former_form: None },
@@ -99,16 +102,19 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
     else {
         return failed("no chunk id could be reserved");
     };
+
     let shares = batch
         .class
         .tiers()
         .filter_map(|id| tiers.get(id))
         .map(|tier| tier.settings().bytes_per_second / TIER_AT_ONCE as u64);
+
     let limit = shares
         .chain([manager.leader.master.settings.conversion_bandwidth])
         .filter(|limit| *limit > 0)
         .min()
         .unwrap_or(0);
+
     let id = made.id;
     let built = build::build(manager, &made, &what, limit).await;
     let cause = match built {
@@ -136,6 +142,7 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkStat
         let chunk = state::chunk_state(&*manager.kv(), *id)?
             .filter(|chunk| Class::of(chunk, batch.class.target) == batch.class);
         let Some(chunk) = chunk else { continue };
+
         let source = sources.len() as u32;
         let limit = ByteLen(sources.first().unwrap_or(&chunk).live.max(manager.leader.chunk_size));
         examine::visit_due(manager, &chunk, |at, extent, form| {
@@ -146,6 +153,7 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkStat
         .await?;
         sources.push(chunk);
     }
+
     Ok((sources, recipe))
 }
 
@@ -164,11 +172,13 @@ fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Outcome<Ve
             && one.free.get() >= length + RECORD_MAX as u64
             && !(is_held && one.fill() > FILL_MAX_WHILE_HELD)
     });
+
     let needed = if target.has_replicas() {
         manager.nodes.registered().clamp(1, what.replicas as usize)
     } else {
         target.width()
     };
+
     let space =
         if is_held { "a tenth of their space free, while backups keep the old chunks" } else { "free space" };
     let need = format!(

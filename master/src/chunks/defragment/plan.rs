@@ -56,6 +56,7 @@ impl Fragmented {
         if self.0.len() >= FILES_MAX && !self.0.contains_key(&ino) {
             return;
         }
+
         let fresh = Seen {
             version,
             changed_at: now,
@@ -64,6 +65,7 @@ impl Fragmented {
             failures: 0,
             done: None,
         };
+
         let seen = self.0.entry(ino).or_insert(fresh);
         if seen.done.is_some_and(|done| done != version) {
             *seen = fresh;
@@ -138,6 +140,7 @@ impl Growing {
         if pieces > 0 && (self.run.file_offset + self.length != at.get() || !fits) {
             return false;
         }
+
         if pieces == 0 {
             self.run.file_offset = at.get();
         }
@@ -171,12 +174,14 @@ pub fn runs(
             growing.takes(*at, slice);
         }
     }
+
     let end = slices.last().map_or(ByteOffset(0), |(at, slice)| *at + ByteLen(slice.length));
     let is_cut_off = !growing.run.slices.is_empty() && !runs.is_empty();
     let next = if is_cut_off { ByteOffset(growing.run.file_offset) } else { end };
     if !is_cut_off {
         runs.push(growing);
     }
+
     let worth = runs.into_iter().filter(|one| is_worth_it(one.run.slices.len(), one.length));
     Ok((worth.map(|one| Run { ino: ino.get(), ..one.run }).collect(), next))
 }
@@ -201,12 +206,14 @@ impl Plan {
                 sources.push(slice.chunk);
             }
         }
+
         if self.length + length > limit.get()
             || self.pieces.len() + run.slices.len() > GATHER_PIECES_MAX
             || sources.len() > GATHER_SOURCES_MAX
         {
             return false;
         }
+
         let mut file_offset = run.file_offset;
         for slice in &run.slices {
             let source = sources.iter().position(|chunk| *chunk == slice.chunk);
@@ -219,6 +226,7 @@ impl Plan {
             });
             file_offset += slice.length;
         }
+
         self.sources = sources;
         self.runs.push(Run { to_offset: self.length, ..run.clone() });
         self.length += length;
@@ -266,13 +274,16 @@ mod tests {
         assert_eq!(found(&file(&small)), (vec![(0, DEFRAGMENT_PIECES)], all));
         assert_eq!(found(&file(&small[1..])), (vec![], all - 4096), "too few");
         assert_eq!(found(&file(&[DEFRAGMENT_MEAN + 1; 20])).0, [], "too long");
+
         let long =
             [vec![4096, DEFRAGMENT_BELOW], small.clone(), vec![DEFRAGMENT_BELOW], vec![100; 3]].concat();
         let end: u64 = long.iter().sum();
         assert_eq!(found(&file(&long)), (vec![(4096 + DEFRAGMENT_BELOW, DEFRAGMENT_PIECES)], end - 300));
+
         let mut hole = file(&[small.clone(), small].concat());
         hole.remove(DEFRAGMENT_PIECES);
         assert_eq!(found(&hole).0, [(0, DEFRAGMENT_PIECES)]);
+
         // A run is at most one record long, and has at most as many slices as one command can move.
         assert_eq!(found(&file(&[4096; 300])), (vec![(0, 256)], RECORD_MAX as u64));
         assert_eq!(found(&file(&[1; 600])), (vec![(0, MOVES_PER_COMMAND)], MOVES_PER_COMMAND as u64));
@@ -309,10 +320,12 @@ mod tests {
         for second in 20..600 {
             assert!(!files.is_due(INO, second, at(second), AFTER));
         }
+
         assert!(files.is_due(INO, 600, at(600), AFTER), "it is never idle");
         files.done(INO, 600);
         files.note(INO, 600, at(601));
         assert_eq!(files.next(InodeNo(0)), None);
+
         files.note(INO, 601, at(601));
         assert!(files.next(InodeNo(0)).is_some() && !files.is_due(INO, 601, at(602), AFTER));
         for (now, rest) in [(610, 10), (620, 20), (640, 40)] {
@@ -320,6 +333,7 @@ mod tests {
             assert!(!files.is_due(INO, 601, at(now + rest - 1), AFTER));
             assert!(files.is_due(INO, 601, at(now + rest), AFTER));
         }
+
         files.forget(INO);
         assert_eq!(files.next(InodeNo(0)), None);
     }

@@ -68,6 +68,7 @@ impl Pass {
         if files.is_empty() {
             return Ok(());
         }
+
         let end = carry_out(manager, &plan, self.replicas).await;
         match end {
             Ok(End::Complete) => {}
@@ -80,6 +81,7 @@ impl Pass {
             }
             Ok(End::Incomplete) | Err(_) => files.iter().for_each(|ino| self.mark_incomplete(*ino)),
         }
+
         end.map(drop)
     }
 
@@ -115,6 +117,7 @@ impl BackgroundJob for Defragmenter {
                 let next = manager.fragmented().next(last);
                 let Some(ino) = next else { break };
                 last = ino;
+
                 match turn(&manager, ino, &mut pass).await {
                     Ok(()) => {}
                     Err(JobError::NotLeading) => return,
@@ -124,9 +127,11 @@ impl BackgroundJob for Defragmenter {
                         manager.fragmented().back_off(ino, manager.now(), BACKOFF);
                     }
                 }
+
                 // The queue may be very long.
                 tokio::task::yield_now().await;
             }
+
             match pass.flush(&manager).await {
                 Ok(()) => {}
                 Err(JobError::NotLeading) => return,
@@ -151,11 +156,13 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
         pass.isolated.remove(&ino);
         return Ok(());
     };
+
     let after = manager.compactions.required_idle_time(now, usual);
     if !manager.fragmented().is_due(ino, attr.version, now, after) {
         return Ok(());
     }
     let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
+
     let replicas = state::replication_factor_of(&cluster, &attr);
     let alone = pass.isolated.remove(&ino);
     if alone || replicas != pass.replicas {
@@ -164,6 +171,7 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
     }
     pass.files.insert(ino, (attr.version, End::Complete));
     defragment(manager, ino, pass).await?;
+
     if alone {
         pass.flush(manager).await?;
     }
@@ -179,6 +187,7 @@ async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Re
         if page.is_empty() {
             return Ok(());
         }
+
         let mut movable =
             Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
         let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
@@ -191,6 +200,7 @@ async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Re
                 pass.plan.add(&run, limit);
             }
         }
+
         from = next;
         tokio::task::yield_now().await;
     }
@@ -221,6 +231,7 @@ impl Movable<'_> {
                 *self.chunks.entry(slice.chunk).or_insert(sealed.is_some_and(|chunk| chunk.form.is_none()))
             }
         };
+
         let extent = (slice.chunk, slice.extent);
         Ok(sealed
             && match self.extents.get(&extent) {
@@ -242,6 +253,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
         let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
         sources.push(chunk);
     }
+
     let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
     let mut runs = plan.runs.clone();
     // Daemons cannot merge encrypted units.
@@ -250,17 +262,20 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     } else {
         reencrypt::runs(manager, &what, &mut runs).await?
     };
+
     let made = match made {
         Ok(made) => made,
         Err(RewriteError::DataLost) => return Ok(End::DataLost),
         Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
     };
+
     let mut new = Some(made.new.clone());
     let mut live = 0;
     for runs in steps(&runs) {
         if new.is_none() {
             tokio::time::sleep(PAUSE).await;
         }
+
         let is_first = new.is_some();
         let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
         match manager.leader.master.system(system::Op::Defragment(op)).await? {
@@ -275,6 +290,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
             }
         }
     }
+
     let pieces = plan.pieces.len();
     let id = made.id;
     let length = made.new.length;

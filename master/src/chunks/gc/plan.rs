@@ -83,10 +83,12 @@ mod tests {
             nodes: vec![1, 2, 3],
             ..ChunkState::default()
         };
+
         for (live, phase) in [(0, Phase::Sealed), (10, Phase::Sealed), (50, Phase::Sealed), (0, Phase::Open)]
         {
             add(&mut reply, &chunk(live, phase));
         }
+
         let expected = v1::GcReply {
             dead_chunks: 1,
             dead_bytes: 300,

@@ -63,6 +63,7 @@ impl BackgroundJob for GarbageCollector {
             let empty = manager.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let mut after = ChunkId(0);
             let mut coming = 0;
+
             loop {
                 let page = match state::idle_chunks(&*manager.kv(), after, BATCH) {
                     Ok(page) => page,
@@ -72,12 +73,14 @@ impl BackgroundJob for GarbageCollector {
                     }
                 };
                 let Some((last, _)) = page.last() else { break };
+
                 after = *last;
                 let full = page.len() == BATCH;
                 let current_key = manager.current_key();
                 let settings = &manager.leader.master.settings;
                 let grace = settings.session_ttl.max(settings.keep_deleted);
                 let now = (manager.leader.master.env.clock.system(), manager.now());
+
                 for (chunk, since) in &page {
                     if coming < USEFUL_BYTES_MIN
                         && idle.is_over(*chunk, *since, grace.saturating_sub(SPACE_WAIT), now)
@@ -85,9 +88,11 @@ impl BackgroundJob for GarbageCollector {
                         coming += bytes_freed_by(&manager, *chunk);
                     }
                 }
+
                 if coming >= USEFUL_BYTES_MIN {
                     manager.coming.expect(now.1);
                 }
+
                 // No backup refers to a chunk that never held a byte.
                 let grace_of =
                     |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
@@ -96,6 +101,7 @@ impl BackgroundJob for GarbageCollector {
                         && (!fences_old_key(&manager, *chunk, current_key)
                             || idle.is_over(*chunk, *since, Duration::from_millis(TOKEN_TTL_MS), now))
                 });
+
                 let due: Vec<ChunkId> =
                     due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
                 // If a dropped chunk's deletions did not fit into the queue, its replicas would be left
@@ -106,6 +112,7 @@ impl BackgroundJob for GarbageCollector {
                 {
                     return;
                 }
+
                 if !full {
                     break;
                 }
@@ -153,6 +160,7 @@ pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
         after = ChunkId(last.chunk);
         tokio::task::yield_now().await;
     }
+
     reply.orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX).map_err(failed)?.len() as u64;
     Ok(reply)
 }
@@ -176,6 +184,7 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
             }
         }
     }
+
     let drop = v1::DropChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
     // The response lists the dropped chunks. A chunk that gained a user meanwhile stays.
     let dropped = match manager.leader.master.system(system::Op::DropChunks(drop)).await? {
@@ -186,6 +195,7 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
             return Ok(());
         }
     };
+
     for chunk in &dropped {
         manager.conversions.queue().forget(ChunkId(*chunk));
     }

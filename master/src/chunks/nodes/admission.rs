@@ -45,6 +45,7 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
         let text = format!("{text}; to reuse the daemon in this cluster instead, {}", erase(hello.node));
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
     }
+
     let cluster = manager.leader.master.cluster()?;
     let supported = FeatureLevel::of(hello.max_level);
     let level = FeatureLevel::of(cluster.format);
@@ -59,13 +60,16 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
         );
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     }
+
     if registered || !hello.history.is_empty() {
         return Ok(Admission::Granted);
     }
+
     let restored = restored::was_restored(&cluster);
     if hello.has_served {
         return if restored { Ok(Admission::Granted) } else { Err(unknown_chunks(hello.node)) };
     }
+
     check_replacement(manager, hello)?;
     Ok(if hello.max_level == 0 && !restored { Admission::AfterReport } else { Admission::Granted })
 }
@@ -101,6 +105,7 @@ fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> 
         if old.address != hello.address || old.draining {
             continue;
         }
+
         if let Some(chunk) = last_replica(&*kv, manager, NodeId(old.node)).map_err(failed)? {
             let text = format!(
                 "the chunk daemon has an empty data directory, and daemon {old:016x} at the same address has the only available replica \
@@ -110,6 +115,7 @@ fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> 
             return Err(FsError::new(ErrorCode::ErrorNoChunk, text));
         }
     }
+
     Ok(())
 }
 
@@ -124,6 +130,7 @@ fn last_replica(kv: &dyn Kv, manager: &ChunkManager, node: NodeId) -> io::Result
         }
         None => part.live > 0 && !part.nodes.iter().any(elsewhere),
     };
+
     for id in state::chunks_on(kv, node, ChunkId(0), CHUNKS_CHECKED)? {
         if state::chunk_state(kv, id)?.is_some_and(is_needed) {
             return Ok(Some(id));

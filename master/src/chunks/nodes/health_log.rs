@@ -20,6 +20,7 @@ impl BackgroundJob for HealthLog {
         let mut logged: BTreeMap<u64, String> = BTreeMap::new();
         let mut slow = BTreeSet::new();
         let mut silent = BTreeSet::new();
+
         loop {
             for daemon in manager
                 .nodes
@@ -34,6 +35,7 @@ impl BackgroundJob for HealthLog {
                     "the disks of a chunk daemon are {state}"
                 );
             }
+
             let raft = &manager.leader.master.node;
             for member in raft.status().members {
                 let is_silent = raft.is_silent(member.id);
@@ -46,6 +48,7 @@ impl BackgroundJob for HealthLog {
                     );
                 }
             }
+
             let mut current = BTreeMap::new();
             for (status, ..) in manager.nodes.status() {
                 let state = status.state.as_str();
@@ -62,6 +65,7 @@ impl BackgroundJob for HealthLog {
                 }
                 current.insert(status.node, status.state);
             }
+
             logged = current;
             tokio::time::sleep(POLL).await;
         }

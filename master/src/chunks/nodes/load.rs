@@ -62,6 +62,7 @@ mod tests {
             busy,
             DiskLoad::default(),
         ];
+
         assert_eq!(
             loads.map(|load| penalty(Medians::of(&loads).slowness(Some(load)))),
             [0, 0, 0, 95, 97, 75, 0]

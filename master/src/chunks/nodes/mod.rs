@@ -165,6 +165,7 @@ impl Nodes {
         let mut table = self.table();
         let generation = table.next_generation;
         table.next_generation += 1;
+
         let id = NodeId(row.node);
         let node = table.nodes.entry(id).or_insert_with(|| Node::new(row.clone(), now, self.dead_after));
         // `row` may have been read before the latest drain or undrain.
@@ -202,6 +203,7 @@ impl Nodes {
         if node.link.as_ref().is_none_or(|link| link.generation != generation) {
             return false;
         }
+
         node.seen = now;
         if let Some(heartbeat) = heartbeat {
             let first = node.heartbeat.is_none();
@@ -214,6 +216,7 @@ impl Nodes {
                 self.links.send_modify(|links| *links += 1);
             }
         }
+
         true
     }
 
@@ -272,6 +275,7 @@ impl Nodes {
                 if self.is_gone(node) {
                     return Err(OrderError::Away);
                 }
+
                 // Poll once a second: no event signals that a daemon is gone.
                 let look = deadline.min(Instant::now() + Duration::from_secs(1));
                 match tokio::time::timeout_at(look, links.changed()).await {
@@ -281,12 +285,14 @@ impl Nodes {
                 }
                 continue;
             };
+
             let id = order.id;
             let result = tokio::time::timeout_at(deadline, async {
                 orders.send(order).await.ok()?;
                 answer.await.ok()
             })
             .await;
+
             match result {
                 Ok(Some(OrderDone { failure: Some(failure), .. })) => {
                     let error = FsError::from(failure);
@@ -588,6 +594,7 @@ impl Node {
         if !self.responds(now) {
             return Health::Suspect;
         }
+
         match self.append_failures {
             Some(AppendFailures { since, repeated: true }) if now < since + UNRELIABLE_TIME => {
                 if now < since + SUSPECT_TIME || silent >= BEAT_MISSED {
@@ -677,9 +684,11 @@ mod tests {
         let first = node(Some(AppendFailures { since: seconds(99.0), repeated: false }));
         assert_eq!(first.health(seconds(100.5)), Health::Degraded);
         assert_eq!(first.health(seconds(101.5)), Health::Suspect, "it missed a heartbeat");
+
         let mut beaten = first;
         beaten.seen = seconds(104.5);
         assert_eq!(beaten.health(seconds(104.5)), Health::Up);
+
         let again = node(Some(AppendFailures { since: seconds(99.0), repeated: true }));
         assert_eq!(again.health(seconds(100.5)), Health::Suspect);
         let mut later = again;
@@ -688,6 +697,7 @@ mod tests {
             [103.0, 104.5, 109.0].map(|now| later.health(seconds(now))),
             [Health::Unreliable, Health::Suspect, Health::Suspect]
         );
+
         later.seen = seconds(109.0);
         assert_eq!(later.health(seconds(109.0)), Health::Up);
     }
@@ -720,16 +730,19 @@ mod tests {
         };
         beat(1, 9);
         assert!(!nodes.are_full(ByteLen(10), 1), "one has said nothing yet");
+
         beat(2, 9);
         assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
         beat(2, 10);
         change(2, &|node| node.seen = seconds(50.0));
         assert!(!nodes.are_full(ByteLen(10), 1), "it may come back");
+
         change(2, &|node| node.seen = seconds(40.0));
         assert!(nodes.are_full(ByteLen(10), 1), "it has been away for too long");
         change(2, &|node| node.seen = seconds(100.0));
         nodes.set_draining(NodeId(2), true);
         assert!(nodes.are_full(ByteLen(10), 1), "it takes nothing");
+
         nodes.set_draining(NodeId(1), true);
         assert!(!nodes.are_full(ByteLen(10), 1), "there is none that could be full");
     }

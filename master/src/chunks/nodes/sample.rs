@@ -97,6 +97,7 @@ mod tests {
             health: Health::Up,
             draining: false,
         };
+
         let suffices = |racks, third| {
             Sample { candidates: vec![daemon(1), daemon(2), third], racks, ample: ByteLen(10) }.suffices(3)
         };

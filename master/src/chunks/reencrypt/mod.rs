@@ -78,8 +78,10 @@ pub(super) async fn extents<'t>(
                 }
             }
         }
+
         tokio::task::yield_now().await;
     }
+
     make(manager, what, &contents).await
 }
 
@@ -139,6 +141,7 @@ pub async fn is_authentic(manager: &ChunkManager, id: ChunkId, node: NodeId) -> 
         }
         FsResult::Ok(())
     };
+
     check
         .await
         .inspect_err(|error| tracing::warn!(chunk = %id, %error, "a replica was not authenticated"))
@@ -150,11 +153,13 @@ fn whole_extent(kv: &dyn Kv, chunk: ChunkId, at: ByteOffset) -> io::Result<Optio
     let Some((_, extent)) = state::extents(kv, chunk, at, 1)?.pop().filter(|(found, _)| *found == at) else {
         return Ok(None);
     };
+
     let mut user =
         FurtherUser { extent: at, ino: InodeNo(extent.first_ino), at: ByteOffset(extent.first_offset) };
     if !extent.has_first {
         user = state::further_users(kv, chunk, user, 1)?.pop().unwrap_or(user);
     }
+
     let slice = state::slices(kv, user.ino, user.at, 1)?.pop().map(|(_, slice)| slice);
     Ok(slice.filter(|slice| (slice.chunk, slice.extent) == (chunk.get(), at.get())).map(|slice| SliceRow {
         chunk_offset: at.get(),

@@ -82,6 +82,7 @@ impl<'t> Reader<'t> {
                 )
             }
         };
+
         let request = ReadRequest {
             version: PROTOCOL_VERSION,
             chunk: chunk.chunk,
@@ -94,11 +95,13 @@ impl<'t> Reader<'t> {
             ..ReadRequest::default()
         };
         requests.send(request).await.map_err(unavailable)?;
+
         let reply = replies
             .message()
             .await
             .map_err(unavailable)?
             .ok_or_else(|| unavailable("the daemon closed the stream"))?;
+
         self.streams.insert(node, (requests, replies));
         match reply.failure {
             Some(failure) => Err(failure.into()),

@@ -45,6 +45,7 @@ impl<'t> Writer<'t> {
         let (requests, outgoing) = mpsc::channel(1);
         let opening = async { client.append(ReceiverStream::new(outgoing)).await.map_err(unavailable) };
         let replies = within(PROGRESS, opening).await?.into_inner();
+
         let plaintext = Vec::new();
         let unsent = Vec::new();
         Ok(Self {
@@ -91,6 +92,7 @@ impl<'t> Writer<'t> {
             capacity: self.chunk.new.length,
             ..AppendRequest::default()
         };
+
         let exchange = async {
             self.requests.send(request).await.map_err(unavailable)?;
             self.replies
@@ -102,6 +104,7 @@ impl<'t> Writer<'t> {
         if let Some(failure) = within(PROGRESS, exchange).await?.failure {
             return Err(unavailable(FsError::from(failure)));
         }
+
         self.sent += length as u64;
         if let Some(due_ms) =
             (self.sent * 1000).checked_div(self.manager.leader.master.settings.compaction_bandwidth)
@@ -116,15 +119,18 @@ impl<'t> Writer<'t> {
         if !self.unsent.is_empty() {
             self.send(self.unsent.len()).await?;
         }
+
         let manager = self.manager;
         let id = self.chunk.id;
         let length = self.chunk.new.length;
         debug_assert_eq!(self.sent, length, "the envelopes fill the chunk");
+
         let sealing = self.chunk.nodes().map(|node| async move {
             replicas::cut_one(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
             let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
             repair::order_within(manager, node, &verify, repair::transfer_timeout(length, 0)).await
         });
+
         futures::future::join_all(sealing)
             .await
             .into_iter()

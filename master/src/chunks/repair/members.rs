@@ -43,6 +43,7 @@ impl<'a> Subject<'a> {
             elsewhere: has_tier.then_some(1),
             ..Self::plain(member, candidates)
         };
+
         if member.state.is_fragment() {
             let others = || stripe.members.iter().filter(|other| other.state.chunk != member.state.chunk);
             let needed = stripe.chunk.form().data as usize;
@@ -53,9 +54,11 @@ impl<'a> Subject<'a> {
                         + usize::from(has_tier),
                 );
             }
+
             subject
                 .keep_apart(&others().flat_map(|other| &other.holders).filter(is_alive).collect::<Vec<_>>());
         }
+
         subject
     }
 
@@ -67,6 +70,7 @@ impl<'a> Subject<'a> {
                 crowding(domain, others.iter().map(|other| &other.domain)),
             )
         };
+
         let Member { state, faults, .. } = self.member;
         let holds = |candidate: &Candidate| state.nodes.contains(&candidate.node.get());
         let fits = |candidate: &&Candidate| {
@@ -74,6 +78,7 @@ impl<'a> Subject<'a> {
                 && !holds(candidate)
                 && candidate.free.get() >= state.committed + RECORD_MAX as u64
         };
+
         let stays = |holder: &&Holder| {
             holder.health != Health::Dead && !holder.draining && !faults.contains_key(&holder.node)
         };
@@ -82,12 +87,14 @@ impl<'a> Subject<'a> {
         let places =
             targets.chain(self.holders.iter().filter(stays).map(|holder| rank(holder.node, &holder.domain)));
         let best = places.filter(|(shares_daemon, _)| !shares_daemon).min();
+
         self.candidates = self
             .candidates
             .iter()
             .filter(|candidate| holds(candidate) || Some(rank(candidate.node, &candidate.domain)) == best)
             .cloned()
             .collect();
+
         for holder in self.holders.to_mut() {
             holder.draining |= best.is_some_and(|best| best < rank(holder.node, &holder.domain));
         }
@@ -120,6 +127,7 @@ mod tests {
             health: if *node < 90 { Health::Up } else { Health::Dead },
             draining: false,
         };
+
         let member = |(chunk, daemon): (u64, Candidate)| Member {
             state: ChunkState {
                 chunk,
@@ -138,12 +146,14 @@ mod tests {
             }],
             faults: BTreeMap::new(),
         };
+
         let chunk = ChunkState {
             chunk: 1,
             live: 1,
             form: Some(Form { data: 2, parity: 2, ..Form::default() }),
             ..ChunkState::default()
         };
+
         let stripe = Stripe { chunk, members: (2..).zip(holders.iter().map(daemon)).map(member).collect() };
         let candidates: Vec<_> = holders.iter().chain(spare).map(daemon).collect();
         let subject = Subject::in_stripe(&stripe, &stripe.members[0], false, &candidates);

@@ -197,6 +197,7 @@ impl<'a> Replicas<'a> {
                 step => step.unwrap_or(Step::Nothing),
             };
         }
+
         let reliable = self.reliable();
         match least_needed(self, self.holders) {
             Some(node) => {
@@ -218,6 +219,7 @@ impl<'a> Replicas<'a> {
         if candidates.is_empty() || self.reliable().len() != self.holders.len() || self.is_full() {
             return None;
         }
+
         let fullest = self.holders.iter().map(|holder| holder.fill).max()?;
         let now = spread(self.holders.iter());
         let mut better: Vec<&Candidate> = candidates
@@ -227,6 +229,7 @@ impl<'a> Replicas<'a> {
             .filter(|candidate| !self.lists(candidate.node))
             .collect();
         better.sort_by_key(|candidate| (candidate.fill(), candidate.node));
+
         let moves = |candidate: &Candidate| {
             let mut with = self.holders.to_vec();
             with.push(Holder {
@@ -237,6 +240,7 @@ impl<'a> Replicas<'a> {
                 reported: true,
                 fill: candidate.fill(),
             });
+
             let least = least_needed(self, &with)?;
             let left = with.iter().find(|holder| holder.node == least)?;
             let after = spread(with.iter().filter(|holder| holder.node != least));
@@ -250,6 +254,7 @@ impl<'a> Replicas<'a> {
             };
             Some((candidate.node, urgency))
         };
+
         let parting = better.iter().copied().filter(|candidate| self.parts(candidate, now));
         let spreading = parting.filter_map(moves).find(|(_, urgency)| *urgency == Urgency::Close);
         spreading.or_else(|| better.into_iter().find_map(moves))
@@ -282,6 +287,7 @@ impl<'a> Replicas<'a> {
         let mut sources: Vec<&Holder> = self.sources().collect();
         // The damaged ones last: together they may still have every record.
         sources.sort_by_key(|holder| (self.faults.contains_key(&holder.node), holder.health));
+
         let may =
             |node: NodeId| candidates.iter().any(|candidate| candidate.node == node && candidate.is_open());
         let rebuildable = |holder: &&Holder| {
@@ -292,6 +298,7 @@ impl<'a> Replicas<'a> {
             Some(holder) => (holder.node, self.faults.get(&holder.node).is_none_or(|fault| !fault.away)),
             None => (self.place(candidates, placement, capacity, random).ok()?, false),
         };
+
         // The target is not listed as a source: it reads its own replica anyway.
         let sources: Vec<NodeId> =
             sources.into_iter().map(|holder| holder.node).filter(|node| *node != to).collect();
@@ -335,6 +342,7 @@ fn least_needed(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
     if holders.len() <= replicas.wanted {
         return None;
     }
+
     let shared = |holder: &Holder, same: fn(&Domain, &Domain) -> bool| {
         let others = holders.iter().filter(|other| other.node != holder.node && replicas.is_good(other));
         others.filter(|other| same(&other.domain, &holder.domain)).count()
@@ -385,6 +393,7 @@ mod tests {
                 health: Health::Up,
                 draining: false,
             };
+
             let nodes = (1..=count).map(node).collect();
             let chunk = ChunkState {
                 chunk: 7,
@@ -575,16 +584,19 @@ mod tests {
                 put(&mut world.node(node).domain, name);
             }
             assert_eq!(world.step(), Step::Nothing, "there is no other");
+
             put(&mut world.node(4).domain, "middle");
             world.node(4).health = Health::Suspect;
             assert_eq!(world.step(), Step::Nothing, "it is away");
             world.node(4).health = Health::Up;
             world.node(4).free = ByteLen(GIB / 50);
             assert_eq!(world.step(), Step::Nothing, "it is nearly full");
+
             world.node(4).free = ByteLen(GIB / 2);
             assert_eq!(world.urgency(), None, "it has as many as it should");
             let copy = world.step();
             assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
+
             world.carry_out(&copy);
             assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
             world.carry_out(&Step::Drop { node: NodeId(1), relied: Vec::new() });
@@ -599,16 +611,19 @@ mod tests {
             world.node(node).free = ByteLen(free << 20);
         }
         assert_eq!(world.urgency(), None, "nothing is wrong with it");
+
         let copy = world.step();
         assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
         let mut moved = world.clone();
         moved.carry_out(&copy);
         assert_eq!(moved.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
+
         // A move must not put two replicas on one host, but it may replace the replica on the target's host.
         world.node(4).domain.host = "host1".to_owned();
         assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
         world.node(1).free = ByteLen(1850 << 20);
         assert_eq!(world.step(), Step::Nothing, "the one that shares its host is as empty");
+
         // A small imbalance causes no move.
         let mut world = World::new(4, &[1, 2, 3], 3);
         world.node(4).free = ByteLen(GIB + (200 << 20));
@@ -625,6 +640,7 @@ mod tests {
                 world.node(at).health =
                     [Health::Up, Health::Degraded, Health::Suspect, Health::Dead][usize::from(health)];
                 world.node(at).draining = draining;
+
                 if holds {
                     world.chunk.nodes.push(at);
                     if fault < 2 {
@@ -632,6 +648,7 @@ mod tests {
                     }
                 }
             }
+
             world
         })
     }

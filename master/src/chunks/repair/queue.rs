@@ -121,10 +121,12 @@ impl Repairs {
             Some(_) => drop(inner.backoffs.remove(&chunk)),
             None => {}
         }
+
         if let Some(old) = inner.urgency.insert(chunk, urgency) {
             inner.waiting.remove(&(old, chunk));
         }
         inner.waiting.insert((urgency, chunk));
+
         if inner.waiting.len() > WAITING_MAX
             && let Some((_, last)) = inner.waiting.pop_last()
         {
@@ -272,6 +274,7 @@ impl Repairs {
                 inner.busy.remove(&node);
             }
         }
+
         match bytes {
             Some(bytes) => {
                 inner.copied += 1;
@@ -343,10 +346,12 @@ mod tests {
         let fault = |rebuild_failed| {
             BTreeMap::from([(node, ReplicaFault { missing: false, away: false, rebuild_failed })])
         };
+
         repairs.mark_faulty(chunk, node, false);
         repairs.mark_rebuild_failed(chunk, node, now);
         repairs.expire_backoffs(now + REBUILD_RETRY / 2);
         assert_eq!(repairs.faults(chunk), fault(true));
+
         repairs.mark_faulty(chunk, node, false);
         assert_eq!(repairs.faults(chunk), fault(true), "it was only reported again");
         repairs.expire_backoffs(now + REBUILD_RETRY);
@@ -360,6 +365,7 @@ mod tests {
         let node = NodeId(7);
         repairs.mark_hung(chunk, node);
         assert!(repairs.is_away(chunk, node));
+
         repairs.is_there(chunk, node);
         assert!(repairs.faults(chunk).is_empty());
         let damaged =
@@ -400,17 +406,20 @@ mod tests {
         repairs.add(ChunkId(3), Urgency::UnderReplicated(1), now);
         repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now);
         assert_eq!(repairs.first(), [ChunkId(1), ChunkId(3), ChunkId(2)]);
+
         let _claim = repairs.claim(ChunkId(3));
         repairs.forget(ChunkId(1));
         assert_eq!(repairs.first(), [ChunkId(2)]);
         repairs.begin(NodeId(7));
         assert!(repairs.has_slot(NodeId(7)));
+
         repairs.begin(NodeId(7));
         assert!(!repairs.has_slot(NodeId(7)));
         repairs.end(ChunkId(1), NodeId(7), now, None);
         repairs.end(ChunkId(2), NodeId(7), now, Some(100));
         repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now);
         assert_eq!(repairs.first(), [ChunkId(2)], "it rests");
+
         repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now + BACKOFF);
         assert_eq!(repairs.first(), [ChunkId(1), ChunkId(2)]);
         let progress = repairs.progress(now);

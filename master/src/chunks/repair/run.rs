@@ -50,6 +50,7 @@ impl BackgroundJob for Repairer {
             if repairs.inner().closed {
                 return;
             }
+
             while running.len() < STEPS_AT_ONCE
                 && let Some((chunk, claim, step)) = next(&manager)
             {
@@ -59,6 +60,7 @@ impl BackgroundJob for Repairer {
                 }
                 running.push(carry_out(&manager, chunk, claim, step));
             }
+
             tokio::select! {
                 Some(result) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
@@ -93,10 +95,12 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
     let with_slots = |all: &[Candidate]| -> Vec<Candidate> {
         all.iter().filter(|one| repairs.has_slot(one.node)).cloned().collect()
     };
+
     // Most steps need no list of all daemons.
     let all = LazyCell::new(|| manager.nodes.candidates());
     let free = LazyCell::new(|| with_slots(&all));
     let targets = LazyCell::new(|| MoveTargets::new(&free));
+
     // Whether a chunk without a stripe has no target until a copy ends.
     let must_wait = |member: &Member| {
         free.len() < all.len()
@@ -109,6 +113,7 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
                 Some(_) => !free.iter().any(Candidate::is_open),
             }
     };
+
     let mut is_waiting = false;
     for id in repairs.first() {
         let Some(chunk) = sealed(manager, id) else {
@@ -116,6 +121,7 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
             forgotten = true;
             continue;
         };
+
         let member = Member::of(manager, chunk.clone());
         let stripe = Stripe::of(manager, &chunk);
         let mut step =
@@ -125,6 +131,7 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
                 is_waiting = true;
                 continue;
             }
+
             let subject = subject(manager, stripe.as_ref(), &member, &all);
             let free = if stripe.is_some() {
                 Cow::Owned(with_slots(&subject.candidates))
@@ -132,6 +139,7 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
                 Cow::Borrowed(free.as_slice())
             };
             step = plan(manager, &chunk, &subject, &free);
+
             if step == Step::Nothing {
                 if free.len() == subject.candidates.len()
                     || plan(manager, &chunk, &subject, &subject.candidates) == Step::Nothing
@@ -144,15 +152,19 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
                     }
                     forgotten = true;
                 }
+
                 continue;
             }
         }
+
         // Another job may have just claimed it. It is then examined again later.
         let claimed = chunk.is_fragment().then_some(ChunkId(chunk.fragment_of)).into_iter().chain([id]);
         let Some(claim) = claimed.map(|id| repairs.claim(id)).collect() else { continue };
+
         repairs.forget(id);
         return (Some((chunk, claim, step)), forgotten);
     }
+
     (None, forgotten)
 }
 
@@ -174,9 +186,11 @@ fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
             else {
                 return Step::Nothing;
             };
+
             sample
                 .candidates
                 .retain(|one| manager.repairs.has_slot(one.node) && !chunk.nodes.contains(&one.node.get()));
+
             if sample.suffices(chunk.wanted_replicas as usize) {
                 plan(manager, chunk, &subject, &sample.candidates)
             } else {
@@ -225,6 +239,7 @@ async fn carry_out(
         Step::Nothing => false,
     };
     drop(claim);
+
     if again {
         consider(manager, id);
     }
@@ -252,6 +267,7 @@ pub async fn copy(
         anew: rebuild,
         origin: Stripe::of(manager, chunk).map(|stripe| stripe.locator(manager)),
     });
+
     // A decode reads as much as the whole chunk has.
     let whole = chunk.is_fragment().then(|| replicas::read(manager, ChunkId(chunk.fragment_of))).flatten();
     let wait = transfer_timeout(whole.map_or(chunk.committed, |whole| whole.committed), limit);
@@ -338,12 +354,14 @@ async fn drop_replica(
         }
         return Ok(true);
     }
+
     let relied = relied.iter().map(|node| node.get()).collect();
     let drop = v1::DropReplica { chunk: id.get(), node: node.get(), relied };
     if let Err(error) = manager.leader.master.system(system::Op::DropReplica(drop)).await? {
         tracing::info!(chunk = %id, node = hex(node), %error, "a replica was not dropped");
         return Ok(false);
     }
+
     tracing::info!(chunk = %id, node = hex(node), "a replica was dropped from its chunk");
     manager.repairs.clear_fault(id, node);
     if let Some(chunk) = replicas::read(manager, id) {

@@ -106,6 +106,7 @@ mod tests {
             reported: true,
             fill: one.fill(),
         };
+
         let state = ChunkState {
             chunk: daemons[0].node.get(),
             nodes: daemons.iter().map(|one| one.node.get()).collect(),
@@ -133,6 +134,7 @@ mod tests {
                 _ => all[..count].chunks(1).map(|one| member(one, 99)).collect(),
             };
             let stripe = Stripe { chunk: ChunkState::default(), members };
+
             let by_fill = draw(2) == 1;
             if MoveTargets::new(&all).for_members(&stripe.members, by_fill).is_empty() {
                 filtered += 1;
@@ -147,6 +149,7 @@ mod tests {
                 }
             }
         }
+
         assert!(filtered > 500, "{filtered}");
     }
 

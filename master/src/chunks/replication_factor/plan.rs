@@ -112,6 +112,7 @@ impl<'f> ReplicationPlanner<'f> {
                 tokio::task::yield_now().await;
                 continue;
             }
+
             match std::mem::replace(&mut self.left, Remaining::Nothing) {
                 Remaining::Nothing => self.outcome.done.push(*file),
                 Remaining::Updated => self.outcome.updated.push(*file),
@@ -119,6 +120,7 @@ impl<'f> ReplicationPlanner<'f> {
             }
             (self.files, self.from, self.last) = (rest, ByteOffset(0), None);
         }
+
         let todo = std::mem::take(&mut self.todo);
         Ok((todo != Todo::default()).then_some(todo))
     }
@@ -143,6 +145,7 @@ impl<'f> ReplicationPlanner<'f> {
             if self.last.replace(id) == Some(id) {
                 continue;
             }
+
             let left = self.chunk(kv, id, factor).await?;
             self.left = self.left.max(left);
             if self.todo.wishes.len().max(self.todo.seals.len()) >= WISHES_PER_COMMAND {
@@ -150,6 +153,7 @@ impl<'f> ReplicationPlanner<'f> {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
@@ -163,10 +167,12 @@ impl<'f> ReplicationPlanner<'f> {
         if self.updated.get(&id).is_some_and(|updated| *updated >= factor) {
             return Ok(Remaining::Updated);
         }
+
         let wanted = chunk.wanted_replicas;
         if factor < wanted && self.waiting.contains(&id) {
             return Ok(Remaining::Waits);
         }
+
         let replicas = if factor >= wanted {
             factor
         } else if self.justified.get(&id) == Some(&(wanted, chunk.joined)) {
@@ -174,15 +180,18 @@ impl<'f> ReplicationPlanner<'f> {
         } else {
             most(kv, &chunk).await?.max(factor)
         };
+
         if replicas >= wanted {
             if self.justified.len() >= REVIEW_CHUNKS {
                 self.justified.clear();
             }
             self.justified.insert(id, (replicas, chunk.joined));
         }
+
         if replicas == wanted {
             return Ok(Remaining::Nothing);
         }
+
         if replicas < wanted && chunk.phase() != Phase::Sealed {
             if chunk.phase() == Phase::Open {
                 self.todo.seals.push(id);
@@ -193,6 +202,7 @@ impl<'f> ReplicationPlanner<'f> {
             self.waiting.insert(id);
             return Ok(Remaining::Waits);
         }
+
         self.todo.wishes.push(Wish { chunk: id.get(), replicas, joined: chunk.joined });
         self.updated.insert(id, replicas);
         Ok(Remaining::Updated)
@@ -243,6 +253,7 @@ async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
         from = *at + ByteLen(last.length);
         tokio::task::yield_now().await;
     }
+
     let mut from = FurtherUser { extent: ByteOffset(0), ino: InodeNo(0), at: ByteOffset(0) };
     loop {
         let page = state::further_users(kv, id, from, PAGE)?;

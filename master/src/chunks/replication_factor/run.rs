@@ -31,6 +31,7 @@ impl BackgroundJob for ReplicationUpdater {
         // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any
         // new one. So once a new one has been applied, only this job lowers a chunk's factor.
         let mut settled = false;
+
         loop {
             match pass(&manager, &mut settled).await {
                 Ok(Pass { done: 0, left }) if left > 0 => pause = (pause * 2).min(BACKOFF_MAX),
@@ -45,6 +46,7 @@ impl BackgroundJob for ReplicationUpdater {
                     pause = (pause * 2).min(BACKOFF_MAX);
                 }
             }
+
             tokio::time::sleep(pause).await;
         }
     }
@@ -68,11 +70,13 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobErr
             set(manager, Vec::new()).await?;
             *settled = true;
         }
+
         if manager.uses_forms() {
             for (ino, _) in &page {
                 convert::reexamine_file(manager, *ino).await?;
             }
         }
+
         let first = update_files(manager, &page).await?;
         // The new factors have been applied by now, so most of these files are done.
         let second = update_files(manager, &first.updated).await?;
@@ -80,6 +84,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobErr
         let files: Vec<_> = done.map(|(ino, version)| v1::ReviewedFile { ino: ino.get(), version }).collect();
         pass.left += page.len() - files.len();
         pass.done += files.len();
+
         if !files.is_empty() {
             propose(manager, system::Op::Reviewed(v1::Reviewed { files })).await?;
         }

@@ -39,6 +39,7 @@ pub(super) fn count(scan_summary: &mut ScanSummary, nodes: &Nodes, chunk: &Chunk
     if !needed || chunk.form.is_some() {
         return;
     }
+
     let alive = chunk.nodes.iter().filter(|node| replicas::is_alive(nodes.health(NodeId(**node)))).count();
     let wanted = usize::try_from(chunk.wanted_replicas).unwrap_or(usize::MAX);
     if alive < wanted {
@@ -113,6 +114,7 @@ mod tests {
             health: Health::Up,
             draining: false,
         };
+
         let chunk = |nodes: &[u64], live| ChunkState {
             nodes: nodes.to_vec(),
             live,
@@ -120,6 +122,7 @@ mod tests {
             wanted_replicas: 3,
             ..Default::default()
         };
+
         let daemons = [candidate(1, 0), candidate(2, 500), candidate(3, 99), candidate(4, 100)];
         assert!(needs_another(&chunk(&[1, 2], 7), &[], &daemons));
         assert!(!needs_another(&chunk(&[1, 2], 0), &[], &daemons), "nobody has a byte there");

@@ -42,6 +42,7 @@ impl BackgroundJob for ChunkScanner {
                         break;
                     }
                 };
+
                 let candidates = manager.nodes.candidates();
                 let targets = MoveTargets::new(&candidates);
                 let current_key = manager.current_key();
@@ -54,6 +55,7 @@ impl BackgroundJob for ChunkScanner {
                             manager.leader.master.settings.compact_after,
                         );
                     }
+
                     let needed = replicas::is_needed(&manager, chunk);
                     count(&mut scan_summary, &manager.nodes, chunk, needed);
                     // An earlier leader may have had a lower quorum. Later scans would also seal the chunks
@@ -64,6 +66,7 @@ impl BackgroundJob for ChunkScanner {
                     if outdated || has_old_key || should_seal(&manager, chunk, &candidates) {
                         manager.jobs.seal(ChunkId(chunk.chunk), false);
                     }
+
                     manager.compactions.note(chunk, current_key, manager.now());
                     if chunk.phase() == Phase::Sealed && needed {
                         if let Some(stripe) = Stripe::of(&manager, chunk) {
@@ -76,15 +79,18 @@ impl BackgroundJob for ChunkScanner {
                             scan_summary.held_bytes += chunk.local_bytes(chunk.committed);
                         }
                     }
+
                     if chunk.phase() == Phase::Sealed && chunk.committed == 0 {
                         empty.insert(ChunkId(chunk.chunk));
                     }
                 }
+
                 let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
                 after = ChunkId(last.chunk);
                 dead_daemons.queue_page(&manager);
                 tokio::time::sleep(PAUSE).await;
             }
+
             *manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner) = scan_summary;
             *manager.empty.lock().unwrap_or_else(PoisonError::into_inner) = empty;
             manager.repairs.expire_backoffs(manager.now());

@@ -229,12 +229,14 @@ impl Sealing {
         let final_length =
             answers.values().filter(|answer| answer.sealed).filter(enough).map(|one| one.length);
         let final_length = final_length.max();
+
         // How many replicas reach `end`, and how many are considered.
         let count = |end: &ByteLen| {
             // For a new chunk, a lost replica looks like one that received nothing.
             let all = answers.values().filter(enough).filter(|answer| answer.length > ByteLen(0));
             (all.clone().filter(|answer| answer.length >= *end).count(), all.count())
         };
+
         let is_kept = |end: &ByteLen| {
             let (have, all) = count(end);
             2 * have > all && !defect::has(Defect::PreparedDropped)
@@ -248,6 +250,7 @@ impl Sealing {
         if let Some(length) = self.prepared.iter().copied().filter(is_tied).max().filter(|_| may_fill) {
             return self.fill(length);
         }
+
         let written = answers.values().map(|answer| answer.length).filter(|_| was_open);
         let kept = self.prepared.iter().copied().chain(written).filter(is_kept).max();
         let length = final_length.unwrap_or_else(|| self.committed().max(kept.unwrap_or_default()));
@@ -261,12 +264,14 @@ impl Sealing {
         if !long.is_empty() {
             return self.seal(long, length);
         }
+
         if self.is_unused() {
             // Otherwise the chunk would stay for ever if its daemons never return, and they could not be
             // removed.
             let nodes = self.chunk.nodes.iter().copied().map(NodeId).collect();
             return self.seal(nodes, self.committed());
         }
+
         self.step = Step::Ended;
         Action::Park
     }
@@ -373,32 +378,39 @@ mod tests {
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 2, 50), prepared.clone(), Vec::new());
         sealing.on(Event::Answered(NodeId(1), ByteLen(65)));
         sealing.on(Event::Answered(NodeId(2), ByteLen(90)));
+
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(70)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(2), length: ByteLen(70), nodes: nodes(&[2, 3]) });
         assert!(matches!(sealing.on(Event::Sealed), Action::Cut { length: ByteLen(70), .. }));
+
         // Most replicas lack the bytes, so they were never acknowledged as durable.
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 2, 50), prepared.clone(), Vec::new());
         sealing.on(Event::Answered(NodeId(1), ByteLen(50)));
         sealing.on(Event::Answered(NodeId(2), ByteLen(90)));
+
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(50)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(2), length: ByteLen(50), nodes: nodes(&[1, 2, 3]) });
         // Nothing else is in the chunk: the daemons are asked all the same.
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Open, 1, 0), Vec::new(), Vec::new());
         let asked = sealing.on(Event::Fenced(chunk(Phase::Fenced, 2, 0), prepared));
         assert_eq!(asked, Action::Ask { epoch: Epoch(2), nodes: nodes(&[1, 2, 3]) });
+
         for node in [1, 2] {
             sealing.on(Event::Answered(NodeId(node), ByteLen(0)));
         }
+
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(65)));
         assert_eq!(
             seal,
             Action::Seal { epoch: Epoch(2), length: ByteLen(60), nodes: nodes(&[3]) },
             "two are empty"
         );
+
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 2, 0), vec![ByteLen(9)], Vec::new());
         for node in [1, 2] {
             sealing.on(Event::Failed(NodeId(node)));
         }
+
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(0)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(2), length: ByteLen(0), nodes: nodes(&[3]) });
         assert_eq!(sealing.on(Event::Sealed), Action::Discard { nodes: nodes(&[3]) });
@@ -419,23 +431,28 @@ mod tests {
             sealing.on(Event::Failed(NodeId(1)));
             sealing
         };
+
         let half = || half_with(filled());
         let seal = |length, those: &[u64]| Action::Seal {
             epoch: Epoch(2),
             length: ByteLen(length),
             nodes: nodes(those),
         };
+
         let mut sealing = half();
         sealing.on(Event::FoundSealed(NodeId(2), ByteLen(90)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(90, &[2, 3]));
+
         // The long replica is lost before the short one is filled: that is no worse than before.
         let mut sealing = half();
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert_eq!(sealing.on(Event::Failed(NodeId(3))), seal(60, &[2]));
+
         // The short one is lost.
         let mut sealing = half();
         sealing.on(Event::Failed(NodeId(2)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(90, &[3]));
+
         // The fill keeps failing, and the committed bytes need both replicas.
         let mut sealing = half();
         for _ in 1..FILLS {
@@ -444,6 +461,7 @@ mod tests {
             sealing.on(filled());
             sealing.on(Event::Failed(NodeId(1)));
         }
+
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(60, &[2, 3]));
         // The client is alive and has resent the bytes.
@@ -480,22 +498,26 @@ mod tests {
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 900, 50), Vec::new(), Vec::new());
         assert_eq!(sealing.on(Event::Answered(NodeId(1), ByteLen(60))), Action::Wait);
         assert_eq!(sealing.on(Event::FoundSealed(NodeId(2), ByteLen(80))), Action::Wait);
+
         let seal = sealing.on(Event::FoundSealed(NodeId(3), ByteLen(80)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[2, 3]) });
         let cut = sealing.on(Event::Sealed);
         assert_eq!(cut, Action::Cut { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[2, 3]) });
+
         // The chunk may have moved to daemons that the backup does not list.
         let (mut sealing, action) = Sealing::begin(chunk(Phase::Fenced, 900, 50), Vec::new(), nodes(&[3, 7]));
         assert_eq!(action, Action::Ask { epoch: Epoch(900), nodes: nodes(&[1, 2, 3, 7]) });
         for gone in [1, 2, 3] {
             sealing.on(Event::Failed(NodeId(gone)));
         }
+
         let seal = sealing.on(Event::FoundSealed(NodeId(7), ByteLen(80)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[7]) });
         // A sealed replica that is too short belongs to another history and is ignored.
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 900, 50), Vec::new(), Vec::new());
         sealing.on(Event::FoundSealed(NodeId(1), ByteLen(40)));
         sealing.on(Event::Failed(NodeId(2)));
+
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(70)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(900), length: ByteLen(50), nodes: nodes(&[3]) });
     }

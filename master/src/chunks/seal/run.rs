@@ -28,6 +28,7 @@ pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
     if !manager.sessions.hides(id) {
         return true;
     }
+
     let sealed = match state::chunk_state(&*manager.kv(), id) {
         Ok(chunk) => chunk.is_none_or(|chunk| chunk.phase() == Phase::Sealed),
         Err(error) => {
@@ -35,6 +36,7 @@ pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
             false
         }
     };
+
     if sealed {
         manager.sessions.show(id, &|| manager.now());
     }
@@ -77,6 +79,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 if length == ByteLen(0) {
                     fence_old_key(manager, id, epoch, &nodes).await;
                 }
+
                 let given_up = sealing.given_up(&nodes);
                 let sealed = v1::SealedChunk {
                     chunk: id.get(),
@@ -84,6 +87,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                     length: length.get(),
                     nodes: nodes.iter().map(|node| node.get()).collect(),
                 };
+
                 match manager.leader.master.system(system::Op::SealedChunk(sealed)).await? {
                     Ok(_) => {
                         // An unlisted stray would otherwise keep its replica until its next chunk report.
@@ -94,6 +98,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                             manager.repairs.clear_fault(id, node);
                             manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
                         }
+
                         // The listed daemons have just confirmed that every byte is on their disks.
                         nodes.iter().for_each(|node| manager.repairs.is_there(id, *node));
                         tracing::debug!(chunk = %id, length = %length, replicas = nodes.len(), "sealed");
@@ -165,6 +170,7 @@ async fn ask(
     let wait = Duration::from_millis(SEAL_WAIT_MS).max(arriving);
     let deadline = Instant::now() + wait;
     let op = order::Op::Fence(v1::FenceOrder { chunk: chunk.get(), epoch: epoch.get() });
+
     let mut orders: FuturesUnordered<_> = nodes
         .into_iter()
         .map(|node| {
@@ -172,6 +178,7 @@ async fn ask(
             async move { (node, fence_one(manager, node, op, deadline).await) }
         })
         .collect();
+
     while let Some((node, result)) = orders.next().await {
         let event = match result {
             Ok(done) if done.sealed => Event::FoundSealed(node, ByteLen(done.length)),
@@ -184,11 +191,13 @@ async fn ask(
                 Event::Failed(node)
             }
         };
+
         match sealing.on(event) {
             Action::Wait => {}
             action => return action,
         }
     }
+
     sealing.on(Event::TimeUp)
 }
 
@@ -244,11 +253,13 @@ async fn fill(
         }
         copied.err()
     });
+
     let mut failed: Vec<OrderError> = futures::future::join_all(copies).await.into_iter().flatten().collect();
     // One successful copy gives the bytes a majority.
     if failed.len() < nodes.len() {
         return true;
     }
+
     if failed.iter().any(repair::is_disk_fault)
         && let Some(other) = place_replacement(manager, longer, nodes)
     {
@@ -268,9 +279,11 @@ async fn fill(
             }
         }
     }
+
     if only_lacks_space(&failed) {
         return false;
     }
+
     tokio::time::sleep(FILL_AGAIN).await;
     true
 }
@@ -337,6 +350,7 @@ mod tests {
             nodes: vec![1],
             ..v1::ChunkState::default()
         };
+
         let report = |length| {
             let found = v1::ChunkFound { chunk: 5, length, sealed: true, ..v1::ChunkFound::default() };
             evaluate(NodeId(1), &found, Some(&chunk), &v1::ClusterRow::default())

@@ -31,6 +31,7 @@ pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<Chan
         .iter()
         .find(|tier| tier.name == name)
         .ok_or_else(|| FsError::new(ErrorCode::ErrorNotFound, format!("there is no tier {name}")));
+
     let action = command.action();
     let id = match (action, known) {
         (Action::None, _) => {
@@ -59,6 +60,7 @@ pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<Chan
             tier.id
         }
     };
+
     // The command may have removed the cause of an error, so everything is tried again at once.
     manager.tiers.with(id, |state| {
         *state = TierState {
@@ -76,6 +78,7 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> JobResult<u32> {
     let settings = command.settings.unwrap_or_default();
     let keys = command.keys.unwrap_or_default();
     settings.check().map_err(invalid)?;
+
     let master = &manager.leader.master;
     let location = settings.location();
     let row = tiers::read(&*manager.kv())?;
@@ -86,6 +89,7 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> JobResult<u32> {
     tried.map_err(|error| {
         FsError::new(ErrorCode::ErrorIo, format!("cannot use {location}: {}", error.message))
     })?;
+
     change(manager, |row| {
         let at = position(row, &name, &location)?.unwrap_or(row.tiers.len());
         if at == row.tiers.len() {
@@ -97,6 +101,7 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> JobResult<u32> {
                 ..TierRow::default()
             });
         }
+
         let tier = &mut row.tiers[at];
         tier.settings = Some(settings);
         tier.wrapped_keys = WrappingKey::of_cluster(&master.key).wrap_key(
@@ -131,12 +136,14 @@ async fn trial(manager: &ChunkManager, bucket: &Bucket, moves: bool) -> FsResult
             .await
             .map_err(|error| error.during("looking for this tier's objects at the new endpoint"))?;
     }
+
     bucket
         .put_verified(
             &marker(manager),
             Bytes::from_static(b"The objects here belong to a dfs cluster. Do not change or expire them.\n"),
         )
         .await?;
+
     bucket.get_range(&marker(manager), 1..2).await?;
     bucket.list(&marker(manager), &mut String::new()).await?;
     bucket.delete(&format!("{}-trial", marker(manager))).await

@@ -193,6 +193,7 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> JobResult {
         change_one(manager, tier.id, |tier, _| tier.owner = manager.leader.master.env.random().max(1))
             .await?;
     }
+
     let error =
         match dfs_bucket::within(PROBE_TIMEOUT, async { bucket(manager, tier)?.get(&marker(manager)).await })
             .await
@@ -204,6 +205,7 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> JobResult {
             ),
             Err(error) => error.message,
         };
+
     match (
         manager.tiers.with(tier.id, |state| std::mem::replace(&mut state.error, error.clone())).is_empty(),
         error.is_empty(),

@@ -28,11 +28,13 @@ pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -
         let mut page = tiers::dropped(&*manager.kv(), id, after, PAGE)?;
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
+
         if let Some(bucket) = bucket {
             let all = tiers::read(&*manager.kv())?;
             let mut names = Vec::new();
             let owners: Vec<u64> = all.get(id).into_iter().flat_map(TierRow::owners).collect();
             page.retain(|(chunk, row)| owners.contains(&row.owner) && !tiers::is_held(&all, *chunk, row));
+
             for (chunk, row) in &page {
                 let objects = ChunkObjects {
                     history: manager.leader.history.clone(),
@@ -40,6 +42,7 @@ pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -
                     chunk: *chunk,
                     length: row.length,
                 };
+
                 names.extend(
                     objects
                         .blocks()
@@ -47,8 +50,10 @@ pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -
                         .map(|offset| objects.name(offset)),
                 );
             }
+
             delete(bucket, &names).await?;
         }
+
         let chunks: Vec<u64> = page.into_iter().map(|(chunk, _)| chunk).collect();
         if !chunks.is_empty() {
             propose(manager, tier_step::Op::Forget(ForgetObjects { tier: id, chunks })).await?;
@@ -76,5 +81,6 @@ pub async fn abandoned(manager: &ChunkManager, tier: &TierRow, bucket: &Bucket) 
             delete(bucket, &names).await?;
         }
     }
+
     Ok(())
 }

@@ -82,9 +82,11 @@ impl Confinement<'_> {
         if !self.rule.is_restricted() {
             return recalls;
         }
+
         if self.rule.read_only {
             hello.read_leases.append(&mut hello.write_leases);
         }
+
         let is_usable = |ino: &mut u64| self.check_usable(self.rule.translate(ino)).is_ok();
         retain(&mut hello.opens, |open| {
             let attr =
@@ -93,6 +95,7 @@ impl Confinement<'_> {
             is_usable(&mut open.ino)
         })
         .await;
+
         retain(&mut hello.locks, |lock| is_usable(&mut lock.ino)).await;
         for leases in [&mut hello.read_leases, &mut hello.write_leases] {
             retain(leases, |ino| {
@@ -107,6 +110,7 @@ impl Confinement<'_> {
             })
             .await;
         }
+
         recalls
     }
 
@@ -115,10 +119,12 @@ impl Confinement<'_> {
         if !self.rule.is_restricted() {
             return;
         }
+
         for returned in &mut frame.returned {
             self.rule.translate(&mut returned.ino);
         }
         frame.locks.retain_mut(|file| self.check_usable(self.rule.translate(&mut file.ino)).is_ok());
+
         // Other clients must not see attributes that the leader has not checked. It recalls the lease
         // instead.
         for callback in &mut frame.told {
@@ -147,6 +153,7 @@ impl Confinement<'_> {
                     mutation::Op::CopyRange(copy) => copy.kill_priv = true,
                     _ => {}
                 }
+
                 op.inodes_mut()
             }
             request::Op::Query(v1::Query { op: Some(op) }) => {
@@ -163,6 +170,7 @@ impl Confinement<'_> {
             }
             _ => Vec::new(),
         };
+
         for ino in inodes {
             rule.translate(ino);
         }

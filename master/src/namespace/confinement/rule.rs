@@ -71,10 +71,12 @@ impl AccessRule {
         if root == shown {
             return;
         }
+
         let translate = |ino: &mut u64| *ino = if *ino == root { shown } else { *ino };
         frame.recalls.iter_mut().map(|recall| &mut recall.ino).for_each(translate);
         frame.asks.iter_mut().map(|ask| &mut ask.ino).for_each(translate);
         frame.revoked_leases.iter_mut().for_each(translate);
+
         for reply in &mut frame.replies {
             reply.read_leases.iter_mut().chain(&mut reply.write_leases).for_each(translate);
             let Some(body) = reply.answer.as_mut().and_then(|answer| answer.body.as_mut()) else { continue };

@@ -86,6 +86,7 @@ pub fn spans_of(inos: impl Iterator<Item = InodeNo>) -> Vec<InodeSpan> {
             }
             joins
         });
+
         if spans.len() <= ENTRIES_MAX {
             return spans;
         }

@@ -136,6 +136,7 @@ impl DormantSessions {
                 break;
             }
         }
+
         rows.into_iter().map(|(ino, row)| Contest { ino, row: Some(row) }).collect()
     }
 

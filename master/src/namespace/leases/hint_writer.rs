@@ -36,11 +36,13 @@ impl BackgroundJob for HintWriter {
                 () = wanted.notified() => {}
                 () = tokio::time::sleep_until(next_look) => {}
             }
+
             let mut unused = Vec::new();
             if Instant::now() >= next_look {
                 let found = namespace.tables().take_unused_hints(SCAN_LEASES);
                 next_look = Instant::now() + if found.is_some() { SCAN_PAUSE } else { SCAN_INTERVAL };
                 unused = found.unwrap_or_default();
+
                 if let Some((session, ..)) = unused.first().copied() {
                     let reserved =
                         state::reserved_buckets(&*namespace.kv(), session).unwrap_or_else(|error| {
@@ -51,6 +53,7 @@ impl BackgroundJob for HintWriter {
                     unused = namespace.tables().keep_hints(&reserved, now);
                 }
             }
+
             let mut notes: BTreeMap<SessionId, v1::LeaseNote> = BTreeMap::new();
             for (session, kind, bucket) in namespace.tables().hints.take_hint_updates() {
                 let note = hint_of(&mut notes, session);
@@ -59,6 +62,7 @@ impl BackgroundJob for HintWriter {
                     Kind::Write => note.write_buckets.push(bucket),
                 }
             }
+
             for (session, kind, bucket) in unused {
                 let note = hint_of(&mut notes, session);
                 match kind {
@@ -66,18 +70,22 @@ impl BackgroundJob for HintWriter {
                     Kind::Write => note.write_unused.push(bucket),
                 }
             }
+
             if notes.is_empty() {
                 continue;
             }
+
             let note = v1::NoteLeases { notes: notes.into_values().collect() };
             let Ok(noted) = namespace.leader.master.system(system::Op::NoteLeases(note)).await else {
                 return;
             };
+
             if let Err(error) = &noted {
                 tracing::error!(%error, "writing lease hints");
                 tokio::time::sleep(HINT_RETRY).await;
                 next_look = Instant::now() + SCAN_INTERVAL;
             }
+
             let now = namespace.now();
             namespace.tables().noted(noted.is_ok(), now);
         }

@@ -88,6 +88,7 @@ impl Locks {
         if !(1..=REQUEUED_MAX).contains(&waiters.len()) || !waiters.iter().all(yields) {
             return false;
         }
+
         for id in waiters {
             self.table.cancel(id);
             self.end_wait(id, Verdict::Requeued(holder));

@@ -44,17 +44,20 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
         Err(error) => return done(failed(error)),
     };
     let owner = Owner { session: link.session, key: lock.owner };
+
     let Some(kind) = kind_of(lock.r#type()) else {
         let mut tables = link.namespace.tables();
         let granted = tables.locks.table.unlock(ino, owner, range);
         tables.locks.wake(granted);
         return done(empty());
     };
+
     let wanted = Lock { owner, range, kind, pid: lock.pid };
     let _expected = Expected::begin(&link, seq);
     // A lock that its holder has yet to reclaim must not be granted to another session.
     link.namespace.reclaimed().await?;
     link.namespace.leader.master.confirm().await?;
+
     let mut yielded_to = Vec::new();
     loop {
         let taken = with_all_locks(&link, ino, |tables| {
@@ -64,6 +67,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
             if !tables.locks.expects_lock(link.session, seq, link.generation) {
                 return Ok(None);
             }
+
             let outcome = tables.locks.lock(ino, wanted, lock.wait, seq, &yielded_to);
             if outcome.is_err() {
                 // A cancellation must also reach a request that is being requeued.
@@ -74,6 +78,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
         let Some((outcome, alone)) = taken.await?? else {
             return done(failed(ErrorCode::ErrorInterrupted));
         };
+
         let verdict = match outcome {
             // No frame of this client is read before this response is on its way. So `alone` applies to the
             // lease that the client holds when the response arrives, if it holds any.
@@ -91,6 +96,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
                 verdict.await
             }
         };
+
         match verdict {
             Ok(Verdict::Held) => {
                 link.namespace.contest(ino, &wanted).await?;
@@ -169,6 +175,7 @@ pub async fn get_lock(link: Arc<SessionLink>, seq: u64, lock: v1::GetLock) -> Re
         Err(error) => return done(failed(error)),
     };
     let owner = Owner { session: link.session, key: lock.owner };
+
     link.namespace.reclaimed().await?;
     link.namespace.leader.master.confirm().await?;
     let ino = InodeNo(lock.ino);

@@ -137,12 +137,14 @@ impl LockTable {
         if count + 2 > self.limit {
             return (Outcome::TooMany, Vec::new());
         }
+
         let blocked =
             self.files.get(&ino).is_some_and(|file| file.held.iter().any(|held| held.conflicts(&lock)));
         if !blocked {
             self.replace(ino, lock.owner, lock.range, Some(lock));
             return (Outcome::Held, self.grant(ino));
         }
+
         if !wait {
             let holders = self.holders(ino, &lock).into_iter().map(|owner| owner.session);
             self.files
@@ -152,9 +154,11 @@ impl LockTable {
                 .extend(holders.filter(|id| *id != lock.owner.session));
             return (Outcome::WouldBlock, Vec::new());
         }
+
         if self.would_deadlock(ino, &lock) {
             return (Outcome::Deadlock, Vec::new());
         }
+
         let id = WaiterId(self.next_waiter);
         self.next_waiter += 1;
         self.files.entry(ino).or_default().waiting.push_back(Waiter { id, lock });
@@ -311,6 +315,7 @@ impl LockTable {
             }
             keep
         });
+
         let waits = &mut self.waits;
         file.waiting.retain(|waiter| {
             let keep = !gone(&waiter.lock);
@@ -320,6 +325,7 @@ impl LockTable {
             }
             keep
         });
+
         for session in &released {
             count_down(&mut self.counts, *session, 1);
         }
@@ -334,6 +340,7 @@ impl LockTable {
         if new.is_none() && !self.files.contains_key(&ino) {
             return;
         }
+
         let file = self.files.entry(ino).or_default();
         let before = file.held.len();
         let mut merged = new;
@@ -343,6 +350,7 @@ impl LockTable {
                 kept.push(held);
                 continue;
             }
+
             if let Some(new) = &mut merged
                 && held.kind == new.kind
                 && touches(held.range, new.range)
@@ -353,10 +361,12 @@ impl LockTable {
                 };
                 continue;
             }
+
             if !held.range.overlaps(range) {
                 kept.push(held);
                 continue;
             }
+
             if held.range.start < range.start {
                 kept.push(Lock { range: Range { start: held.range.start, end: range.start - 1 }, ..held });
             }
@@ -364,14 +374,17 @@ impl LockTable {
                 kept.push(Lock { range: Range { start: range.end + 1, end: held.range.end }, ..held });
             }
         }
+
         kept.extend(merged);
         let after = kept.len();
         file.held = kept;
+
         if after > before {
             *self.counts.entry(owner.session).or_default() += after - before;
         } else {
             count_down(&mut self.counts, owner.session, before - after);
         }
+
         self.note_place(owner.session, ino);
         self.tidy(ino);
     }
@@ -389,14 +402,17 @@ impl LockTable {
                 at += 1;
                 continue;
             }
+
             file.waiting.remove(at);
             self.waits.remove(&id);
             count_down(&mut self.counts, lock.owner.session, 1);
             self.replace(ino, lock.owner, lock.range, Some(lock));
             granted.push(id);
+
             // Taking a read lock may have shrunk the owner's own write lock: earlier waiters may fit now.
             at = 0;
         }
+
         self.tidy(ino);
         granted
     }
@@ -413,6 +429,7 @@ impl LockTable {
             if !seen.insert(owner) {
                 continue;
             }
+
             for ino in self.waits.values().collect::<BTreeSet<_>>() {
                 let Some(file) = self.files.get(ino) else { continue };
                 for waiter in file.waiting.iter().filter(|waiter| waiter.lock.owner == owner) {
@@ -420,6 +437,7 @@ impl LockTable {
                 }
             }
         }
+
         false
     }
 

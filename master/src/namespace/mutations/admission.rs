@@ -33,6 +33,7 @@ pub async fn admit(
             // In this order: the first attempt of a repeated request may be applied at any time.
             let outcome = dry_run(link, op, cred);
             let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+
             return Ok(match outcome {
                 _ if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) => {
                     Ok(Admission::default())
@@ -48,6 +49,7 @@ pub async fn admit(
         Op::Link(_) | Op::Fallocate(_) => true,
         _ => false,
     };
+
     let inos = || op.inodes().into_iter().copied().map(InodeNo).collect();
     Ok(Ok(Admission {
         barrier: None,
@@ -66,6 +68,7 @@ fn dry_run(link: &SessionLink, op: &Op, cred: &Cred) -> FsResult<()> {
         body: Some(command::Body::Mutation(v1::Mutation { op: Some(op.clone()) })),
         ..v1::Command::default()
     };
+
     let batch = v1::Batch { version: feature_level::batch_version(master.level()?), commands: vec![command] };
     let applied = at_one_moment(&*link.namespace.kv(), |kv| state::apply(kv, &batch));
     match applied.map_err(|error| store_failed("checking a command", &error))?.1.pop() {

@@ -60,6 +60,7 @@ impl Change {
         if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
             return None;
         }
+
         let seen = tables.leases.clock();
         let (claim, waiting) = tables.claim(link.session, What::Change, inos, now);
         if waiting.is_some() {
@@ -67,6 +68,7 @@ impl Change {
             return None;
         }
         drop(tables);
+
         let claim = Some(claim);
         Some(Self {
             link: Arc::clone(link),
@@ -99,6 +101,7 @@ impl Change {
         let names = state::names_of(op);
         let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
         let seen = link.namespace.tables().leases.clock();
+
         let on_parents = Some(if names_wanted == Names::Wanted { Kind::Write } else { Kind::Read });
         let mut change = Self {
             link: Arc::clone(link),
@@ -110,6 +113,7 @@ impl Change {
             admission,
             resized,
         };
+
         if !names.is_empty() {
             let async_session = behind.map(|_| link.session);
             let (turn, waiting) = link.namespace.tables().names.take_names(names, async_session);
@@ -119,9 +123,11 @@ impl Change {
                 waiting.await.map_err(|_| NotLeading::default())?;
             }
         }
+
         if let Some(source) = op.describe().reads {
             drop(see(link, source).await?);
         }
+
         let mut claimed = BTreeSet::new();
         loop {
             // A session with a write lease on a parent may change these names until it returns the lease.
@@ -133,16 +139,19 @@ impl Change {
                 Some(behind) => Ok(op.describe().changed_inodes(behind)),
                 None => state::touched(&*link.namespace.kv(), op),
             };
+
             let inos = match touched {
                 Ok(inos) => inos,
                 Err(error) => return Ok(Err(store_failed("computing the footprint of a mutation", &error))),
             };
             let known = claimed.len();
             claimed.extend(hidden.into_iter().chain(inos));
+
             if claimed.len() == known && change.claim.is_some() != claimed.is_empty() {
                 change.seen = link.namespace.tables().leases.clock();
                 return Ok(Ok(change));
             }
+
             change.claim(claimed.iter().copied().collect()).await?;
             if change.parents.is_empty() {
                 change.seen = link.namespace.tables().leases.clock();
@@ -195,6 +204,7 @@ impl Change {
         if let Some(claim) = self.claim.take() {
             tables.end_claim(claim, now);
         }
+
         let mut granted = Vec::new();
         let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
             // A replaced stream cannot deliver a lease.
@@ -207,6 +217,7 @@ impl Change {
             }
             given
         };
+
         let (attrs, failed) = match &answer.body {
             Some(Body::Entry(entry)) => ([entry.attr, None], false),
             Some(Body::Unlinked(unlinked)) => ([unlinked.attr, None], false),
@@ -214,24 +225,28 @@ impl Change {
             Some(Body::Copied(copied)) => ([copied.attr, None], false),
             _ => ([None, None], true),
         };
+
         let reported = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
         for attr in reported.filter(|attr| attr.nlink > 0 || opened) {
             let ino = InodeNo(attr.ino);
             let writes = opened && attr.kind() == v1::Kind::File;
             let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
         }
+
         for ino in attrs.into_iter().flatten().filter(|attr| attr.nlink == 0).map(|attr| InodeNo(attr.ino)) {
             // The client infers the end of the lease from the response.
             if !tables.opens.is_open(ino) {
                 tables.leases.forget(self.link.session, ino, now);
             }
         }
+
         for parent in self.parents.iter().filter(|_| !failed) {
             tables.shared.changed(*parent, self.link.session, now);
             let writes = self.on_parents == Some(Kind::Write);
             let _ = (writes && grant(&mut tables, *parent, Kind::Write))
                 || grant(&mut tables, *parent, Kind::Read);
         }
+
         tables.dispatch();
         drop(tables);
         (self.seen, granted)

@@ -65,15 +65,18 @@ pub async fn mutate(
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
+
     let Some(op) = &mutation.op else { return Ok(Done::Reply(not_understood(seq))) };
     if let mutation::Op::Commit(commit) = op {
         let ino = InodeNo(commit.ino);
         let now = link.namespace.now();
         link.namespace.tables().leases.progress(link.session, ino, now);
     }
+
     // Requests are polled in order of arrival, so they get their turns in that order.
     let mut turn =
         if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
+
     // Check only after taking the turn, because an earlier operation may open the file.
     if let Err(error) = check_supported(op, behind.as_ref()).and_then(|()| check_opens(&link, op)) {
         // The operation that opens the file may have been held back too.
@@ -83,6 +86,7 @@ pub async fn mutate(
         let error = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
+
     if behind.is_some() {
         // Wait here: resent one by one, the operations would lose their order.
         ended(&link, &earlier).await;
@@ -90,6 +94,7 @@ pub async fn mutate(
     if is_fenced && !was_applied(&link, &earlier, seq).await {
         return Ok(Done::Reply(lock_was_lost(seq)));
     }
+
     let makes = match (&behind, op) {
         (Some(behind), mutation::Op::Create(_)) => {
             let ino = InodeNo(behind.ino);
@@ -107,12 +112,15 @@ pub async fn mutate(
         }
         _ => None,
     };
+
     if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
         grant_for_create(&link, ino).await?;
     }
+
     let is_audited = link.namespace.leader.master.settings.audit.enabled;
     let actor = is_audited.then(|| v1::Actor { uid: link.author(op, &cred), ..link.actor.clone() });
     link.quota_sampler.observe(&link.namespace, op, behind.is_some());
+
     let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
     let holds_leases = leased_change.is_some();
     let change = match leased_change {
@@ -129,6 +137,7 @@ pub async fn mutate(
             }
         }
     };
+
     // The recorded response of a repeated mutation may be stale: other sessions may have made changes since.
     let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
     // An operation under the session's own write leases grants no leases, repeated or not.
@@ -143,12 +152,14 @@ pub async fn mutate(
                 )));
             }
         };
+
     if let Some(mutation::Op::Commit(commit)) = &mutation.op
         && commit.prepare
         && let Err(error) = check_prepared(&link, commit, repeated)
     {
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
+
     let is_replayed = !earlier.is_empty();
     let mut is_postponed = false;
     if let Some(behind) = behind.as_mut().filter(|_| !repeated && (is_replayed || !holds_leases)) {
@@ -163,11 +174,13 @@ pub async fn mutate(
             return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorConflict, text)))));
         }
     }
+
     // The next operation must find the new rights in the state.
     let _turn_until_applied = turn.take_if(|_| is_postponed);
     let mut appends = Appends::None;
     let mut creating = None;
     let mut committing = None;
+
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
@@ -200,6 +213,7 @@ pub async fn mutate(
         )
         | None => {}
     }
+
     let opening = creating.is_some();
     let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
     let command = Box::new(Command {
@@ -214,6 +228,7 @@ pub async fn mutate(
         actor,
         ..Command::default()
     });
+
     let (applied, change) = steps::propose(&link, change, command, turn).await?;
     let mut answer = match applied {
         Applied::Answer(answer) => answer,
@@ -221,6 +236,7 @@ pub async fn mutate(
             failed(FsError::new(ErrorCode::ErrorIo, "the state machine took a request for a system command"))
         }
     };
+
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
     }
@@ -228,15 +244,18 @@ pub async fn mutate(
         super::quotas::renamed(&link.namespace, renamed);
     }
     settle(&link, &answer, creating, linking);
+
     if let Some(Body::Inos(range)) = &answer.body {
         note_reserved(&link, range);
     }
+
     let created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
     if repeated {
         drop(change);
         link.namespace.chunks.complete(link.holder(), &mut answer, appends);
         return Ok(Done::Reply(reply(seq, answer)));
     }
+
     let (seen, leases) = change.end(&answer, opening && created);
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
@@ -354,6 +373,7 @@ fn settle(link: &SessionLink, answer: &Answer, creating: Option<Creating>, linki
         Some(Body::Renamed(renamed)) => renamed.replaced.as_ref(),
         _ => None,
     };
+
     if let Some(creating) = creating {
         creating.fail();
     }

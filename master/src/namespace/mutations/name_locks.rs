@@ -52,6 +52,7 @@ impl NameLockTable {
         self.next += 1;
         names.sort_unstable();
         names.dedup();
+
         let mut awaits = names.len();
         for name in &names {
             let line = self.lines.entry(name.clone()).or_default();
@@ -64,6 +65,7 @@ impl NameLockTable {
             }
             line.turns.push_back(turn);
         }
+
         self.turns.insert(turn, Taken { names, async_session, awaits });
         (turn, awaits == 0)
     }
@@ -79,11 +81,13 @@ impl NameLockTable {
                 self.lines.remove(&name);
                 continue;
             }
+
             line.leading -= usize::from(at < line.leading);
             if line.leading == 0 {
                 next.extend(lead(line, &mut self.turns));
             }
         }
+
         next.sort_unstable();
         next
     }

@@ -79,6 +79,7 @@ async fn steps(link: &SessionLink, command: &Command) -> Vec<Step> {
         | Op::Touch(_)
         | Op::ReserveInos(_) => return Vec::new(),
     };
+
     steps.unwrap_or_else(|error| {
         // The change itself will hit the same error.
         store_failed("reading a file's slices", &error);

@@ -39,6 +39,7 @@ impl BackgroundJob for SessionExpiry {
         let mut next_scan = last + STRAYS_SCAN;
         let mut tick = tokio::time::interval(EXPIRY_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         // Closes run beside the loop, so that a slow log is not mistaken for a pause of the leader.
         let mut closing: Fuse<BoxFuture<'static, Result<(), NotLeading>>> = Fuse::terminated();
         loop {
@@ -51,6 +52,7 @@ impl BackgroundJob for SessionExpiry {
                 }
                 _ = tick.tick() => {}
             }
+
             let now = namespace.now();
             if now >= next_scan {
                 next_scan = now + STRAYS_SCAN;
@@ -63,11 +65,13 @@ impl BackgroundJob for SessionExpiry {
                 );
                 not_before = now + ttl;
             }
+
             last = now;
             namespace.tables().recall_surplus_leases();
             if now < not_before {
                 continue;
             }
+
             remedy_slow_recalls(&namespace, now - not_before, now);
             if closing.is_terminated() {
                 closing = close_silent(Arc::clone(&namespace), now.saturating_sub(ttl + EXPIRY_MARGIN))
@@ -94,6 +98,7 @@ fn remedy_slow_recalls(namespace: &Namespace, watched: Duration, now: Duration) 
             is_revocable: session.survives_outages(),
             waits_for_daemons: daemons_are_away && tables.leases.held(id, ino) == Some(Kind::Write),
         };
+
         match recall.remedy(namespace.leader.master.settings.session_ttl) {
             Remedy::Wait => {}
             Remedy::Excuse => tables.leases.progress(id, ino, now),
@@ -132,6 +137,7 @@ fn watch_strays(namespace: &Namespace, now: Duration) {
             return;
         }
     };
+
     let mut strays: Vec<SessionId> = rows.into_iter().map(|(id, _)| id).collect();
     {
         let tables = namespace.tables();

@@ -112,12 +112,14 @@ impl Open {
                 (fs::OpenOptions::new().append(true).open(path)?, stat.global_start)
             }
         };
+
         let upto = self.end + bytes - begin;
         if upto >= FILE_BYTES as u64 {
             // These bytes start a new file, which briefly has no preallocated blocks. If space is low,
             // release the ballast for it.
             self.disk_reserve.look();
         }
+
         let held = self.disk_reserve.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
         self.last = Some((file, begin));
         held
@@ -153,6 +155,7 @@ impl DiskLog {
             file.sync_data()?;
             drop_from_page_cache(&file);
         }
+
         fs::File::open(dir)?.sync_all()?;
         // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So
         // the last write went to the last file that is not empty.
@@ -162,11 +165,13 @@ impl DiskLog {
                 break;
             }
         }
+
         let mut config =
             raft_log::Config::new(dir.to_str().ok_or_else(|| invalid("a path that is not UTF-8"))?);
         config.log_cache_capacity = Some(CACHE_BYTES);
         config.wal.read_buffer_size = Some(1 << 20);
         config.wal.chunk_max_size = Some(FILE_BYTES);
+
         // Batches are made before the log sees them; waiting for more here would only add to every fsync.
         config.wal.flush_batch_wait = Some(std::time::Duration::ZERO);
         let log = RaftLog::open(Arc::new(config)).map_err(|error| {
@@ -176,6 +181,7 @@ impl DiskLog {
                 format!("the Raft log in {} is damaged or cannot be read ({error}): {REMEDY}", dir.display()),
             )
         })?;
+
         let end = log.stat().open_chunk.global_end;
         let open = Open { log, end, last: None, disk_reserve: Arc::clone(disk_reserve) };
         Ok(Self { open: Arc::new(Mutex::new(Some(open))), committed: Arc::default() })
@@ -361,11 +367,13 @@ mod tests {
             let file = fs::metadata(log_files(&place).unwrap().pop().unwrap()).unwrap();
             std::os::unix::fs::MetadataExt::blocks(&file) * 512 - file.len()
         };
+
         for megabyte in 0..34 {
             append(&log, megabyte..megabyte + 1, 1 << 20).await;
             assert!(ahead() >= AHEAD_BYTES, "after {megabyte} MiB");
         }
         assert_eq!(log_files(&place).unwrap().len(), 2);
+
         log.close();
         let log = DiskLog::open(&place, &disk_reserve).unwrap();
         assert_eq!(indices(&log), (0..34).collect::<Vec<_>>());
@@ -402,12 +410,14 @@ mod tests {
         append(&log, 0..1, FILE_BYTES - 2000).await;
         append(&log, 1..2, 3000).await;
         log.close();
+
         let [full, next] = log_files(dir.path()).unwrap().try_into().unwrap();
         let mut bytes = fs::read(&full).unwrap();
         let sector = (bytes.len() - 1500) / SECTOR * SECTOR;
         bytes[sector..].fill(0);
         fs::write(&full, &bytes).unwrap();
         assert!(open(dir.path()).is_err(), "the record was synced before the next file was written");
+
         fs::write(&next, []).unwrap();
         let log = open(dir.path()).unwrap();
         assert_eq!(indices(&log), [0]);
@@ -426,6 +436,7 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x10;
             fs::write(&file, &bytes).unwrap();
+
             let error = match open(dir.path()) {
                 Err(error) => error.to_string(),
                 // A flip in the last record's type may yield a record that extends beyond the end of the
@@ -451,6 +462,7 @@ mod tests {
         append(&log, 0..3, 64).await;
         log.save_committed(&(&id(1)).into());
         assert_eq!(log.committed().unwrap(), None);
+
         append(&log, 3..4, 64).await;
         // A commit index beyond the end of the log is ignored.
         log.save_committed(&(&id(9)).into());
@@ -458,14 +470,17 @@ mod tests {
         log.save_committed(&(&id(3)).into());
         append(&log, 5..6, 64).await;
         log.close();
+
         let file = log_files(dir.path()).unwrap().pop().unwrap();
         let whole = fs::read(&file).unwrap();
         let log = open(dir.path()).unwrap();
         assert_eq!((log.committed().unwrap(), indices(&log)), (Some((&id(3)).into()), (0..6).collect()));
+
         log.close();
         for later in log_files(dir.path()).unwrap().into_iter().filter(|path| *path > file) {
             fs::remove_file(later).unwrap();
         }
+
         // The last entry and the commit record after it: type, log id, checksum.
         for at in whole.len() - (52 + 64) - 36..whole.len() {
             let mut bytes = whole.clone();

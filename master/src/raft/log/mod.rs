@@ -158,6 +158,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 ((&entry.log_id).into(), StoredPayload { kind, data })
             })
             .collect();
+
         let done = Flushed::Raft(callback);
         let appended = match self {
             Self::Disk(log) => log.append(entries, done),

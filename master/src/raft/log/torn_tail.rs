@@ -34,6 +34,7 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
             Err(error) => break error,
         }
     };
+
     let tail = &bytes[at..];
     let changed = || {
         invalid(format!(
@@ -41,6 +42,7 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
             path.display(),
         ))
     };
+
     if is_one_bit_from_whole(tail) {
         return Err(changed());
     }
@@ -49,6 +51,7 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     {
         return Ok(());
     }
+
     if let Some(distance) = find_record(&tail[1..]) {
         return Err(invalid(format!(
             "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
@@ -57,9 +60,11 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
             at + 1 + distance,
         )));
     }
+
     if !has_unwritten_sector(at, tail) {
         return Err(changed());
     }
+
     tracing::warn!(file = %path.display(), at, bytes = tail.len(), "cut off the last write of the Raft log, torn by a power loss");
     let file = fs::OpenOptions::new().write(true).open(path)?;
     file.set_len(at as u64)?;

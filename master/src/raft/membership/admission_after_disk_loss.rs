@@ -147,6 +147,7 @@ impl Admission {
                 goal = goal
                     .filter(|goal| goal.leader_id == *leader.leader_id())
                     .or_else(|| leaders_log(&leader, &reports));
+
                 if intersects_every_quorum(members.membership(), &confirmed) {
                     joining.confirm(leader, *members.log_id());
                     if goal.is_some() && own.last >= goal {
@@ -156,6 +157,7 @@ impl Admission {
                     }
                 }
             }
+
             // A master that waits to be added has no vote, and nothing to report.
             if Instant::now() >= warn_at && leader != Vote::default() {
                 warn_at = Instant::now() + WARN_EVERY;
@@ -163,6 +165,7 @@ impl Admission {
             }
             sleep(SURVEY_EVERY).await;
         }
+
         Ok(())
     }
 

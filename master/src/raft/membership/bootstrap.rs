@@ -39,12 +39,14 @@ pub(crate) async fn form_cluster(
     if peers.keys().next() != Some(&id) {
         return;
     }
+
     let mut asked_at_all = false;
     loop {
         match raft.is_initialized().await {
             Ok(false) => {}
             Ok(true) | Err(_) => return,
         }
+
         let mut all_empty = true;
         for (other, address) in peers.iter().filter(|(other, _)| **other != id) {
             match probe(&network.peer(*other, address), 0, PROBE_TIME).await {
@@ -62,14 +64,17 @@ pub(crate) async fn form_cluster(
                 Err(_) => all_empty = false,
             }
         }
+
         if all_empty {
             if let Err(error) = end_joining(&shared).await {
                 tracing::error!(%error, "cannot form a cluster");
                 return;
             }
+
             let members: BTreeMap<u64, BasicNode> =
                 peers.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
             network.begins();
+
             match raft.initialize(members).await {
                 Ok(()) => tracing::info!(masters = peers.len(), "formed a new cluster"),
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
@@ -77,6 +82,7 @@ pub(crate) async fn form_cluster(
             }
             return;
         }
+
         sleep(PROBE_EVERY).await;
     }
 }

@@ -96,6 +96,7 @@ impl Node {
         if !self.leadership().borrow().leading || self.voters().len() == 1 {
             return Ok(None);
         }
+
         let (to, address) = self.successor().await.ok_or("no other master that votes is up to date")?;
         let mut metrics = self.raft.metrics();
         let reached = |upto: Option<u64>, metrics: &types::Metrics| {
@@ -107,6 +108,7 @@ impl Node {
         let caught_up = metrics.wait_for(|now| reached(first, now));
         timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| "Raft has stopped")?;
         self.lead.leave();
+
         let mut stay = Stay(self, true);
         // Earlier proposals are replicated first; their callers retry and get the outcome from the next
         // leader. An entry appended after this check would be missing on the successor and cost it votes.
@@ -122,12 +124,14 @@ impl Node {
             }
             tokio::time::sleep(LOG_SETTLE_TIME).await;
         }
+
         if for_good {
             stay.1 = false;
             self.shared.elections.bar(Bar::Transferring);
         }
         self.give_up_lead(to, &address).await?;
         drop(stay);
+
         let leads = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != self.id));
         let now = timeout_at(deadline, leads).await.map_err(|_| "no other master leads yet")?;
         let leader = now.map_err(|_| "Raft has stopped")?.current_leader;
@@ -152,6 +156,7 @@ impl Node {
         if seen.vote.leader_id().node_id != self.id || !seen.vote.is_committed() {
             return Err("this master is no longer the leader".to_owned());
         }
+
         self.shared.leader_lease.revoke(seen.vote.leader_id().term);
         let next = Vote::new(seen.vote.leader_id().term + 1, to);
         let membership = seen.membership_config.membership();
@@ -162,14 +167,17 @@ impl Node {
             let body = Body::Expect(ExpectRow { vote: Some((&next).into()) });
             Some(async move { (voter, self.network.peer(voter, address).call(body, NOTE_TIME).await) })
         });
+
         for (voter, noted) in join_all(notes).await {
             if let Err(error) = noted {
                 tracing::info!(voter, %error, "cannot notify a master of the leadership transfer");
             }
         }
+
         let body = Body::TakeOver(TakeOverRow { vote: Some((&seen.vote).into()) });
         // This master's vote counts too, and may be needed.
         expect(&self.raft, next).await.map_err(|error| error.to_string())?;
+
         let taken = self.network.peer(to, address).call(body, NOTE_TIME).await;
         taken.map(drop).map_err(|error| format!("master {to} does not take over: {error}"))
     }

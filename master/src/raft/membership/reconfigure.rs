@@ -105,6 +105,7 @@ impl Group {
         {
             return Err(format!("master {other} has the address {address}: remove it first"));
         }
+
         match self.nodes.get(&id) {
             Some(known) if known == address => Ok(None),
             Some(known) => {
@@ -131,14 +132,17 @@ impl Group {
         if !self.nodes.contains_key(&id) {
             return Ok(None);
         }
+
         let voters = self.voters();
         if !voters.contains(&id) {
             return Ok(Some(Step::RemoveLearner(id)));
         }
+
         let left: BTreeSet<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
         if left.is_empty() {
             return Err(format!("master {id} is the only one that votes"));
         }
+
         if !most(&left, current) || !most(&voters, alive) {
             let up = left.intersection(current).count();
             let of = left.len();
@@ -191,6 +195,7 @@ impl Node {
         if let Some(own) = self.network.settings().get(&id).filter(|own| *own != address) {
             return Err(differs(self.id, own));
         }
+
         let group = self.group();
         let others = group.nodes.iter().filter(|(other, _)| **other != self.id && **other != id);
         let asked =
@@ -241,6 +246,7 @@ impl Node {
         let guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
+
         let group = self.group();
         let until = Instant::now() + PROGRESS_WAIT;
         let step = loop {
@@ -254,10 +260,12 @@ impl Node {
             }
         };
         let Some(step) = step else { return Ok(false) };
+
         if id == self.id {
             drop(guard);
             return Err(self.hand_over_repeatedly(id).await);
         }
+
         self.carry_out(step).await?;
         Ok(true)
     }
@@ -271,6 +279,7 @@ impl Node {
                 Err(reason) => reason,
             };
             tracing::info!(%reason, "the leadership transfer failed");
+
             let mut leadership = self.leadership();
             let bound = Duration::from_millis(limits::HAND_OVER_MS);
             let decided = leadership.wait_for(|now| now.leading || now.leader.is_some());
@@ -278,6 +287,7 @@ impl Node {
                 return ChangeError::Elsewhere("another master leads".to_owned());
             }
         }
+
         ChangeError::Refused(format!("master {id} leads and cannot transfer leadership: {reason}"))
     }
 
@@ -290,13 +300,16 @@ impl Node {
         if group.configs.len() == 1 && group.voters().len() == group.nodes.len() {
             return Ok(());
         }
+
         let _guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
+
         let RaftStatus { members, last_log, .. } = self.status();
         let group = self.group();
         let Some(id) = group.ready(&members, last_log) else { return Ok(()) };
         let Some(address) = group.nodes.get(&id) else { return Ok(()) };
+
         match self.probe(id, address, 0).await {
             Ok(row) if !row.joining => self.carry_out(Step::Promote(id)).await,
             // It may have caught up without noticing yet, or be down. Retry later.
@@ -360,6 +373,7 @@ impl Node {
             |id: u64| members.iter().any(|member| member.id == id && is_nearly_caught_up(member, last_log));
         let mut alive = BTreeSet::from([self.id]);
         let mut current = alive.clone();
+
         for (id, joining) in answers {
             alive.insert(id);
             if !joining && near(id) {
@@ -388,6 +402,7 @@ impl Node {
             Step::RemoveVoter(id) => (ChangeMembers::RemoveVoters(one(id)), false),
             Step::RemoveLearner(id) => (ChangeMembers::RemoveNodes(one(id)), true),
         };
+
         let bound = Duration::from_millis(limits::MASTER_CHANGE_MS);
         match timeout(bound, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
@@ -429,6 +444,7 @@ mod tests {
         assert_eq!(step, Ok(Some(Step::AddLearner(5, "m5:1".to_owned()))));
         assert_eq!(three.add("m4:1", &asked(4, true)), Ok(None), "again");
         assert_eq!(three.add("m2:1", &asked(2, true)), Ok(None));
+
         for (address, row, reason) in [
             ("n2:1", asked(2, false), "master 2 already, at m2:1"),
             ("m2:1", asked(6, false), "master 2 has the address"),
@@ -438,6 +454,7 @@ mod tests {
             let error = three.add(address, &row).unwrap_err();
             assert!(error.contains(reason) && !error.contains('\n'), "{error}");
         }
+
         let seven = group(&[1, 2, 3, 4, 5, 6, 7], &[]);
         assert!(seven.add("m8:1", &asked(8, false)).unwrap_err().contains("at most 7 masters"));
     }

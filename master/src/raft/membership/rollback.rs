@@ -186,6 +186,7 @@ impl Detector {
                     id
                 });
             }
+
             tokio::select! {
                 biased;
                 Some(id) = attempts.next() => drop(asking.remove(&id)),
@@ -222,6 +223,7 @@ impl Detector {
             Err(error) if is_refusal(&error) => false,
             Err(error) => return error.kind() == io::ErrorKind::TimedOut,
         };
+
         self.shared.rollback.checks().answered.insert(other);
         leads
     }

@@ -132,6 +132,7 @@ mod tests {
         let node = Node::start(Env::real(), settings).await.unwrap();
         let auth = auth(1);
         let id = |index| LogId::new(CommittedLeaderId::new(1, 2), index);
+
         let append = |index: u64| {
             let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
             let row = AppendRow {
@@ -143,9 +144,11 @@ mod tests {
             };
             dispatch(&node.raft, &node.shared, &auth, 2, Some(Body::Append(row)))
         };
+
         let taken = AppendedRow { success: true, ..AppendedRow::default() };
         assert_eq!(append(0).await.unwrap(), Body::Appended(taken.clone()));
         node.shared.backlog.add(run(1, 1, MOST_BYTES));
+
         let matched = raft_meta::log_id_row(Some(&id(0)));
         let held_back = AppendedRow { partial: true, matched, ..AppendedRow::default() };
         assert_eq!(append(1).await.unwrap(), Body::Appended(held_back));

@@ -96,10 +96,12 @@ async fn append(
         leader_commit: raft_meta::log_id(row.commit.as_ref()),
         entries: row.entries.into_iter().map(TryInto::try_into).collect::<io::Result<_>>()?,
     };
+
     let had_entries = !request.entries.is_empty();
     if had_entries {
         check_disk_space(shared)?;
     }
+
     let leader = request.vote;
     let commit = request.leader_commit;
     let previous = request.prev_log_id;
@@ -109,15 +111,18 @@ async fn append(
     if held_back {
         request.entries.clear();
     }
+
     // A joining master votes only once it has applied what is committed.
     if defers_commit(&request.entries) && !shared.joining.active() {
         request.leader_commit = None;
     }
+
     let taken = Run::of(&request.entries);
     let last = request.entries.last().map(|entry| entry.log_id).or(previous);
     // Read before Raft accepts the leader: an admission after that is for a leader that may be a later one.
     let was_admitted = shared.joining.is_admitted();
     let mut answer = codec::AppendedRow::default();
+
     let matched = match raft.append_entries(request).await.map_err(stopped)? {
         AppendEntriesResponse::Success if held_back => {
             answer.partial = true;
@@ -142,15 +147,18 @@ async fn append(
             return Ok(Body::Appended(answer));
         }
     };
+
     // A leader that sends appends has this master in its membership.
     shared.elections.lift(Bar::Removed);
     shared.elections.lift(Bar::Starting);
+
     // A leader's log holds all that it has committed.
     shared.marks.raise(from, Mark { leader, committed: commit });
     if let Some(lost) = previous.filter(|_| !had_entries && matched.is_err()) {
         let evidence = format!("it had acknowledged entry {}", lost.index);
         rollback::detected(raft, shared, id, from, &evidence).await?;
     }
+
     let admitted = was_admitted && shared.joining.is_admitted();
     if !admitted {
         let accepted = Accepted { leader, commit, had_entries, matched };
@@ -160,6 +168,7 @@ async fn append(
             return Err(io::Error::other(refusal));
         }
     }
+
     let unchecked = defect::has(Defect::WipedMasterCounts);
     if (admitted || unchecked) && shared.joining.active() {
         let _transition = shared.joining.transition.lock().await;
@@ -178,10 +187,12 @@ async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteReque
     if !shared.joining.may_vote(last.as_ref()) {
         return Err(io::Error::other("this master is new here and does not vote before it has caught up"));
     }
+
     check_disk_space(shared)?;
     if reconfigure::was_removed(&shared.applied().1, from, last.as_ref()) {
         return Ok(Body::Voted(codec::VotedRow { vote: row.vote, removed: true, ..Default::default() }));
     }
+
     let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
     let answer = raft.vote(request).await.map_err(stopped)?;
     if answer.vote_granted {
@@ -191,6 +202,7 @@ async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteReque
         let joining = Arc::clone(&shared.joining);
         shared.env.blocking(move || joining.admit_as_founding()).await?;
     }
+
     Ok(Body::Voted(codec::VotedRow {
         vote: Some((&answer.vote).into()),
         granted: answer.vote_granted,

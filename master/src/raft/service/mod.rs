@@ -93,6 +93,7 @@ async fn serve(
             }
             Err(status) => Err(status),
         };
+
         let refused = reply.is_err();
         if sender.send(reply).await.is_err() || refused {
             return;
@@ -133,6 +134,7 @@ impl v1::raft_server::Raft for RaftService {
         let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(_) })) = head.body else {
             return Err(Status::invalid_argument("a checkpoint without its header"));
         };
+
         let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
         // A leader of the first release sends no heartbeats meanwhile.
         let _receiving = (!defect::has(Defect::SilentTransfer)).then(|| self.shared.elections.installing());
@@ -195,16 +197,19 @@ impl RaftService {
         if self.shared.disk_reserve.look() != SpaceLevel::Plenty {
             return Err(short());
         }
+
         let shared = Arc::clone(&self.shared);
         let name = format!("receive-{call:016x}");
         let mut draft = env.blocking(move || shared.snapshots.draft(&name)).await.map_err(refuse)?;
         let mut part = first;
         let mut at = 0;
+
         loop {
             self.auth.open_part(call, at, &part)?;
             if part.last {
                 break;
             }
+
             at += part.data.len() as u64;
             let data = part.data;
             draft = env
@@ -213,11 +218,13 @@ impl RaftService {
                 .map_err(refuse)?;
             part = next_part(&mut parts).await?;
         }
+
         // The master builds the new state store before it deletes the old one. A store takes about three
         // times the size of its checkpoint.
         if !self.shared.disk_reserve.has(4 * at) {
             return Err(short());
         }
+
         let shared = Arc::clone(&self.shared);
         let (kept, _) =
             env.blocking(move || shared.snapshots.keep(draft, &shared.cluster)).await.map_err(refuse)?;
@@ -246,6 +253,7 @@ mod tests {
         let settings = RaftConfig { storage: place, join: true, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         storage.set_sync_time(Duration::from_secs(3600));
+
         let open = |term| {
             let vote = Vote::new_committed(term, 2);
             let row = AppendRow { vote: Some((&vote).into()), ..AppendRow::default() };
@@ -255,6 +263,7 @@ mod tests {
             let shared = Arc::clone(&node.shared);
             (tokio::spawn(serve(raft, shared, auth(1), messages, sender)), receiver)
         };
+
         let (hangs, _answer) = open(1);
         until("Raft has the first append", || node.shared.appending.try_lock().is_err()).await;
         for term in 2..10 {
@@ -273,11 +282,13 @@ mod tests {
         let node = Node::start(Env::real(), settings).await.unwrap();
         let elections = &node.shared.elections;
         assert!(elections.allowed());
+
         // An empty checkpoint, which Raft need not install.
         let snapshot =
             Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
         let installed = install(&node.raft, elections, Vote::default(), snapshot);
         assert!(!elections.allowed());
+
         installed.await.unwrap().unwrap();
         assert!(!elections.allowed());
         assert!(elections.may_take_over(), "a leader may hand over to it at once");

@@ -53,6 +53,7 @@ async fn data() -> Files {
     let node = Node::start(Env::real(), single_master(dir.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
+
     for part in 0..3 {
         for id in 1..=40 {
             node.propose(register(part * 1000 + id)).await.unwrap();
@@ -63,9 +64,11 @@ async fn data() -> Files {
             tests::until("the snapshot is made", || node.status().snapshot >= snapshot).await;
         }
     }
+
     tests::until("the log is purged", || node.status().purged > 0).await;
     node.shutdown().await;
     drop(node);
+
     let mut files = Files::new();
     read_tree(dir.path(), dir.path(), &mut files);
     files
@@ -120,6 +123,7 @@ fn open(dir: &Path) -> Result<(Detected, Rows), String> {
         Err(StartError::Usage(line) | StartError::Failed(line)) => return Err(refused(line)),
     };
     let log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
+
     let detected = log_of(log).and_then(|detected| state_of(&opened, &detected).map(|rows| (detected, rows)));
     opened.log.close();
     // A failed store may also fail to close.
@@ -157,9 +161,11 @@ async fn a_thousand_flipped_bits_are_all_detected() {
     let whole = write_tree(&files);
     let (detected, state) = open(whole.path()).unwrap();
     assert!(detected.entries.len() > 40 && state.len() > 120, "{} {}", detected.entries.len(), state.len());
+
     let mut rng = SmallRng::seed_from_u64(0xF11F);
     let mut refused = BTreeMap::new();
     let mut repaired = BTreeMap::new();
+
     // The log alone.
     for case in 0..500 {
         let (path, bytes) = pick(&mut rng, &files, |path| path.starts_with("log/") && path.ends_with(".wal"));
@@ -171,6 +177,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
             .map(|(p, b)| (p.clone(), b.clone()))
             .collect();
         log.insert(path.clone(), bytes);
+
         let dir = write_tree(&log);
         let found =
             DiskLog::open(&dir.path().join("log"), &Arc::new(DiskReserve::unlimited())).and_then(|log| {
@@ -178,6 +185,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
                 log.close();
                 detected
             });
+
         match found {
             Err(error) => {
                 assert!(!error.to_string().contains('\n'), "{error}");
@@ -189,6 +197,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
             }
         }
     }
+
     // Checkpoints: every flip is detected, and the other checkpoint is used instead.
     for case in 0..250 {
         let (path, bytes) = pick(&mut rng, &files, |path| path.ends_with(".snapshot"));
@@ -198,10 +207,12 @@ async fn a_thousand_flipped_bits_are_all_detected() {
         // The state has to come from a checkpoint.
         changed.retain(|path, _| !path.to_string_lossy().to_lowercase().starts_with("state"));
         changed.insert(path.clone(), bytes);
+
         let dir = write_tree(&changed);
         let verified = CheckpointData::file(&dir.path().join(path)).unwrap().verify();
         assert!(verified.is_err(), "case {case}: {} {place:?}", path.display());
         *refused.entry("snapshot").or_insert(0) += 1;
+
         if case % 5 == 0 {
             assert_eq!(
                 open(dir.path()).unwrap(),
@@ -211,6 +222,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
             *repaired.entry("snapshot").or_insert(0) += 1;
         }
     }
+
     // The state store and the small files beside it. The next start rebuilds a store that failed in use.
     for case in 0..250 {
         let (path, bytes) = pick(&mut rng, &files, |path| {
@@ -220,6 +232,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
         let place = flip(&mut rng, &mut bytes);
         let mut changed = files.clone();
         changed.insert(path.clone(), bytes);
+
         let dir = write_tree(&changed);
         let name = path.to_string_lossy();
         let kind = if name.starts_with("state-") { "state" } else { "text" };
@@ -231,11 +244,13 @@ async fn a_thousand_flipped_bits_are_all_detected() {
                 assert!(found.is_ok(), "case {case}: {name} {place:?}: {found:?}");
             }
         }
+
         if let Ok(found) = found {
             assert_eq!(found.1, state, "case {case}: {name} {place:?}");
             *repaired.entry(kind).or_insert(0) += 1;
         }
     }
+
     println!("refused {refused:?}, right all the same {repaired:?}");
     assert_eq!(refused["snapshot"], 250);
     assert!(refused["log"] > 400, "{refused:?}");

@@ -135,11 +135,13 @@ async fn a_leader_hands_over_sooner_than_it_would_be_missed() {
                 }
             }
         );
+
         let took = begun.elapsed();
         let address = handed.unwrap().unwrap_or_else(|| panic!("round {round}: no leader"));
         let next = cluster.leader().await;
         assert_eq!(cluster.peers[&next], address);
         assert_ne!(next, leader);
+
         eprintln!("round {round}: {leader} handed over to {next} within {took:?}");
         quickest = quickest.min(took);
     }

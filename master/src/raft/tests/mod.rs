@@ -51,6 +51,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             self.dirs.lock().unwrap().push(dir);
             opened
         };
+
         let shared = ReplicaState::new(
             Env::real(),
             "c".to_owned(),
@@ -70,6 +71,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 #[test]
 fn openrafts_suite_passes_on_disk() {
     type Disk = Suite<TypeConfig, LogStore, StateMachine, Builder, ()>;
+
     let builder = Builder { sim: false, dirs: Mutex::default() };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     macro_rules! run {
@@ -82,6 +84,7 @@ fn openrafts_suite_passes_on_disk() {
             });
         )*};
     }
+
     run!(last_membership_in_log_initial last_membership_in_log get_membership_initial
         get_membership_from_log_and_empty_sm get_membership_from_empty_log_and_sm
         get_membership_from_log_le_sm_last_applied get_membership_from_log_gt_sm_last_applied_1
@@ -300,6 +303,7 @@ async fn a_snapshot_that_becomes_due_while_another_is_written_follows_it() {
     let node = Node::start(Env::real(), settings).await.unwrap();
     leads(&node).await;
     init(&node).await;
+
     for _ in 0..10 {
         // A checkpoint takes longer than an entry.
         for id in 1..4 {
@@ -358,6 +362,7 @@ async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
     let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     let busy = Node::start(Env::real(), single_master(home.path())).await.err();
     assert!(matches!(busy, Some(StartError::Failed(line)) if line.contains("another process")));
+
     node.shutdown().await;
     let mut other = single_master(home.path());
     other.key = ClusterKey::new(b"fedcba9876543210").unwrap();
@@ -365,9 +370,11 @@ async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
     assert!(
         matches!(Node::start(Env::real(), other).await.err(), Some(StartError::Usage(line)) if line.contains("cluster"))
     );
+
     let mut nobody = single_master(home.path());
     nobody.id = 2;
     assert!(matches!(Node::start(Env::real(), nobody).await.err(), Some(StartError::Usage(_))));
+
     let mut hasty = single_master(home.path());
     hasty.election = (Duration::from_millis(50), Duration::from_millis(90));
     assert!(matches!(Node::start(Env::real(), hasty).await.err(), Some(StartError::Usage(_))));
@@ -384,11 +391,13 @@ async fn a_master_whose_disk_does_not_sync_stops_by_itself() {
     register_all(&node, 1..4).await;
     storage.fail_syncs(true);
     assert!(matches!(node.propose(register(4)).await, Err(NotLeader { unknown: true, .. })));
+
     let reason = timeout(Duration::from_secs(10), node.failed()).await.unwrap();
     assert!(reason.contains("does not sync"), "{reason}");
     assert!(matches!(node.confirm().await, Err(NotLeader { .. })));
     node.shutdown().await;
     storage.fail_syncs(false);
+
     let node = Node::start(Env::real(), settings).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()), [1, 2, 3]);
@@ -413,11 +422,13 @@ async fn a_disk_that_stalls_for_a_while_is_waited_for() {
 /// Replaces the open log file with a pipe, on which writes succeed and fdatasync fails.
 fn break_syncs(dir: &Path) -> std::os::fd::OwnedFd {
     use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+
     let log = dir.join("log").canonicalize().unwrap();
     let mut broken = 0;
     let mut ends = [0; 2];
     // SAFETY: `ends` has space for the two descriptors that the call creates.
     assert_eq!(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) }, 0);
+
     // SAFETY: both descriptors were just created and have no other owner.
     let (read, write) = unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) };
     for entry in fs::read_dir("/proc/self/fd").unwrap() {
@@ -430,6 +441,7 @@ fn break_syncs(dir: &Path) -> std::os::fd::OwnedFd {
             broken += 1;
         }
     }
+
     assert!(broken > 0, "no log file is open");
     read
 }
@@ -441,17 +453,20 @@ async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     leads(&node).await;
     init(&node).await;
     register_all(&node, 1..4).await;
+
     let _pipe = break_syncs(home.path());
     assert!(matches!(node.propose(register(4)).await, Err(NotLeader { unknown: true, .. })));
     let reason = timeout(Duration::from_secs(10), node.failed()).await.unwrap();
     assert!(reason.contains("Invalid argument") && !reason.contains('\n'), "{reason}");
     assert!(matches!(node.propose(register(5)).await, Err(NotLeader { .. })));
     assert!(matches!(node.confirm().await, Err(NotLeader { .. })));
+
     node.shutdown().await;
     // The master restarts from what is on the disk.
     let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()), [1, 2, 3]);
+
     register_all(&node, 6..7).await;
     node.shutdown().await;
 }
@@ -493,6 +508,7 @@ impl Cluster {
                 .with_test_writer()
                 .try_init(),
         );
+
         let peers = (1..=3).map(|id| (id, loopback_address())).collect();
         let home = tempfile::tempdir().unwrap();
         let storage = (1..=3)
@@ -514,9 +530,11 @@ impl Cluster {
         if self.joins {
             peers.retain(|peer, _| *peer == id);
         }
+
         let mut settings = config(id, peers, storage, &self.dir(id));
         settings.join = self.joins && id > 1;
         settings.snapshot_every_entries = self.snapshot_every;
+
         // The machine that runs the tests may be busy.
         settings.election = (Duration::from_millis(600), Duration::from_millis(1500));
         let node = Node::start(env.clone(), settings).await.unwrap();
@@ -636,10 +654,12 @@ async fn a_follower_that_fell_behind_the_log_is_brought_up_by_a_snapshot() {
     let leader = cluster.leader().await;
     init(&cluster.nodes[&leader].0).await;
     cluster.register(1..5).await;
+
     let leader = cluster.leader().await;
     let behind = *cluster.nodes.keys().find(|id| **id != leader).unwrap();
     cluster.down(behind).await;
     cluster.register(5..80).await;
+
     let leader = cluster.leader().await;
     until("the log is purged", || cluster.nodes[&leader].0.status().purged > 15).await;
     // It even lost its disk.
@@ -675,17 +695,20 @@ async fn a_leader_that_is_started_again_in_its_term_knows_all_that_it_acknowledg
     let mut cluster = Cluster::start(1_000_000, false).await;
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..60).await;
+
     let leader = cluster.leader().await;
     // Stop the followers first, so that the leader cannot transfer leadership.
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.down(id).await;
     }
     cluster.down(leader).await;
+
     // Its state must be rebuilt from the log.
     remove_state(&cluster.dir(leader));
     for id in [leader].into_iter().chain((1..=3).filter(|id| *id != leader)) {
         cluster.up(id).await;
     }
+
     let node = &cluster.nodes[&cluster.leader().await].0;
     assert_eq!(registered(&*node.kv()), (1..60).collect::<Vec<_>>());
     cluster.stop().await;
@@ -697,6 +720,7 @@ async fn a_master_without_its_state_applies_what_its_log_knows_to_be_committed_b
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..20).await;
     cluster.agree(&(1..20).collect::<Vec<_>>()).await;
+
     // The commit index is recorded with the next entry.
     cluster.register(20..21).await;
     cluster.agree(&(1..21).collect::<Vec<_>>()).await;
@@ -705,6 +729,7 @@ async fn a_master_without_its_state_applies_what_its_log_knows_to_be_committed_b
     }
     remove_state(&cluster.dir(1));
     cluster.up(1).await;
+
     // No other master is up to send it the commit index.
     let known = registered(&*cluster.nodes[&1].0.kv());
     assert!(known.starts_with(&(1..20).collect::<Vec<_>>()), "{known:?}");
@@ -716,10 +741,12 @@ async fn a_master_whose_state_and_snapshots_are_all_damaged_gets_everything_from
     let mut cluster = Cluster::start(15, false).await;
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..80).await;
+
     let leader = cluster.leader().await;
     let damaged = *cluster.nodes.keys().find(|id| **id != leader).unwrap();
     until("its log is purged", || cluster.nodes[&damaged].0.status().purged > 0).await;
     cluster.down(damaged).await;
+
     let dir = cluster.dir(damaged);
     remove_state(&dir);
     for entry in fs::read_dir(dir.join("snapshots")).unwrap() {
@@ -729,6 +756,7 @@ async fn a_master_whose_state_and_snapshots_are_all_damaged_gets_everything_from
         bytes[middle] ^= 1;
         fs::write(path, bytes).unwrap();
     }
+
     cluster.up(damaged).await;
     assert!(dir.join("log.old").is_dir(), "its log is kept");
     cluster.register(80..90).await;
@@ -746,6 +774,7 @@ async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() 
     let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
+
     let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
     let newest =
         || snapshots.list().unwrap().first().and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
@@ -760,15 +789,18 @@ async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() 
             (fs::read(&path).unwrap(), path, newest().unwrap())
         });
     }
+
     let (bytes, path, index) = early.unwrap();
     until("the log is purged", || node.status().purged > index).await;
     let purged = node.status().purged;
     node.shutdown().await;
+
     // Only the first one is left.
     for entry in fs::read_dir(home.path().join("snapshots")).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
     fs::write(path, bytes).unwrap();
+
     let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     assert!(newest() >= Some(purged), "{:?} and a log from {purged} on", newest());
     node.shutdown().await;

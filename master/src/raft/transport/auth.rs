@@ -85,6 +85,7 @@ impl Group {
         if self.number() == theirs {
             return Ok(());
         }
+
         let mut empty = self.empty.lock().unwrap_or_else(PoisonError::into_inner);
         let ours = self.number();
         if ours == theirs {
@@ -100,6 +101,7 @@ impl Group {
                 "this master predates the last restore or recovery: its data directory must be emptied";
             return Err(Status::failed_precondition(text));
         };
+
         // This happens once per data directory, before it stores anything of that history.
         identity::set_group(dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
         self.number.store(theirs, Ordering::Release);
@@ -115,6 +117,7 @@ impl Auth {
         let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };
         let mut body = Vec::with_capacity(envelope.encoded_len() + levels.encoded_len());
         envelope.encode(&mut body).and_then(|()| levels.encode(&mut body)).expect("a vector grows as needed");
+
         let body = Bytes::from(body);
         let proof = self.key.mac(MESSAGE, &body).to_vec().into();
         v1::RaftMessage {
@@ -138,6 +141,7 @@ impl Auth {
                 "the message's signature is invalid: check that all masters have the same cluster key",
             ));
         }
+
         let unreadable = |error| Status::invalid_argument(format!("a message that cannot be read: {error}"));
         let levels = Levels::decode(message.body.clone()).map_err(unreadable)?;
         let envelope = Envelope::decode(message.body).map_err(unreadable)?;
@@ -149,6 +153,7 @@ impl Auth {
                 self.id, envelope.to
             )));
         }
+
         let committed = check_version(levels.committed.max(1))?;
         let newest = FeatureLevel::of(levels.newest);
         let ours = self.group.level.get();
@@ -158,6 +163,7 @@ impl Auth {
                 envelope.from
             )));
         }
+
         self.group.check(envelope.group)?;
         if matches!(envelope.body, Some(Body::Append(_) | Body::Snapshot(_))) {
             self.group.begins();
@@ -257,10 +263,12 @@ mod tests {
             let refused = at.open(probe(from, to)).unwrap_err();
             assert!(refused.message().contains("must be emptied"), "{refused}");
         }
+
         let new = of(2, Group::new(0, dir.path().to_owned(), true));
         new.open(probe(&restored, 2)).unwrap();
         restored.open(probe(&new, 1)).unwrap();
         assert!(new.open(probe(&of(3, Group::default()), 2)).is_err(), "it has a history now");
+
         let identity = std::fs::read_to_string(dir.path().join("IDENTITY")).unwrap();
         assert!(identity.contains("group = 5"), "{identity}");
         // A master that has received an append from its own group has a history, even without a restart.

@@ -271,6 +271,7 @@ impl Peer {
         if let Some(higher) = higher_vote(self, vote).await {
             return Ok(higher);
         }
+
         let Connections { env, auth, .. } = &*self.network.shared;
         // Buffers on the way hold up to a flow control window, which delays pings and further parts.
         let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
@@ -283,6 +284,7 @@ impl Peer {
             call,
             Body::Snapshot(SnapshotRow { vote: Some((&vote).into()), meta: Some(meta) }),
         );
+
         let (sender, receiver) = mpsc::channel(2);
         let feed = async {
             let mut head = bytes::Bytes::from(head.encode_to_vec());
@@ -304,6 +306,7 @@ impl Peer {
                         ));
                     }
                 }
+
                 if last {
                     drop(sender);
                     return Ok(());
@@ -311,6 +314,7 @@ impl Peer {
                 at += length;
             }
         };
+
         let answer = transfer(feed, client.snapshot(ReceiverStream::new(receiver))).await?;
         let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
         match reply_body(auth.open(answer.into_inner()).map_err(io::Error::other)?)? {
@@ -350,6 +354,7 @@ async fn open_stream(
         .max_encoding_message_size(limits::MESSAGE_MAX);
     let (sender, receiver) = mpsc::channel(CALLS_MAX);
     let bound = Duration::from_millis(limits::CONNECT_MS);
+
     match timeout(bound, client.append(ReceiverStream::new(receiver))).await {
         Ok(Ok(answer)) => Ok((sender, answer.into_inner(), channel)),
         Ok(Err(status)) => Err(io::Error::other(format!("{address}: {}", status.message()))),
@@ -393,6 +398,7 @@ async fn run_link(
                     tracing::info!(master = to, error = text, "cannot reach a master");
                     last_logged = text;
                 }
+
                 let mut waiting = Some(first);
                 while let Some(call) = waiting {
                     let copy = io::Error::new(io::ErrorKind::NotConnected, error.to_string());
@@ -401,6 +407,7 @@ async fn run_link(
                 }
             }
         }
+
         sleep(RECONNECT).await;
     }
 }
@@ -419,6 +426,7 @@ async fn serve_stream(
     let mut number = 0;
     let mut next = Some(first);
     let mut last_contact = Instant::now();
+
     // The transfer time allowed for the messages sent since the stream was last idle.
     let mut in_transit = Duration::ZERO;
     loop {
@@ -432,15 +440,18 @@ async fn serve_stream(
                 // distant follower.
                 waiting.retain(|_, reply| !reply.is_closed());
             }
+
             if waiting.len() >= CALLS_MAX {
                 drop(call.reply.send(Err(unreachable(io::Error::other("too many calls without an answer")))));
                 continue;
             }
+
             waiting.insert(number, call.reply);
             let message = auth.seal(to, number, call.body);
             in_transit = in_transit.max(transfer_time(message.body.len() as u64));
             sender.try_send(message).map_err(|_| io::Error::other("the connection accepts no more data"))?;
         }
+
         tokio::select! {
             reply = replies.message() => match reply {
                 Ok(Some(message)) => {
@@ -510,6 +521,7 @@ impl RaftNetwork<TypeConfig> for Client {
             last: raft_meta::log_id_row(request.last_log_id.as_ref()),
             mark: self.peer.marks().row(self.peer.id),
         };
+
         let Peer { network, id, .. } = &self.peer;
         self.peer.check_may_send().map_err(|error| rpc_error(&error))?;
         let bound = option.hard_ttl().saturating_sub(network.age_of_candidacy(request.vote));

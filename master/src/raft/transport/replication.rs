@@ -73,6 +73,7 @@ impl Replication {
         let last = last_of(&row);
         let is_replication = std::mem::replace(&mut self.used, true);
         let has_entries = !row.entries.is_empty();
+
         // openraft announces each commit in a message of its own. The next append or heartbeat carries the
         // commit index as well.
         let is_recent = |(leader, stored, at): (Vote, _, Instant)| {
@@ -85,12 +86,14 @@ impl Replication {
             );
             return Ok(Response::Success);
         }
+
         let slot = if row.entries.is_empty() {
             &mut self.empty
         } else {
             self.empty = None;
             &mut self.entries
         };
+
         let same = |sent: &InFlight| sent.vote == vote && sent.previous == previous;
         if let Some(other) = slot.as_mut().filter(|sent| sent.vote == vote && !same(sent))
             && !row.entries.is_empty()
@@ -101,6 +104,7 @@ impl Replication {
             drop(other.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await);
             self.end = None;
         }
+
         let sent = match slot.take().filter(|sent| same(sent) && !defect::has(Defect::SlowAppendResent)) {
             Some(sent) => {
                 send_heartbeat(&mut self.heartbeats, peer, vote);
@@ -112,6 +116,7 @@ impl Replication {
                 slot.insert(InFlight { vote, previous, answer })
             }
         };
+
         let answer = sent.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await;
         *slot = None;
         let (outcome, lacked) = match answer {
@@ -122,6 +127,7 @@ impl Replication {
             }
             answer => answer?,
         };
+
         Ok(match outcome {
             Outcome::Matched(matched) => {
                 self.stored = has_entries.then(|| (vote, matched, Instant::now()));
@@ -177,6 +183,7 @@ async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Ou
     if at_end || bytes_of(&row) <= BULK_BYTES {
         return Ok((send(&peer, row).await?, false));
     }
+
     let leader = codec::vote(row.vote.as_ref())?;
     let end = match log_position::ask(&peer, 2 * SILENCE).await {
         Ok(report) if report.position.vote > leader => {
@@ -186,6 +193,7 @@ async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Ou
         Err(error) if is_refusal(&error) => return Ok((send(&peer, row).await?, false)),
         Err(error) => return Err(error),
     };
+
     match overlap(&row, end) {
         Overlap::Gap => Ok((Outcome::Conflict, false)),
         Overlap::Has(count) => {
@@ -244,6 +252,7 @@ async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     let Body::Appended(answer) = peer.call_on(connection_kind, Body::Append(row), bound).await? else {
         return Err(files::invalid("an unexpected answer to an append"));
     };
+
     let matched = match answer.higher {
         Some(vote) => return Ok(Outcome::HigherVote((&vote).into())),
         None if answer.success => last,

@@ -112,11 +112,13 @@ impl MarksFile {
             #[cfg(any(test, feature = "sim"))]
             Storage::Sim(storage) => Place::Sim(Arc::clone(storage)),
         };
+
         let bytes = match &place {
             Place::Disk(path) => std::fs::read(path).ok(),
             #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => storage.marks.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
+
         if bytes.is_some_and(|bytes| !marks.decode(&bytes)) {
             tracing::warn!("the file {FILE} is damaged and is ignored; the master writes a new one");
         }
@@ -130,6 +132,7 @@ impl MarksFile {
         if bytes == *saved {
             return;
         }
+
         let written: io::Result<()> = match &self.place {
             Place::Disk(path) => replace_file(path, &bytes),
             #[cfg(any(test, feature = "sim"))]
@@ -138,6 +141,7 @@ impl MarksFile {
                 Ok(())
             }
         };
+
         match written {
             Ok(()) => *saved = bytes,
             // The log reports a full or broken disk.

@@ -222,12 +222,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(!Joining::of_dir(dir.path()).unwrap().active());
         join_marker::create(dir.path()).unwrap();
+
         let joining = Joining::of_dir(dir.path()).unwrap();
         assert!(joining.active() && joining.may_vote(Some(&id(0, 0))) && !joining.may_vote(Some(&id(1, 4))));
         let leader = Vote::new_committed(3, 1);
         // A new leader does not know yet what was committed before it.
         assert!(!joining.caught_up(&leader, Some(&id(2, 7)), Some(&id(2, 7))));
         assert!(!joining.caught_up(&leader, Some(&id(3, 9)), Some(&id(2, 8))));
+
         // The goal does not move away while commits go on.
         assert!(joining.caught_up(&leader, Some(&id(3, 20)), Some(&id(3, 9))));
         joining.end().unwrap();

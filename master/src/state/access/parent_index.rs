@@ -30,6 +30,7 @@ pub fn extend(s: &mut ApplyContext<'_>) -> OpResult<Body> {
             let dir = InodeNo(number(key, 0)?);
             Ok((keys::successor(key), keys::parent(ino, dir, keys::tail(key, 2).unwrap_or_default())))
         })?;
+
         let next = page.get(PAGE - 1).map(|(next, _)| next.clone().into());
         s.cluster.parent_index =
             Some(ParentIndex { complete: next.is_none(), next: next.unwrap_or_default() });
@@ -37,6 +38,7 @@ pub fn extend(s: &mut ApplyContext<'_>) -> OpResult<Body> {
             s.tx.put(key, Vec::new());
         }
     }
+
     Ok(Body::Empty(v1::Empty {}))
 }
 
@@ -74,6 +76,7 @@ pub fn repair(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Option<String>> 
     else {
         return Ok(None);
     };
+
     let exists = s.tx.get(key)?.is_some();
     let belongs = s.cluster.parent_index.is_some()
         && match InodeNo(dir) {
@@ -84,6 +87,7 @@ pub fn repair(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Option<String>> 
             }
             dir => s.find(dir, name)?.is_some_and(|entry| entry.ino == ino),
         };
+
     match (exists, belongs) {
         (false, true) => s.tx.put(key.to_vec(), Vec::new()),
         (true, false) => s.tx.delete(key.to_vec()),

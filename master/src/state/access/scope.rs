@@ -43,6 +43,7 @@ pub(in crate::state) fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> i
     if !inode.ino().is_live() {
         return super::view_scope::contains(tx, scope, inode.ino());
     }
+
     let mut walk = Walk { tx, scope, visited: BTreeSet::new() };
     if inode.attr.ino == scope.root {
         return Ok(true);
@@ -53,6 +54,7 @@ pub(in crate::state) fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> i
     if inode.is_dir() {
         return walk.reaches_root(InodeNo(inode.attr.parent));
     }
+
     let mut dir = NO_PARENT;
     while walk.visited.len() < VISITS_MAX
         && let Some(parent) = parent_index::next_parent(tx, inode.ino(), dir)?
@@ -122,6 +124,7 @@ pub(in crate::state) fn check(tx: &Tx<'_>, scope: &Scope, op: &mutation::Op) -> 
     if op.describe().needs_open_for_write.is_some() || matches!(op, mutation::Op::Touch(_)) {
         return Ok(());
     }
+
     for ino in op.inodes() {
         let inode = tx.inode(InodeNo(*ino))?;
         // The commit itself checks that this session has prepared it.

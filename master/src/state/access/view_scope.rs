@@ -25,6 +25,7 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
         _ => return Ok(false),
     };
     let Some(anchor) = tx.find_inode(anchor)? else { return Ok(false) };
+
     let is_allowed = match (user, ino.class()) {
         (None, _) => true,
         (Some(user), InodeClass::Snapshot(_) | InodeClass::Listing(_)) => {
@@ -32,6 +33,7 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
         }
         (Some(user), _) => may_open(tx, user, ino)?,
     };
+
     Ok(is_allowed
         && scope::contains(tx, scope, &anchor)?
         && origin.map_or(Ok(true), |(row, ino)| reaches_root(tx, &row, ino, user))?)
@@ -64,14 +66,17 @@ fn reaches_root(tx: &Tx<'_>, row: &SnapshotRow, start: InodeNo, user: Option<&Cr
                 continue;
             }
         }
+
         if ino.get() == row.root {
             return Ok(true);
         }
+
         let (from, to) = keys::parents_after(ino, NO_PARENT);
         AsOf { tx, id: row.id }.scan(&from, &to, &mut |key, _| {
             pending.extend(keys::number(key, 1).map(InodeNo).filter(|dir| seen.insert(*dir)));
             if seen.len() < VISITS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
+
     Ok(false)
 }

@@ -48,12 +48,14 @@ impl<'c> Change<'c> {
             | Op::RemoveXattr(_)
             | Op::Tree(_) => None,
         };
+
         let overwritten = match first_changed_byte.zip(op.describe().changes) {
             Some((offset, ino)) => {
                 s.tx.find_inode(ino)?.filter(|file| file.mapped.get() > 0 && offset < file.attr.size)
             }
             None => None,
         };
+
         Ok(Some(Self {
             actor,
             op,
@@ -73,6 +75,7 @@ impl<'c> Change<'c> {
                 age_s: s.now.millis().saturating_sub(attr.btime?.millis()) / 1000,
             })
         };
+
         let (attr, loss) = match result {
             Body::Failure(_) => return Ok(()),
             Body::Entry(entry) if !entry.created && matches!(self.op, Op::Create(_)) => return Ok(()),
@@ -89,6 +92,7 @@ impl<'c> Change<'c> {
             ),
             _ => (None, None),
         };
+
         let ino = if let Op::Tree(change) = self.op { change.ino } else { attr.map_or(0, |attr| attr.ino) };
         let mut paths = Paths { tx: &s.tx, directories: &mut s.directories };
         let mut names = self.op.describe().names();
@@ -99,6 +103,7 @@ impl<'c> Change<'c> {
         let new_path =
             names.next().map(|name| paths.of_name(name.parent, name.name)).transpose()?.unwrap_or_default();
         let actor = Some(self.actor.clone());
+
         let op = self.op.name().to_owned();
         let detail = detail(self.op);
         let detail = if self.is_partial { "partial".to_owned() } else { detail };
@@ -112,6 +117,7 @@ impl<'c> Change<'c> {
             loss,
             ..AuditRecord::default()
         });
+
         Ok(())
     }
 }
@@ -149,6 +155,7 @@ fn attributes(set: &v1::SetAttr) -> Vec<Option<String>> {
 /// The arguments that an investigation needs. Values of xattrs may be secret, and are left out.
 fn detail(op: &Op) -> String {
     use tree_change::Op as Tree;
+
     let text = |name: &[u8]| vec![Some(String::from_utf8_lossy(name).into_owned())];
     let parts = match op {
         Op::SetAttr(set) | Op::Commit(v1::Commit { set: Some(set), .. }) => attributes(set),

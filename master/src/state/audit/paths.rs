@@ -48,6 +48,7 @@ impl Paths<'_, '_> {
         if ino == InodeNo::ROOT {
             return Ok(vec![(ino, Vec::new())]);
         }
+
         let entry = |key: &[u8], _: &[u8]| {
             Ok((InodeNo(number(key, 1)?), keys::tail(key, 2).unwrap_or_default().to_vec()))
         };
@@ -55,6 +56,7 @@ impl Paths<'_, '_> {
         if !entries.is_empty() {
             return Ok(entries);
         }
+
         for dir in last_ancestors(self.tx, ino)? {
             if self.is_directory(dir)? {
                 return Ok(vec![(dir, UNKNOWN.into())]);
@@ -79,6 +81,7 @@ impl Paths<'_, '_> {
                 break;
             }
         }
+
         path.extend_from_slice(&name[..name.len().min(NAME_MAX)]);
         Ok(path.into())
     }

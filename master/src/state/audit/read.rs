@@ -28,6 +28,7 @@ pub fn page(kv: &dyn Kv, from: u64) -> io::Result<AuditPage> {
         let rows = Tx::new(kv)
             .collect(&range, limit, |key, value| Ok((number(key, 0)?, Bytes::copy_from_slice(value))))?;
         let next = rows.get(PAGE).map_or(state.next, |(first, _)| *first);
+
         Ok(AuditPage {
             blocks: rows.into_iter().take(PAGE).map(|(_, block)| block).collect(),
             state: Some(state),
@@ -59,5 +60,6 @@ pub fn seek(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
         }
         middle = low.midpoint(high);
     }
+
     Ok(low)
 }

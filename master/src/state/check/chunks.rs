@@ -36,12 +36,14 @@ pub fn check(found: &Found, violations: &mut Violations) -> Mapped {
             format!("session {session} is wrongly indexed as the writer of chunk {chunk}")
         });
     }
+
     for row @ (node, chunk) in &found.replicas {
         let known = found.chunks.get(chunk).is_some_and(|state| state.nodes.contains(node));
         violations.unless(known, replica_row(*row), || {
             format!("node {node} is wrongly indexed as holding chunk {chunk}")
         });
     }
+
     check_prepared(found, violations);
     for chunk in &found.reserved {
         let row = Subject::Row(keys::reserved(ChunkId(*chunk)));
@@ -49,6 +51,7 @@ pub fn check(found: &Found, violations: &mut Violations) -> Mapped {
             format!("the number of chunk {chunk}, which exists, is reserved")
         });
     }
+
     for chunk in &found.idle {
         let row = Subject::Row(keys::idle(ChunkId(*chunk)));
         violations
@@ -66,12 +69,14 @@ fn check_prepared(found: &Found, violations: &mut Violations) {
         violations.unless(found.prepared.contains(&(chunk.get(), *ino)), row, || {
             format!("a commit of bytes of chunk {chunk} is prepared for inode {ino} and not listed")
         });
+
         let state = found.chunks.get(&chunk.get()).filter(|state| state.phase() != Phase::Sealed);
         let fits = inode.is_file() && state.is_some_and(|state| end.get() <= state.capacity);
         violations.unless(fits, Subject::Nothing, || {
             format!("a commit is prepared for inode {ino} that can not be made: {commit:?}")
         });
     }
+
     for (chunk, ino) in &found.prepared {
         let known = prepared::is_there(found.inodes.get(ino), ChunkId(*chunk));
         let row = Subject::Row(keys::prepared(ChunkId(*chunk), InodeNo(*ino)));
@@ -90,20 +95,24 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
             format!("inode {ino}, which is not a file, has a pending replication change")
         });
     }
+
     if !cluster.wishes_hold {
         return;
     }
+
     for (chunk, state) in &found.chunks {
         let in_range = (1..=REPLICAS_MAX).contains(&state.wanted_replicas);
         violations.unless(in_range, Subject::Chunk(*chunk), || {
             format!("chunk {chunk} has the invalid replication factor {}", state.wanted_replicas)
         });
     }
+
     let mut reported = BTreeSet::new();
     for ((ino, _), slice) in &found.slices {
         let (Some(inode), Some(chunk)) = (found.inodes.get(ino), found.chunks.get(&slice.chunk)) else {
             continue;
         };
+
         let factor = replication_factor::of(cluster, &inode.attr);
         let wanted = chunk.wanted_replicas;
         if factor > wanted
@@ -139,6 +148,7 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
         *mapped.bytes.entry(*ino).or_default() += slice.length;
         mapped.ends.insert(*ino, end);
         mapped.extents.insert((slice.chunk, slice.extent));
+
         match found.inodes.get(ino) {
             None => violations.push(Subject::Missing(*ino), format!("{}, which does not exist", shown())),
             Some(inode) => {
@@ -150,6 +160,7 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
                 });
             }
         }
+
         match found.extents.get(&(slice.chunk, slice.extent)) {
             None => violations.push(subject(), format!("{} has no extent", shown())),
             Some(extent) => {
@@ -164,12 +175,14 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
             }
         }
     }
+
     for (ino, inode) in &found.inodes {
         let there = mapped.bytes.get(ino).copied().unwrap_or(0);
         let counted = inode.mapped.get();
         violations.unless(counted == there, Subject::Inode(*ino), || {
             format!("inode {ino} counts {counted} mapped bytes of {there}")
         });
+
         if !inode.preallocation.is_empty() {
             let slices = found.slices.range((*ino, 0)..=(*ino, u64::MAX));
             let ranges = slices.map(|((_, at), slice)| *at..at.saturating_add(slice.length));
@@ -180,6 +193,7 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
             }
         }
     }
+
     mapped
 }
 
@@ -189,6 +203,7 @@ fn check_extents(found: &Found, violations: &mut Violations) {
         *others.entry((*chunk, *extent)).or_default() += 1;
         check_user(found, (*chunk, *extent), (*ino, *at), violations);
     }
+
     let mut before = (0, 0);
     for (key @ (chunk, at), extent) in &found.extents {
         let shown = || format!("extent at {at} of chunk {chunk}");
@@ -200,6 +215,7 @@ fn check_extents(found: &Found, violations: &mut Violations) {
         });
         violations
             .unless(extent.has_first || extent.others > 0, subject(), || format!("{} has no user", shown()));
+
         if extent.has_first {
             check_user(found, *key, (extent.first_ino, extent.first_offset), violations);
         }
@@ -207,11 +223,13 @@ fn check_extents(found: &Found, violations: &mut Violations) {
             format!("{} overlaps the one before", shown())
         });
         before = (*chunk, end);
+
         let committed = found.chunks.get(chunk).map(|state| state.committed);
         violations.unless(committed.is_some_and(|committed| end <= committed), Subject::Nothing, || {
             format!("{} lies beyond the committed length", shown())
         });
     }
+
     for (chunk, extent) in others.keys() {
         violations.push(
             Subject::Extent(*chunk, *extent),
@@ -242,16 +260,19 @@ fn check_chunk(chunk: u64, state: &ChunkState, found: &Found, violations: &mut V
     violations.unless(state.epoch > u32::from(state.phase() != Phase::Open), Subject::Nothing, || {
         format!("chunk {chunk} has epoch {}", state.epoch)
     });
+
     let sealed = state.phase() == Phase::Sealed;
     let row = if sealed { unsealed_row((state.session, chunk)) } else { subject() };
     violations.unless(found.unsealed.contains(&(state.session, chunk)) != sealed, row, || {
         format!("chunk {chunk}: its phase and the unsealed index disagree")
     });
+
     let idle = sealed && live == 0 && !state.is_fragment();
     let row = if idle { subject() } else { Subject::Row(keys::idle(ChunkId(chunk))) };
     violations.unless(found.idle.contains(&chunk) == idle, row, || {
         format!("chunk {chunk}: its state and the idle index disagree")
     });
+
     let different: BTreeSet<&u64> = state.nodes.iter().collect();
     violations.unless(!state.nodes.is_empty() || !state.form().has_replicas(), Subject::Nothing, || {
         format!("chunk {chunk} has no replicas")
@@ -259,6 +280,7 @@ fn check_chunk(chunk: u64, state: &ChunkState, found: &Found, violations: &mut V
     violations.unless(different.len() == state.nodes.len(), subject(), || {
         format!("chunk {chunk} has the replicas {:?}", state.nodes)
     });
+
     for node in different {
         violations.unless(found.nodes.contains_key(node), Subject::Nothing, || {
             format!("chunk {chunk} has a replica on node {node}, which does not exist")

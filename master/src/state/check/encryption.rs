@@ -11,6 +11,7 @@ pub fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
     violations.unless(cluster.data_key == newest, Subject::Nothing, || {
         format!("the current data key is {}, but the newest in the keyring is {newest}", cluster.data_key)
     });
+
     for (id, chunk) in found.chunks.iter().filter(|(_, chunk)| chunk.data_key != 0) {
         violations.unless(
             found.keyring.keys.iter().any(|key| key.id == chunk.data_key),
@@ -18,6 +19,7 @@ pub fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
             || format!("chunk {id} needs data key {}, which is not in the keyring", chunk.data_key),
         );
     }
+
     for ((ino, at), slice) in &found.slices {
         let Some(chunk) = found.chunks.get(&slice.chunk) else { continue };
         let holds_slice = |envelope: Envelope| {

@@ -14,12 +14,14 @@ pub fn check(found: &Found, violations: &mut Violations) {
         };
         let form = chunk.form();
         require(form.is_valid() && (form.has_replicas() || chunk.nodes.is_empty()), "has an invalid form");
+
         let is_own = |fragment: ChunkId| {
             found.chunks.get(&fragment.get()).is_some_and(|row| {
                 (row.fragment_of, row.committed) == (*id, form.fragment_len(chunk.committed))
             })
         };
         require(form.fragments(ChunkId(*id)).all(is_own), "lacks the row of a fragment");
+
         if chunk.is_fragment() {
             let whole = found.chunks.get(&chunk.fragment_of);
             require(
@@ -29,6 +31,7 @@ pub fn check(found: &Found, violations: &mut Violations) {
                 "is a fragment that no chunk has",
             );
         }
+
         if form.tier != 0 {
             let objects = found.objects.get(&object_key(form.tier, false, *id));
             require(
@@ -38,6 +41,7 @@ pub fn check(found: &Found, violations: &mut Violations) {
             require(found.tiers.get(form.tier).is_some(), "is in a tier that does not exist");
         }
     }
+
     for key in found.objects.keys() {
         let [_, dropped, chunk] = [0, 1, 2].map(|index| keys::number(key, index).unwrap_or(0));
         violations.unless(found.chunks.contains_key(&chunk) == (dropped == 0), Subject::Nothing, || {

@@ -47,6 +47,7 @@ impl Rows {
             tag::TRASH => *self.trash.entry(trash::read_row(key, value)?.1.ino).or_default() += 1,
             _ => self.snapshot_index.extend([(key.to_vec(), value.to_vec())]),
         }
+
         Ok(())
     }
 
@@ -71,6 +72,7 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
     {
         violations.push(Subject::Nothing, format!("history rows of snapshot {id}, which does not exist"));
     }
+
     let in_holders: BTreeSet<_> = found.slices.range((LIVE_END, 0)..).map(|(place, _)| *place).collect();
     for (holder, at) in in_holders.symmetric_difference(&rows.held) {
         violations.push(
@@ -78,6 +80,7 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
             format!("the slice at {at} of holder {holder} and the history rows disagree"),
         );
     }
+
     for (ino, inode) in &found.inodes {
         let entries = rows.trash.get(ino).copied().unwrap_or(0);
         violations.unless(
@@ -86,6 +89,7 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
             || format!("inode {ino} counts {} trash entries of {entries}", inode.trash_entries),
         );
     }
+
     for ino in rows.trash.keys().filter(|ino| !found.inodes.contains_key(ino)) {
         violations.push(Subject::Nothing, format!("a trash entry of inode {ino}, which does not exist"));
     }
@@ -101,6 +105,7 @@ fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violati
         violations.unless(by_root && by_name, Subject::Row(snapshot(*id)), || {
             format!("snapshot {id} is not indexed")
         });
+
         let owner = found.inodes.get(&row.owner).map(|owner| owner.attr).unwrap_or_default();
         violations.unless(
             if row.name.is_empty() { owner.versions > 0 } else { owner.has_snapshots },
@@ -109,9 +114,11 @@ fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violati
         );
         owners.insert(row.owner);
     }
+
     violations.unless(index.is_empty(), Subject::Nothing, || {
         format!("{} index rows name snapshots that do not exist", index.len())
     });
+
     for (ino, _) in
         found.inodes.iter().filter(|(ino, inode)| inode.attr.has_snapshots && !owners.contains(ino))
     {

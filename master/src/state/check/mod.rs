@@ -75,6 +75,7 @@ impl Check {
             return Findings { problems: violations.texts, ..Findings::default() };
         };
         check_counters(&found, cluster, &mut violations);
+
         let counts = namespace::check(&found, cluster, &mut violations);
         parent_index::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
@@ -84,9 +85,11 @@ impl Check {
         usage::check(&found, cluster, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
+
         if let Err(problem) = found.audit.finish(&cluster.audit.clone().unwrap_or_default()) {
             violations.push(Subject::Nothing, problem);
         }
+
         let faults = repairable_faults::of(&found, cluster, &counts, &mapped, violations.subjects);
         Findings { problems: violations.texts, faults, mended: cluster.mended }
     }
@@ -278,6 +281,7 @@ impl Found {
             }
             _ => return Err(corrupt(key, "a row of an unknown table")),
         }
+
         Ok(())
     }
 
@@ -300,11 +304,13 @@ fn check_counters(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
         ("chunks", cluster.chunks, there.1),
         ("live bytes", cluster.live_bytes, there.2),
     ];
+
     for (what, counted, there) in counters {
         violations.unless(counted == there, Subject::Counters, || {
             format!("the cluster counts {counted} {what}, there are {there}")
         });
     }
+
     let numbers = [
         ("inode", cluster.next_ino, found.inodes.range(..LIVE_END).next_back().map(|(number, _)| *number)),
         ("chunk", cluster.next_chunk, found.chunks.last_key_value().map(|(number, _)| *number)),
@@ -312,6 +318,7 @@ fn check_counters(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
         ("session", cluster.next_session, found.sessions.last_key_value().map(|(number, _)| *number)),
         ("ended session", cluster.next_session, found.ended.last_key_value().map(|(number, _)| *number)),
     ];
+
     for (what, next, greatest) in numbers {
         violations.unless(greatest.is_none_or(|greatest| greatest < next), Subject::Numbers, || {
             format!("the next {what} would be {next}, which is taken")
@@ -327,6 +334,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
         };
         violations.push(subject, format!("leases of session {session}, which does not exist"));
     }
+
     for session in found.dormant.iter().filter(|session| found.sessions.contains_key(session)) {
         let row = Subject::Row(keys::dormant(SessionId(*session)));
         violations.push(row, format!("session {session} is both open and dormant"));
@@ -338,6 +346,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
             format!("session {session}, which did not end at {seconds}, is scheduled for expiry")
         });
     }
+
     for (session, ended) in &found.ended {
         let row = Subject::Row(keys::ended(SessionId(*session)));
         let right =
@@ -346,6 +355,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
             format!("session {session} has ended and is not scheduled for expiry, or has not ended")
         });
     }
+
     for (session, seq) in &found.answers {
         let row = Subject::Row(keys::answer(SessionId(*session), *seq));
         let running = found.sessions.get(session).map(|row| row.lowest_unanswered);

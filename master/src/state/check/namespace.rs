@@ -52,11 +52,13 @@ pub fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Violation
         check_inode(*ino, inode, found, &counts, violations);
     }
     check_reachable(found, violations);
+
     for ino in found.orphans.keys() {
         violations.unless(found.inodes.contains_key(ino), orphan_row(*ino), || {
             format!("orphan {ino} does not exist")
         });
     }
+
     let root = InodeNo::ROOT.get();
     violations.unless(found.inodes.get(&root).is_some_and(Inode::is_dir), Subject::Missing(root), || {
         "there is no root directory".into()
@@ -76,6 +78,7 @@ fn check_dentries(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
             subject(),
             || format!("{} has the wrong hash", shown()),
         );
+
         match found.inodes.get(parent) {
             None => {
                 violations.push(Subject::Missing(*parent), format!("{}, which does not exist", shown()));
@@ -87,6 +90,7 @@ fn check_dentries(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
                 continue;
             }
         }
+
         *counts.names.entry(row.ino).or_default() += 1;
         *counts.entries.entry(*parent).or_default() += 1;
         match found.inodes.get(&row.ino) {
@@ -103,6 +107,7 @@ fn check_dentries(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
             }
         }
     }
+
     counts
 }
 
@@ -113,6 +118,7 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
     violations.unless(attr.kind() != Kind::Unspecified, Subject::Nothing, || {
         format!("inode {ino} has an unknown kind")
     });
+
     let nlink = counts.nlink(ino, inode.is_dir());
     violations.unless(u64::from(attr.nlink) == nlink, subject(), || {
         format!("inode {ino} has nlink {} and should have {nlink}", attr.nlink)
@@ -122,6 +128,7 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
         subject(),
         || format!("inode {ino} has nlink {}, which contradicts the orphan index", attr.nlink),
     );
+
     if inode.is_dir() {
         let names = counts.names(ino);
         let entries = counts.entries(ino);
@@ -136,11 +143,13 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
             format!("directory {ino} has the wrong parent {}", attr.parent)
         });
     }
+
     if inode.kind() == Kind::Symlink {
         violations.unless(attr.size == inode.target.len() as u64, subject(), || {
             format!("symlink {ino} has the wrong size")
         });
     }
+
     violations.unless(attr.blocks == inode.blocks(), subject(), || {
         format!("inode {ino} has {} blocks for {} bytes", attr.blocks, inode.mapped)
     });
@@ -153,6 +162,7 @@ fn check_reachable(found: &Found, violations: &mut Violations) {
         if !inode.is_dir() || inode.attr.nlink == 0 {
             continue;
         }
+
         let mut way = BTreeSet::new();
         let mut at = *ino;
         while !good.contains(&at) {
@@ -166,6 +176,7 @@ fn check_reachable(found: &Found, violations: &mut Violations) {
                 }
             }
         }
+
         good.extend(way);
     }
 }
@@ -177,6 +188,7 @@ fn check_xattrs(found: &Found, violations: &mut Violations) {
         let row = Subject::Row(keys::xattr(InodeNo(*ino), name, *part));
         violations
             .unless(found.inodes.contains_key(ino), row, || format!("{}, which does not exist", shown()));
+
         if *part > 0 {
             let before = found.xattrs.get(&(*ino, name.clone(), part - 1));
             let follows = before == Some(&keys::XATTR_PART) && *length > 0;
@@ -186,19 +198,23 @@ fn check_xattrs(found: &Found, violations: &mut Violations) {
             flagged.insert((*ino, name.as_slice()));
         }
     }
+
     for (ino, inode) in &found.inodes {
         if inode.attr.nlink == 0 {
             continue; // being freed in steps
         }
+
         let marks = marks(&flagged, *ino);
         violations.unless(!inode.attr.bare || marks.bare, Subject::Inode(*ino), || {
             format!("inode {ino} is marked as bare, but has attributes")
         });
+
         let flags = [
             (acl::ACCESS, marks.has_acl, inode.attr.has_acl),
             (acl::DEFAULT, marks.has_default_acl, inode.attr.has_default_acl),
             (CAPABILITY, marks.has_capability, inode.attr.has_capability),
         ];
+
         for (name, there, flag) in flags {
             violations.unless(there == flag, Subject::Inode(*ino), || {
                 format!("inode {ino} has a wrong presence flag for {:?}", String::from_utf8_lossy(name))

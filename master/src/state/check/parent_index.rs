@@ -16,11 +16,13 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
                 format!("the parent index lacks an entry of inode {} in directory {dir}", entry.ino)
             });
         }
+
         let trashed = found.inodes.iter().filter(|(_, inode)| inode.trashed).map(|(ino, _)| ino);
         for ino in found.orphans.keys().chain(trashed) {
             surplus.remove(&keys::parent(InodeNo(*ino), NO_PARENT, &[]));
         }
     }
+
     for key in surplus {
         let ino = keys::number(key, 0).unwrap_or(0);
         violations.push(

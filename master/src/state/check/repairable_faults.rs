@@ -71,6 +71,7 @@ fn missing(ino: u64, found: &Found, counts: &Counts, mapped: &Mapped) -> Option<
     if found.inodes.contains_key(&ino) || is_dir == end.is_some() {
         return None;
     }
+
     // If it has no name, the next round links it.
     let nlink = u32::try_from(counts.nlink(ino, is_dir)).ok()?.max(if is_dir { 2 } else { 1 });
     let named_in = found.dentries.iter().find(|(_, row)| row.ino == ino).map(|((parent, ..), _)| *parent);
@@ -91,6 +92,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
     if names == 0 && (attr.nlink > 0 || counts.entries(ino) > 0) {
         return Some(What::Nameless(v1::NamelessInode { ino, seen_version: attr.version }));
     }
+
     let marks = Marks::of(found, ino);
     let (size, parent) = match row.kind() {
         Kind::Dir => (counts.entries(ino), counts.parent(ino).unwrap_or(attr.parent)),
@@ -99,6 +101,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
         Kind::File => (attr.size.max(mapped.ends.get(&ino).copied().unwrap_or(0)), attr.parent),
         Kind::Unspecified | Kind::Char | Kind::Block | Kind::Fifo | Kind::Socket => (attr.size, attr.parent),
     };
+
     Some(What::Inode(v1::InodeRepair {
         ino,
         seen_version: attr.version,
@@ -121,6 +124,7 @@ fn off(found: &Found, cluster: &v1::ClusterRow) -> v1::CountersOff {
     let off = |there: u64, counted: u64| there.wrapping_sub(counted).cast_signed();
     let [snapshots, trash_entries, trash_bytes, retained_inodes] =
         super::history::counters(found, cluster).map(|(_, counted, there)| off(there, counted));
+
     v1::CountersOff {
         snapshots,
         trash_entries,

@@ -13,11 +13,13 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
     let recount = || Subject::Row(vec![tag::DIRECTORY]);
     let mut own = BTreeMap::<u64, Totals>::new();
     let mut parents = BTreeMap::new();
+
     for ((dir, _, name), entry) in &found.dentries {
         let is_counted = accounting::is_counted(tree, &keys::parent(InodeNo(entry.ino), InodeNo(*dir), name));
         let Some(inode) = found.inodes.get(&entry.ino).filter(|_| is_counted) else { continue };
         let sum = own.entry(*dir).or_default();
         *sum = *sum + Totals::of_inode(inode);
+
         if inode.is_dir() {
             parents.insert(entry.ino, *dir);
             let agrees = found
@@ -29,6 +31,7 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
             });
         }
     }
+
     let mut walked: BTreeMap<u64, Totals> =
         found.directories.keys().map(|dir| (*dir, Totals::default())).collect();
     for (dir, totals) in own {
@@ -38,12 +41,14 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
             *sum = *sum + totals;
         }
     }
+
     for (dir, walked) in walked {
         let counted = found.directories.get(&dir).map(|row| Totals::of_row(row, tree)).unwrap_or_default();
         violations.unless(counted == walked, recount(), || {
             format!("directory {dir} counts {counted:?}, a walk finds {walked:?}")
         });
     }
+
     for dir in found.directories.keys().chain(&found.policies) {
         let exists = found.inodes.get(dir).is_some_and(|inode| inode.is_dir() && inode.attr.nlink > 0);
         let is_indexed =

@@ -38,6 +38,7 @@ pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64)
             known = if row.nonce == before.nonce { Known::NotYet } else { Known::Forgotten };
             continue;
         }
+
         let row: Option<v1::EndedRow> = state.tx.row(&keys::ended(session))?;
         match row.filter(|row| determines_outcome(row, before, seq)) {
             Some(_) => {
@@ -48,6 +49,7 @@ pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64)
             None => return Ok(Known::Forgotten),
         }
     }
+
     Ok(known)
 }
 
@@ -105,5 +107,6 @@ fn forget_oldest(state: &mut ApplyContext<'_>) -> io::Result<()> {
             state.tx.delete(key);
         }
     }
+
     Ok(())
 }

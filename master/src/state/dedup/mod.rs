@@ -32,10 +32,12 @@ pub fn once(
     if command.session == 0 {
         return run(state);
     }
+
     let session = SessionId(command.session);
     let Some(mut row) = state.tx.find_session(session)? else {
         return Ok(failure(ErrorCode::ErrorSessionExpired, format!("session {session} does not exist")));
     };
+
     raise_floor(state, session, &mut row, command)?;
     if command.seq < row.lowest_unanswered {
         return Ok(failure(
@@ -43,10 +45,12 @@ pub fn once(
             format!("request {} was answered long ago", command.seq),
         ));
     }
+
     let key = keys::answer(session, command.seq);
     if let Some(recorded) = state.tx.row::<v1::Answer>(&key)? {
         return Ok(recorded);
     }
+
     let answer = match ended_sessions::known(state, &command.earlier, command.seq)? {
         Known::Answered(answer) => *answer,
         Known::Never => {
@@ -69,10 +73,12 @@ pub fn once(
                 .to_owned(),
         ),
     };
+
     if command.goes_on {
         // Only the last step stores its result.
         return Ok(answer);
     }
+
     state.tx.put_row(key, &answer);
     state.tx.keep();
     Ok(answer)
@@ -94,6 +100,7 @@ fn raise_floor(
     if floor <= row.lowest_unanswered {
         return Ok(());
     }
+
     if floor - row.lowest_unanswered <= FEW {
         (row.lowest_unanswered..floor).for_each(|seq| state.tx.delete(keys::answer(session, seq)));
     } else {
@@ -102,6 +109,7 @@ fn raise_floor(
             state.tx.delete(key);
         }
     }
+
     row.lowest_unanswered = floor;
     state.tx.put_row(keys::session(session), row);
     state.tx.keep();

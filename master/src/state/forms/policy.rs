@@ -47,6 +47,7 @@ impl Policies {
             .filter(|policy| current.is_coded() || is_due(policy.after_s))
             .unwrap_or_default()
             .form();
+
         match tier.filter(|policy| current.tier == policy.tier || is_due(policy.after_s)) {
             Some(policy) if policy.keep_local || !self.has_passed(policy.warm_until_s.into()) => {
                 Form { tier: policy.tier, ..local }
@@ -93,10 +94,12 @@ impl Policies {
         if extent.others >= USERS_MAX {
             return Ok(chunk.form());
         }
+
         let others =
             tx.collect(&keys::users(ChunkId(chunk.chunk), at), extent.others as usize, |key, _| {
                 number(key, 2)
             })?;
+
         let mut all = None;
         for ino in others.into_iter().chain(extent.has_first.then_some(extent.first_ino)) {
             all = all

@@ -55,11 +55,13 @@ impl AsOf<'_> {
             let page = self.tx.collect(&history_in(&from, to), limit, |key, value| {
                 Ok((key.to_vec(), decode(key, value)?))
             })?;
+
             // The page may end among the history rows of its last key.
             let last = page
                 .get(limit - 1)
                 .map(|(key, _)| split_history(key).map(|(key, _)| key.to_vec()))
                 .transpose()?;
+
             let mut old = WriteSet::new();
             for (key, row) in page {
                 let (key, id) = split_history(&key)?;
@@ -67,9 +69,11 @@ impl AsOf<'_> {
                     old.insert(key.into(), self.value(key, row)?);
                 }
             }
+
             if let Some(last) = &last {
                 old.insert(last[..].into(), self.get(last)?);
             }
+
             let next = last.map(|last| [&last[..], &[1]].concat());
             let mut flow = ControlFlow::Continue(());
             Over { layers: &[&old], base: &Views(self.tx) }.scan(
@@ -80,6 +84,7 @@ impl AsOf<'_> {
                     flow
                 },
             )?;
+
             let Some(next) = next.filter(|_| flow.is_continue()) else { return Ok(()) };
             (from, limit) = (next, (2 * limit).min(PAGE_MAX));
         }

@@ -44,22 +44,27 @@ pub fn newest(tx: &Tx<'_>, ino: InodeNo, ids: Range<u64>) -> io::Result<Option<u
     let mut budget = LINKS_MAX;
     let mut pending = vec![(ino, ids.start..any + 1)];
     let mut visited = BTreeSet::new();
+
     while let Some((ino, ids)) = pending.pop() {
         let ids = best.map_or(ids.start, |best: u64| ids.start.max(best + 1))..ids.end;
         if ids.is_empty() || !visited.insert((ino, ids.start, ids.end)) {
             continue;
         }
+
         if let Some((own, _)) = tx.last(&snapshot_root(ino, ids.start), &snapshot_root(ino, ids.end))? {
             best = Some(number(&own, 1)?);
         }
+
         let links = if best == Some(any) { Vec::new() } else { links(tx, ino, &mut budget)? };
         if budget == 0 {
             return Ok(Some(any));
         }
+
         pending.extend(
             links.into_iter().map(|(dir, link)| (dir, link.start.max(ids.start)..link.end.min(ids.end))),
         );
     }
+
     Ok(best)
 }
 
@@ -73,6 +78,7 @@ fn links(tx: &Tx<'_>, ino: InodeNo, budget: &mut usize) -> io::Result<Vec<(Inode
     })?;
     states.extend(tx.collect(&range, *budget - states.len(), |key, _| Ok((key.to_vec(), NOW, true)))?);
     *budget -= states.len();
+
     let mut links = Vec::new();
     let mut starts = BTreeMap::new();
     for (link, end, exists) in states {

@@ -103,6 +103,7 @@ impl Views<'_> {
         else {
             return Ok(None);
         };
+
         let live = |stored| Source { table, shown, stored_table: table, stored, snapshot: None };
         Ok(match shown.class() {
             InodeClass::Live(_) | InodeClass::Holder(_) => None,

@@ -277,6 +277,7 @@ impl<'a> Over<'a> {
         if from >= to {
             return Ok(());
         }
+
         let mut ours = writes.range(Key::from(from)..Key::from(to)).peekable();
         let mut stopped = false;
         below.scan(from, to, &mut |key, value| {
@@ -291,10 +292,12 @@ impl<'a> Over<'a> {
                     return ControlFlow::Continue(());
                 }
             }
+
             let flow = each(key, value);
             stopped = flow.is_break();
             flow
         })?;
+
         if !stopped {
             for (key, value) in ours {
                 if let Some(value) = value

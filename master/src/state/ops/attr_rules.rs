@@ -129,6 +129,7 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
     if op.uid == Some(u32::MAX) || op.gid == Some(u32::MAX) {
         return refused(ErrorCode::ErrorInvalid, "-1 is nobody's number");
     }
+
     // Any user may call chown(2) with neither uid nor gid, but it still clears privileges.
     let drops = op.kill_priv
         && op.size.is_none()
@@ -154,6 +155,7 @@ pub(super) fn check_times(tx: &Tx<'_>, cred: &Cred, inode: &Inode, op: &v1::SetA
     if times_set(op) {
         return refused(ErrorCode::ErrorNotPermitted, "setting times is for the owner");
     }
+
     let authorised = op.size.is_some() || op.by_handle || op.uid.is_some() || op.gid.is_some();
     if (op.atime_now || op.mtime_now) && !authorised {
         return permissions::require(tx, cred, inode, WRITE);

@@ -24,6 +24,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
     if !in_range {
         return Err(FsError::new(ErrorCode::ErrorInvalid, "hash key, replicas or chunk size out of range"));
     }
+
     Ok(v1::ClusterRow {
         last_hold: 0,
         parent_index: None,
@@ -70,6 +71,7 @@ pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
         ..Default::default()
     };
     s.tx.put_inode(&Inode::new(attr, Bytes::new()));
+
     if FeatureLevel::of(op.level).min(s.level()) >= FeatureLevel::V4 {
         accounting::init(s, op.trash_s);
     }
@@ -115,6 +117,7 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
         // Hints for reserved numbers stay: the session holds leases on inodes that it creates before the
         // leader sees them.
         let reserved = buckets_of(&row.inos);
+
         // Remove first: a bucket in both lists is needed again.
         for (kind, buckets) in
             [(LeaseKind::LeaseRead, &note.read_unused), (LeaseKind::LeaseWrite, &note.write_unused)]
@@ -123,6 +126,7 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
                 s.tx.delete(keys::leased(session, kind as u64, *bucket));
             }
         }
+
         for (kind, buckets) in
             [(LeaseKind::LeaseRead, &note.read_buckets), (LeaseKind::LeaseWrite, &note.write_buckets)]
         {
@@ -131,6 +135,7 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
             }
         }
     }
+
     Ok(Body::Empty(v1::Empty {}))
 }
 
@@ -155,16 +160,19 @@ pub fn reserve_inos(
     let Some(mut row) = s.tx.find_session(by.session)? else {
         return Err(ErrorCode::ErrorSessionExpired.into());
     };
+
     let buckets = u64::from(op.buckets.clamp(1, RESERVED_BUCKETS_MAX));
     // Reserve whole buckets, so that no other session gets a number in them.
     let from = s.cluster.next_ino.next_multiple_of(INODES_PER_BUCKET);
     let range = InoRange { from, to: from + buckets * INODES_PER_BUCKET };
     s.cluster.next_ino = range.to;
+
     for first in (range.from..range.to).step_by(usize::try_from(INODES_PER_BUCKET).unwrap_or(usize::MAX)) {
         for kind in [LeaseKind::LeaseRead, LeaseKind::LeaseWrite] {
             s.tx.put(keys::leased(by.session, kind as u64, bucket_of(InodeNo(first))), Vec::new());
         }
     }
+
     let surplus = (row.inos.len() + 1).saturating_sub(RESERVED_RANGES_MAX);
     row.inos.drain(..surplus);
     row.inos.push(range);
@@ -178,12 +186,14 @@ pub fn number_for(s: &mut ApplyContext<'_>, by: &Caller<'_>) -> OpResult<InodeNo
         s.cluster.next_ino += 1;
         return Ok(InodeNo(s.cluster.next_ino - 1));
     };
+
     if let Some(mut row) = s.tx.find_session(by.session)?
         && take(&mut row.inos, ino)
     {
         s.tx.put_row(keys::session(by.session), &row);
         return Ok(InodeNo(ino));
     }
+
     for session in by.earlier.iter().map(|before| SessionId(before.session)) {
         if let Some(mut row) = s.tx.row::<v1::EndedRow>(&keys::ended(session))?
             && take(&mut row.inos, ino)

@@ -18,10 +18,12 @@ pub fn of(tx: &Tx<'_>, cluster: &ClusterRow, file: &Attr, slices: &[Placed]) -> 
     let mut report = StorageReport { tiers, ..StorageReport::default() };
     let mut policies = Policies::new(row, cluster.now.map_or(0, |now| now.seconds));
     let is_changing = tx.get(&keys::replication_change(InodeNo(file.ino)))?.is_some();
+
     for (_, slice) in slices {
         let id = ChunkId(slice.chunk);
         let at = ByteOffset(slice.extent);
         let Some((chunk, extent)) = tx.find_chunk(id)?.zip(tx.row(&keys::extent(id, at))?) else { continue };
+
         add_usage(&mut report.forms, chunk.usage(slice.length, slice.length));
         let form = chunk.form();
         let due = policies.of_extent_in(tx, &chunk, at, &extent)?;
@@ -33,6 +35,7 @@ pub fn of(tx: &Tx<'_>, cluster: &ClusterRow, file: &Attr, slices: &[Placed]) -> 
             report.shared_bytes += slice.length;
         }
     }
+
     report.pending_chunks.dedup();
     Ok(report)
 }

@@ -13,9 +13,11 @@ use dfs_proto::v1::{self, ErrorCode, TreeReport, command, system, tree_change, t
 
 pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange) -> OpResult<TreeReport> {
     use tree_change::Op;
+
     if !s.cluster.tree.as_ref().is_some_and(|tree| tree.ready) {
         return Err(usage::still_counting().into());
     }
+
     let inode = s.tx.inode(InodeNo(change.ino))?;
     match &change.op {
         Some(Op::CreateSnapshot(op)) => return snapshots::create(s, by, inode, op),
@@ -30,6 +32,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         Some(Op::KeepVersion(op)) => versions::closed(s, inode, op.before_restore)?,
         None => return refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
     }
+
     Ok(TreeReport::default())
 }
 
@@ -60,17 +63,20 @@ pub fn run_tracked<T>(
         (has_snapshots || matches!(key.first(), Some(&(tag::INODE | tag::PARENT))))
             && history::keys::owner_of(key).is_some()
     };
+
     let mut preserved_cluster = None;
     loop {
         let start = s.tx.savepoint();
         let result = operation(s)?;
         let changes = s.tx.changes_since(start, is_tracked)?;
+
         // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
         let is_first_run = preserved_cluster.is_none();
         if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
             accounting::account(s, &changes, matches!(command.body, Some(command::Body::Mutation(_))))?;
             return Ok(result);
         }
+
         s.tx.rollback_to(start);
         s.cluster = preserved_cluster.unwrap_or_else(|| cluster.clone());
         preserve::rows(s, &changes)?;

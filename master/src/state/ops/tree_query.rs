@@ -83,12 +83,14 @@ impl Request<'_> {
         if self.tree.uncounted.is_some() {
             return Err(usage::still_counting().into());
         }
+
         let trash_s = directories.trash_seconds(self.tx, dir)?;
         let chain = directories.chain(self.tx, dir)?;
         let below: Vec<_> = chain.iter().take_while(|(dir, _)| *dir != self.inode.ino()).collect();
         let names: Vec<&[u8]> = below.iter().rev().map(|(_, row)| &row.name[..]).collect();
         let path = [&b"/"[..], &names.join(&b'/')].concat().into();
         let row = directories.get(self.tx, dir)?;
+
         Ok(TreeUsage {
             path,
             usage: Some(Totals::of_row(row, self.tree).to_usage()),
@@ -148,6 +150,7 @@ impl Request<'_> {
             PAGE,
             |key, _| Ok(key.to_vec()),
         )?;
+
         let mut report = after(&page, Vec::clone);
         let mut heirs = Heirs::of(id);
         for key in &page {
@@ -177,6 +180,7 @@ impl Request<'_> {
                 });
             }
         }
+
         Ok(report)
     }
 }

@@ -41,10 +41,12 @@ pub fn permits(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> io::Result
         // Everything except executing a file without any execute bit.
         return Ok(inode.is_dir() || mask & EXEC == 0 || attr.mode & ANY_EXEC != 0);
     }
+
     let only_reads = if inode.is_dir() { mask & WRITE == 0 } else { mask == READ };
     if only_reads && cred.is_capable(Capability::DacReadSearch, attr) {
         return Ok(true);
     }
+
     let granted = if cred.uid == attr.uid {
         attr.mode >> 6
     } else {

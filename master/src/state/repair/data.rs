@@ -20,6 +20,7 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     let Some(row) = slice_at(s, ino, at)? else { return Ok(None) };
     let Some(mut chunk) = s.tx.find_chunk(ChunkId(row.chunk))? else { return Ok(None) };
     let Some(lengthened) = hold(s, &mut chunk, &row)? else { return Ok(None) };
+
     let key = keys::extent(ChunkId(row.chunk), ByteOffset(row.extent));
     let user = keys::user(ChunkId(row.chunk), ByteOffset(row.extent), ino, at);
     let mut extent: ExtentRow = s.tx.row(&key)?.unwrap_or_default();
@@ -37,6 +38,7 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
         (true, false) | (false, true) if lengthened => {}
         (true, false) | (false, true) => return Ok(None),
     }
+
     Ok(Some(format!("the slice at {at} of inode {ino} is a user of its extent in chunk {}", row.chunk)))
 }
 
@@ -55,6 +57,7 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
     if old.is_some_and(|old| old.length >= length) {
         return Ok(Some(false));
     }
+
     let (from, to) = keys::extents(id, ByteOffset(0), at);
     let before = match s.tx.last(&from, &to)? {
         Some((key, value)) => number(&key, 1)? + decode::<ExtentRow>(&key, &value)?.length,
@@ -62,12 +65,14 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
     };
     let next_extent = keys::extents(id, ByteOffset(row.extent.saturating_add(1)), ByteOffset(u64::MAX));
     let next_extent = s.tx.collect(&next_extent, 1, |key, _| number(key, 1))?.first().copied();
+
     if before > row.extent
         || next_extent.is_some_and(|next_extent| next_extent < end)
         || end > chunk.committed
     {
         return Ok(None);
     }
+
     let more = length - old.map_or(0, |old| old.length);
     s.tx.put_row(key, &ExtentRow { length, ..old.unwrap_or_default() });
     chunk.live = chunk.live.saturating_add(more);
@@ -86,12 +91,14 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
     if users.len() > REAP_ROWS_MAX {
         return Ok(None);
     }
+
     let uses = |s: &ApplyContext<'_>, ino, offset| -> io::Result<bool> {
         let row = slice_at(s, InodeNo(ino), ByteOffset(offset))?;
         Ok(row.is_some_and(|row| (row.chunk, row.extent) == (op.chunk, op.at)))
     };
     let key = keys::extent(id, at);
     let old: Option<ExtentRow> = s.tx.row(&key)?;
+
     let mut others = 0;
     for user in &users {
         if old.is_some() && uses(s, number(user, 2)?, number(user, 3)?)? {
@@ -100,16 +107,19 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
             s.tx.delete(user.clone());
         }
     }
+
     let Some(old) = old else {
         let line = format!("users of an extent at {at} of chunk {id}, which does not exist, are removed");
         return Ok((!users.is_empty()).then_some(line));
     };
+
     let has_first = old.has_first && uses(s, old.first_ino, old.first_offset)?;
     if !has_first && others == 0 && op.unused {
         s.tx.delete(key);
         uncount(s, id, old.length)?;
         return Ok(Some(format!("the extent at {at} of chunk {id}, which nothing uses, is removed")));
     }
+
     let mut new = ExtentRow { length: old.length, has_first, others, ..ExtentRow::default() };
     if has_first {
         (new.first_ino, new.first_offset) = (old.first_ino, old.first_offset);
@@ -117,6 +127,7 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
     if new == old && others == users.len() as u64 {
         return Ok(None);
     }
+
     s.tx.put_row(key, &new);
     let count = others + u64::from(has_first);
     Ok(Some(format!("the extent at {at} of chunk {id} counts {count} users")))
@@ -148,13 +159,16 @@ pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
     let mut different = BTreeSet::new();
     chunk.nodes.retain(|node| different.insert(*node));
     chunk.chunk = id.get();
+
     // The cluster's counter stays: it sums the extents, not the chunks' counts.
     chunk.live = live(s, id)?;
     replication_factor::clamp_factor(s, &mut chunk);
+
     let mut rows: Vec<Vec<u8>> = chunk.nodes.iter().map(|node| keys::replica(NodeId(*node), id)).collect();
     if chunk.phase() != Phase::Sealed {
         rows.push(keys::unsealed(SessionId(chunk.session), id));
     }
+
     let mut changed = chunk != old;
     for row in rows {
         if s.tx.get(&row)?.is_none() {
@@ -162,6 +176,7 @@ pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
             changed = true;
         }
     }
+
     let idle = chunk.is_idle();
     if idle && s.tx.get(&keys::idle(id))?.is_none() {
         note_idle(s, &chunk);

@@ -37,6 +37,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     if op.mended != s.cluster.mended {
         return refused(ErrorCode::ErrorConflict, "the state has been repaired since it was checked");
     }
+
     let mut lines = Vec::new();
     for what in op.faults.iter().filter_map(|fault| fault.what.as_ref()) {
         lines.extend(match what {
@@ -53,6 +54,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Wish(ino) => schedule_replication_change(s, InodeNo(*ino))?,
         });
     }
+
     if let Some(tree) = &mut s.cluster.tree {
         // A new epoch: the cached coverage of inodes may rest on links that were wrong.
         tree.last_snapshot = (super::history::coverage::epoch(tree) + 1) << 32;
@@ -72,6 +74,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if s.tx.get(key)?.is_none() {
         return list_prepared(s, key);
     }
+
     let at = |index| number(key, index);
     let chunk = |s: &ApplyContext<'_>, id: u64| s.tx.find_chunk(ChunkId(id));
     let (stays, what) = match key.first().copied() {
@@ -162,6 +165,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if stays {
         return Ok(None);
     }
+
     s.tx.delete(key.to_vec());
     Ok(Some(what))
 }
@@ -210,11 +214,13 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
         let to = if table == tag::INODE { keys::inode(InodeNo(dfs_proto::tree::LIVE_END)) } else { to };
         s.tx.last(&from, &to)?.map_or(Ok(0), |(key, _)| number(&key, 0))
     };
+
     let chunk = greatest(tag::CHUNK)?.max(greatest(tag::RESERVED)?);
     let ino = greatest(tag::INODE)?;
     // Stored results of an ended session also occupy its number.
     let session = greatest(tag::SESSION)?.max(greatest(tag::ENDED)?).max(greatest(tag::ANSWER)?);
     let cluster = &mut s.cluster;
+
     let mut lifted = false;
     for (next, taken) in
         [(&mut cluster.next_ino, ino), (&mut cluster.next_chunk, chunk), (&mut cluster.next_session, session)]
@@ -224,6 +230,7 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
             lifted = true;
         }
     }
+
     let v1::ClusterRow { next_ino, next_chunk, next_session, .. } = cluster;
     Ok(lifted.then(|| {
         format!("the next inode is {next_ino}, the next chunk {next_chunk}, the next session {next_session}")

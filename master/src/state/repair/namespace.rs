@@ -26,6 +26,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let key = keys::dentry(parent, op.hash, &op.name);
     let Some(row) = s.tx.row::<DentryRow>(&key)? else { return Ok(None) };
     let Some(dir) = s.tx.find_inode(parent)? else { return Ok(None) };
+
     let name = String::from_utf8_lossy(&op.name).into_owned();
     if !dir.is_dir() {
         s.unindex(InodeNo(row.ino), parent, &op.name);
@@ -34,6 +35,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
             "the entry {name:?} of inode {parent}, which is not a directory, is removed"
         )));
     }
+
     let Some(inode) = s.tx.find_inode(InodeNo(row.ino))? else {
         if is_evident(s, InodeNo(row.ino))? {
             return Ok(None);
@@ -46,11 +48,13 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
             row.ino
         )));
     };
+
     let right = s.dentry_key(parent, &op.name);
     let new = DentryRow { ino: row.ino, kind: inode.attr.kind };
     if right == key && new == row {
         return Ok(None);
     }
+
     if right != key {
         match s.tx.row::<DentryRow>(&right)? {
             // Two inodes have the same name, and nothing shows which is right.
@@ -60,6 +64,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
         }
         s.tx.delete(key);
     }
+
     s.tx.put_row(right, &new);
     Ok(Some(format!("the entry {name:?} of directory {parent} is corrected")))
 }
@@ -106,6 +111,7 @@ pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line
     if s.tx.find_inode(ino)?.is_some() || !(is_root || is_evident(s, ino)?) {
         return Ok(None);
     }
+
     let mut inode = fresh(s, ino, op.kind(), InodeNo(op.parent));
     if is_root {
         inode.attr.mode = 0o755;
@@ -127,6 +133,7 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     if (old.attr.version, old.mapped.get()) != (op.seen_version, op.seen_mapped) {
         return Ok(None);
     }
+
     let kept = orphan::find(s, ino)?;
     inode.attr.ino = op.ino;
     inode.attr.nlink = op.nlink;
@@ -136,16 +143,19 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     inode.attr.has_default_acl = op.has_default_acl;
     inode.attr.has_capability = op.has_capability;
     inode.attr.bare = op.bare;
+
     if op.drop_preallocation {
         inode.preallocation = Preallocation::default();
     }
     inode.set_mapped(ByteLen(op.mapped));
+
     match (op.nlink.max(inode.is_retained().into()), kept) {
         (0, None) => orphan::put(s, ino, Orphan::Unlinked),
         (1.., Some(_)) => orphan::delete(s, ino),
         (0, Some(_)) | (1.., None) if inode == old => return Ok(None),
         (0, Some(_)) | (1.., None) => {}
     }
+
     inode.changed(s.now);
     s.tx.put_inode(&inode);
     let attr = inode.attr;
@@ -162,10 +172,12 @@ pub fn nameless(s: &mut ApplyContext<'_>, op: &v1::NamelessInode) -> OpResult<Li
         return Ok(None);
     }
     let Some(mut dir) = lost_and_found(s)? else { return Ok(None) };
+
     let name = format!("#{ino}");
     if dir.ino() == ino || s.find(dir.ino(), name.as_bytes())?.is_some() {
         return Ok(None);
     }
+
     s.put_dentry(dir.ino(), name.as_bytes(), &inode);
     dir.attr.size += 1;
     if inode.is_dir() {
@@ -175,6 +187,7 @@ pub fn nameless(s: &mut ApplyContext<'_>, op: &v1::NamelessInode) -> OpResult<Li
     } else {
         inode.attr.nlink = 1;
     }
+
     dir.modified(s.now);
     s.tx.put_inode(&dir);
     orphan::delete(s, ino);
@@ -188,9 +201,11 @@ fn lost_and_found(s: &mut ApplyContext<'_>) -> OpResult<Option<Inode>> {
         return Ok(s.tx.find_inode(InodeNo(dentry.ino))?.filter(Inode::is_dir));
     }
     let Some(mut root) = s.tx.find_inode(InodeNo::ROOT)? else { return Ok(None) };
+
     let ino = InodeNo(s.cluster.next_ino);
     s.cluster.next_ino += 1;
     s.cluster.files += 1;
+
     let dir = fresh(s, ino, Kind::Dir, InodeNo::ROOT);
     s.tx.put_inode(&dir);
     s.put_dentry(InodeNo::ROOT, LOST_AND_FOUND, &dir);
@@ -234,5 +249,6 @@ pub fn touched(tx: &Tx<'_>, hash_key: Option<&[u8; 16]>, faults: &[v1::Fault]) -
             | What::Wish(_) => {}
         }
     }
+
     Ok(inos.into_iter().collect())
 }

@@ -33,6 +33,7 @@ fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
         (first.from % INODES_PER_BUCKET, first.to - first.from, second.to - second.from),
         (0, INODES_PER_BUCKET, 2 * INODES_PER_BUCKET)
     );
+
     let try_one =
         |w: &World, name: &str, ino: u64| body(w.run(w.made(name, ino))).map(attr_of).map(|attr| attr.ino);
     assert_eq!(try_one(&w, "a", first.from + 3), Ok(first.from + 3));
@@ -42,15 +43,18 @@ fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
     assert_eq!(try_one(&w, "b", first.to - 1), Ok(first.to - 1));
     assert_eq!(try_one(&w, "c", second.from), Ok(second.from));
     assert!(try_one(&w, "d", first.from + 9).is_err(), "the first ones are over");
+
     // Other creates get numbers outside the reserved ranges.
     assert!(w.make(&root(), ROOT, "e", Kind::File, 0o644).unwrap().ino >= second.to);
     let other = w.session;
     w.session = w.open_session();
     assert!(try_one(&w, "f", second.from + 1).is_err(), "another session's");
+
     let lost = w.made("late", second.from + 1);
     let now = std::mem::replace(&mut w.session, other);
     let before = w.lose_session();
     w.session = now;
+
     let again = w.again(&lost, &[before]);
     assert_eq!(body(w.run(again.clone())).map(attr_of).unwrap().ino, second.from + 1);
     let seq = w.made("late", 0).seq;
@@ -64,6 +68,7 @@ fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
 #[test]
 fn where_leases_were_is_forgotten_unless_the_session_may_make_inodes_there() {
     use crate::state::leased;
+
     let w = World::new();
     let range = w.reserve(1);
     let session = SessionId(w.session);
@@ -77,16 +82,19 @@ fn where_leases_were_is_forgotten_unless_the_session_may_make_inodes_there() {
         w.system(system::Op::NoteLeases(v1::NoteLeases { notes })).unwrap();
         leased(&w.kv).unwrap()
     };
+
     let read_buckets = vec![near, far];
     let write_buckets = vec![near, far];
     let before = noted(v1::LeaseNote { read_buckets, write_buckets, ..Default::default() });
     assert_eq!(before.len(), 6);
+
     let unused = v1::LeaseNote {
         read_buckets: vec![far],
         read_unused: vec![own, far],
         write_unused: vec![own, near, far],
         ..Default::default()
     };
+
     let left = [(session, read, own), (session, read, near), (session, read, far), (session, write, own)];
     assert_eq!(noted(unused.clone()), left, "what is wanted again is noted again");
     // The last number.
@@ -103,6 +111,7 @@ fn an_entry_that_changed_meanwhile_is_not_modified() {
     let unlink = |name: &str| {
         mutation::Op::Unlink(v1::Unlink { parent: ROOT, name: name.to_owned().into(), directory: false })
     };
+
     let rename = |from: &str, to: &str| {
         mutation::Op::Rename(v1::Rename {
             parent: ROOT,
@@ -112,6 +121,7 @@ fn an_entry_that_changed_meanwhile_is_not_modified() {
             ..Default::default()
         })
     };
+
     let taken = v1::Create { exclusive: false, ..new(ROOT, "a", Kind::File, 0o644) };
     for wrong in [
         w.behind(unlink("a"), b, 0),
@@ -123,6 +133,7 @@ fn an_entry_that_changed_meanwhile_is_not_modified() {
     ] {
         assert_eq!(code(body(w.run(wrong.clone()))), ErrorCode::ErrorConflict, "{wrong:?}");
     }
+
     assert!(body(w.run(w.behind(rename("a", "b"), a, b))).is_ok());
     assert!(body(w.run(w.behind(unlink("b"), a, 0))).is_ok());
     w.check();
@@ -135,10 +146,12 @@ fn an_operation_has_the_time_of_its_acknowledgement_but_never_a_future_one() {
     let acknowledged = w.made("a", range.from);
     let time = acknowledged.behind.unwrap().made;
     w.clock.set(w.clock.get() + 50);
+
     let attr = attr_of(body(w.run(v1::Command { now: Some(w.now()), ..acknowledged })).unwrap());
     assert_eq!((attr.ctime, attr.btime, w.attr(ROOT).unwrap().mtime), (time, time, time));
     let mut early = w.made("b", range.from + 1);
     early.behind.as_mut().unwrap().made = Some(Timestamp { seconds: i64::MAX, nanos: 0 });
+
     let now = early.now;
     assert_eq!(attr_of(body(w.run(early)).unwrap()).ctime, now);
     // The next one has the time of its own command.
@@ -156,6 +169,7 @@ fn a_change_is_held_back_until_the_commit_that_it_needs_is_made() {
     };
     let refused = w.behind(mutation::Op::Commit(v1::Commit { ino: 999, ..v1::Commit::default() }), 0, 0);
     assert!(body(w.run(refused.clone())).is_err());
+
     // A client that depends on a result has not let the master drop it.
     let remembered = |command| v1::Command { lowest_unanswered: refused.seq, ..command };
     let first = remembered(w.made("b", range.from + 1));
@@ -163,6 +177,7 @@ fn a_change_is_held_back_until_the_commit_that_it_needs_is_made() {
     for needs in [refused.seq, first.seq, u64::MAX] {
         assert_eq!(body(w.run(needing(&change, needs))).unwrap_err().code, ErrorCode::ErrorHeldBack);
     }
+
     assert!(body(w.run(first.clone())).is_ok());
     assert_eq!(body(w.run(needing(&change, first.seq))).map(attr_of).unwrap().ino, range.from + 2);
     assert!(body(w.run(needing(&change, refused.seq))).is_ok(), "it was made");

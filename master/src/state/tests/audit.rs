@@ -18,6 +18,7 @@ fn a_resent_refused_or_empty_change_gets_no_record() {
     let first = create(&w, "a");
     assert_eq!(w.run(first.clone()), w.run(first));
     assert_eq!(code(body(w.run(create(&w, "a")))), ErrorCode::ErrorExists);
+
     for to in ["a", "b"] {
         let rename = v1::Rename {
             parent: ROOT,
@@ -28,6 +29,7 @@ fn a_resent_refused_or_empty_change_gets_no_record() {
         };
         body(w.run(audited(&w, mutation::Op::Rename(rename)))).unwrap();
     }
+
     let records = read::page(&w.kv, 0)
         .unwrap()
         .blocks

@@ -16,15 +16,18 @@ fn a_repeated_command_gets_the_answer_of_then_and_does_nothing() {
     let bad = v1::Command { lowest_unanswered: good.seq, ..create(&w, "a") };
     let refused = w.run(bad.clone());
     assert_eq!(code(body(refused.clone())), ErrorCode::ErrorExists);
+
     w.unlink_keeping(good.seq, "a");
     assert_eq!(w.run(good.clone()), first, "although the name is free again");
     assert_eq!(w.run(bad), refused);
     assert_eq!(code(w.lookup(&root(), ROOT, "a")), ErrorCode::ErrorNotFound);
+
     // In one batch, too.
     let twice = v1::Command { lowest_unanswered: good.seq, ..create(&w, "b") };
     let batch = v1::Batch { version: BATCH_VERSION, commands: vec![twice.clone(), twice] };
     let (writes, results) = apply(&w.kv, &batch).unwrap();
     assert_eq!(results[0], results[1]);
+
     w.kv.apply(&writes).unwrap();
     assert!(w.lookup(&root(), ROOT, "b").is_ok());
     w.check();
@@ -63,9 +66,11 @@ fn answers_are_forgotten_when_the_client_has_them() {
         w.run(v1::Command { lowest_unanswered: first.seq, ..create(&w, name) });
     }
     assert_eq!(w.recorded(), 3);
+
     w.run(create(&w, "d"));
     assert_eq!(w.recorded(), 1);
     assert_eq!(code(body(w.run(first))), ErrorCode::ErrorConflict);
+
     // If a client never acknowledges results, they are dropped once they leave the window.
     let far = v1::Command { seq: 10 + 2 * DEDUP_WINDOW as u64, lowest_unanswered: 0, ..create(&w, "e") };
     w.run(far);
@@ -112,30 +117,37 @@ fn a_change_of_a_session_that_has_ended_has_its_answer_or_is_made_now() {
     let made = w.run(v1::Command { lowest_unanswered: done.seq, ..done.clone() });
     let exists = w.run(v1::Command { lowest_unanswered: done.seq, ..refused.clone() });
     assert_eq!(code(body(exists.clone())), ErrorCode::ErrorExists);
+
     let first = v1::EarlierSession { session: w.session, nonce: 7 };
     let old = w.session;
     w.session = w.open_session();
+
     // The old session is still open and may yet apply it.
     assert_eq!(code(body(w.run(w.again(&lost, &[first])))), ErrorCode::ErrorUnavailable);
     assert_eq!(code(w.lookup(&root(), ROOT, "lost")), ErrorCode::ErrorNotFound);
+
     let now = std::mem::replace(&mut w.session, old);
     assert_eq!(w.lose_session(), first);
     // Closing is repeated when its answer is lost.
     w.lose_session();
     w.session = now;
     assert_eq!(code(body(w.run(lost.clone()))), ErrorCode::ErrorSessionExpired);
+
     // Another operation intervenes; the replay does not apply the mutation again.
     w.unlink_keeping(done.seq, "done");
     assert_eq!(w.run(w.again(&done, &[first])), made);
     assert_eq!(w.run(w.again(&refused, &[first])), exists);
     assert_eq!(code(w.lookup(&root(), ROOT, "done")), ErrorCode::ErrorNotFound);
+
     let made = w.run(w.again(&lost, &[first]));
     assert!(body(made.clone()).is_ok());
     assert_eq!(w.run(w.again(&lost, &[first])), made);
+
     // After a second lost session, the result comes from the session that applied it.
     let second = w.lose_session();
     w.session = w.open_session();
     assert_eq!(w.run(w.again(&lost, &[first, second])), made);
+
     let never = create(&w, "never");
     assert!(body(w.run(w.again(&never, &[first, second]))).is_ok());
     w.check();
@@ -146,11 +158,13 @@ fn who_does_not_know_an_ended_session_is_not_answered_for_it() {
     let mut w = World::new();
     let done = create(&w, "a");
     w.run(done.clone());
+
     let before = w.lose_session();
     w.session = w.open_session();
     // A result that the client had received is no longer stored.
     let early = v1::Command { seq: done.seq - 1, lowest_unanswered: 0, ..w.again(&done, &[before]) };
     assert_eq!(code(body(w.run(early))), ErrorCode::ErrorIo);
+
     let stranger = v1::EarlierSession { nonce: 8, ..before };
     let unknown_session = v1::EarlierSession { session: 99, ..before };
     for earlier in
@@ -160,6 +174,7 @@ fn who_does_not_know_an_ended_session_is_not_answered_for_it() {
         assert_eq!(code(body(w.run(other.clone()))), ErrorCode::ErrorIo);
         assert_eq!(code(body(w.run(other))), ErrorCode::ErrorIo, "for good");
     }
+
     assert_eq!(code(w.lookup(&root(), ROOT, "b")), ErrorCode::ErrorNotFound);
     w.check();
 }
@@ -167,23 +182,28 @@ fn who_does_not_know_an_ended_session_is_not_answered_for_it() {
 #[test]
 fn ended_sessions_are_forgotten_after_a_while_and_when_they_are_too_many() {
     use dfs_proto::limits::{ENDED_SESSION_KEPT_S, ENDED_SESSIONS_MAX};
+
     let mut w = World::new();
     let done = create(&w, "a");
     w.run(done.clone());
+
     let first = w.lose_session();
     w.session = w.open_session();
     assert_eq!(w.recorded(), 1);
     w.clock.set(w.clock.get() + ENDED_SESSION_KEPT_S);
     w.lose_session();
     assert_eq!(w.recorded(), 0);
+
     w.session = w.open_session();
     assert_eq!(code(body(w.run(w.again(&done, &[first])))), ErrorCode::ErrorIo);
     w.lose_session();
+
     for _ in 0..ENDED_SESSIONS_MAX + 2 {
         w.clock.set(w.clock.get() - 2);
         w.session = w.open_session();
         w.lose_session();
     }
+
     let kept = w.rows(keys::tag::ENDED);
     assert_eq!(kept, ENDED_SESSIONS_MAX);
     w.check();
@@ -240,6 +260,7 @@ fn time_never_runs_backwards() {
 #[test]
 fn where_a_session_may_hold_leases_is_noted_until_it_ends() {
     use crate::state::{leased, sessions};
+
     let w = World::new();
     let session = sessions(&w.kv).unwrap()[0].0;
     let note = v1::LeaseNote {
@@ -248,15 +269,18 @@ fn where_a_session_may_hold_leases_is_noted_until_it_ends() {
         write_buckets: vec![7],
         ..Default::default()
     };
+
     let nobody = v1::LeaseNote { session: 99, ..note.clone() };
     for _ in 0..2 {
         let notes = v1::NoteLeases { notes: vec![note.clone(), nobody.clone()] };
         w.system(system::Op::NoteLeases(notes)).unwrap();
     }
+
     let read = v1::LeaseKind::LeaseRead;
     let write = v1::LeaseKind::LeaseWrite;
     let noted = [(session, read, 7), (session, read, 4095), (session, write, 7)];
     assert_eq!(leased(&w.kv).unwrap(), noted);
+
     w.system(system::Op::CloseSession(v1::CloseSession { target: session.get(), ..Default::default() }))
         .unwrap();
     assert_eq!(leased(&w.kv).unwrap(), []);

@@ -94,11 +94,13 @@ fn capabilities_preallocation_and_inherited_flags_begin_at_level_2() {
         let mut w = started_at(at);
         assert_eq!(run_at(&w, at, system::Op::OpenSession(v1::OpenSession::default())), None);
         w.session = cluster_row(&w.kv).unwrap().unwrap().next_session - 1;
+
         let run = |cred: &Cred, op| {
             body(w.run_as_of(feature_level::batch_version(at), w.command(cred, op))).map(attr_of)
         };
         let flags = v1::SetAttr { ino: ROOT, flags: Some(FLAG_NOATIME), ..Default::default() };
         run(&root(), mutation::Op::SetAttr(flags)).unwrap();
+
         let ino = run(&root(), mutation::Op::Create(new(ROOT, "f", Kind::File, 0o644))).unwrap().ino;
         let allocate = v1::Fallocate { ino, length: 4096, ..Default::default() };
         let file = run(&root(), mutation::Op::Fallocate(allocate)).unwrap();

@@ -52,6 +52,7 @@ impl World {
                 ..v1::Init::default()
             }))
             .unwrap();
+
         for node in 1..=3 {
             let op = v1::RegisterNode {
                 node,
@@ -61,6 +62,7 @@ impl World {
             };
             world.system(system::Op::RegisterNode(op)).unwrap();
         }
+
         world.session = world.open_session();
         world
     }

@@ -114,6 +114,7 @@ impl Model {
         if self.names(what) == 0 {
             return Err(ErrorCode::ErrorNotFound);
         }
+
         self.dir_mut(at).insert(name.to_owned(), what);
         Ok(())
     }
@@ -131,6 +132,7 @@ impl Model {
         let whiteout = how >= 3;
         self.dir(from)?;
         self.dir(to)?;
+
         let moved = *self.dir(from)?.get(name).ok_or(ErrorCode::ErrorNotFound)?;
         let target = self.dir(to)?.get(new_name).copied();
         match target {
@@ -138,9 +140,11 @@ impl Model {
             None if exchange => return Err(ErrorCode::ErrorNotFound),
             _ => {}
         }
+
         if from != to && self.holds(moved, to) {
             return Err(ErrorCode::ErrorInvalid);
         }
+
         if let Some(target) = target {
             if from != to && self.holds(target, from) {
                 return Err(if exchange { ErrorCode::ErrorInvalid } else { ErrorCode::ErrorNotEmpty });
@@ -148,6 +152,7 @@ impl Model {
             if moved == target {
                 return Ok(());
             }
+
             match (self.is_dir(moved), &self.nodes[target]) {
                 _ if exchange => {}
                 (true, Node::File) => return Err(ErrorCode::ErrorNotDir),
@@ -158,6 +163,7 @@ impl Model {
         } else if self.names(to) == 0 {
             return Err(ErrorCode::ErrorNotFound);
         }
+
         self.dir_mut(from).remove(name);
         self.dir_mut(to).insert(new_name.to_owned(), moved);
         if let Some(target) = target.filter(|_| exchange) {
@@ -207,6 +213,7 @@ fn run(w: &World, model: &mut Model, step: &Step) {
             let flags = ["", "noreplace", "exchange", "whiteout", "noreplace whiteout"][usize::from(how)];
             let done = w.rename(&root(), (model.inos[from], &name), (model.inos[to], &new_name), flags);
             let expected = model.rename(from, &name, to, &new_name, how);
+
             if model.nodes.len() > count {
                 let left = w.lookup(&root(), model.inos[from], &name);
                 model.inos.push(left.map_or(0, |whiteout| whiteout.ino));
@@ -232,6 +239,7 @@ fn compare(w: &World, model: &Model) {
             entries.iter().map(|(name, node)| (name.clone(), model.inos[*node])).collect();
         assert_eq!(shown, expected);
     }
+
     let named = (0..model.nodes.len()).filter(|at| model.names(*at) > 0).count();
     let orphaned = orphans(&w.kv, InodeNo(0), usize::MAX).unwrap().len();
     assert_eq!(named + orphaned, model.nodes.len());

@@ -32,6 +32,7 @@ fn search_and_read_permission_of_directories() {
     assert!(w.lookup(&user(5), dir, "f").is_ok());
     assert_eq!(code(read(&user(5), false)), ErrorCode::ErrorAccess);
     assert_eq!(code(w.unlink(&user(5), dir, "f", false)), ErrorCode::ErrorAccess);
+
     w.chmod(&root(), dir, 0o744).unwrap();
     assert_eq!(code(w.lookup(&user(5), dir, "f")), ErrorCode::ErrorAccess);
     match read(&user(5), true).unwrap() {
@@ -57,6 +58,7 @@ fn open_asks_for_the_bits_of_owner_group_and_others() {
         ErrorCode::ErrorAccess,
         "nobody may execute it"
     );
+
     w.chmod(&user(5), file.ino, 0o601).unwrap();
     assert!(open(&root(), false, false, true).is_ok());
     w.chmod(&user(5), file.ino, 0o077).unwrap();
@@ -69,6 +71,7 @@ fn open_asks_for_the_bits_of_owner_group_and_others() {
         open(&user(5), true, true, false).is_ok(),
         "the owner may have set this mode and still be writing"
     );
+
     let dir = v1::Open { ino: ROOT, write: true, ..Default::default() };
     assert_eq!(check_open(&w.kv, &root(), &dir).unwrap().unwrap_err().code, ErrorCode::ErrorIsDir);
 }
@@ -116,19 +119,23 @@ fn chmod_and_chown_are_for_the_owner_and_for_root() {
     let (w, _, file) = world();
     assert_eq!(code(w.chmod(&user(6), file.ino, 0o777)), ErrorCode::ErrorNotPermitted);
     assert_eq!(w.chmod(&user(5), file.ino, 0o6755).unwrap().mode, 0o6755);
+
     let chown = |cred: &Cred, uid, gid| w.set_attr(cred, v1::SetAttr { uid, gid, ..set(file.ino) });
     assert_eq!(code(chown(&user(5), Some(6), None)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(chown(&user(5), None, Some(6))), ErrorCode::ErrorNotPermitted);
+
     let changed = chown(&member(5, &[70]), None, Some(70)).unwrap();
     assert_eq!((changed.gid, changed.mode), (70, 0o755), "setuid and setgid go");
     assert_eq!(w.chmod(&user(5), file.ino, 0o2755).unwrap().mode, 0o755, "not a member of 70");
     w.chmod(&root(), file.ino, 0o6745).unwrap();
+
     let changed = chown(&root(), Some(7), None).unwrap();
     assert_eq!(
         (changed.uid, changed.mode),
         (7, 0o2745),
         "setgid without group execute is for locks, root keeps it"
     );
+
     let link = w.make(&root(), ROOT, "l", Symlink, 0).unwrap();
     assert_eq!(code(w.chmod(&root(), link.ino, 0o600)), ErrorCode::ErrorNotSupported);
     assert_eq!(w.set_attr(&root(), v1::SetAttr { uid: Some(9), ..set(link.ino) }).unwrap().uid, 9);
@@ -139,19 +146,23 @@ fn truncate_and_writes_clear_setuid() {
     let (w, _, file) = world();
     let mode = |mode| w.chmod(&user(5), file.ino, mode).unwrap();
     mode(0o6777);
+
     let truncate = v1::SetAttr { size: Some(10), ..set(file.ino) };
     let cut = w.set_attr(&user(6), truncate).unwrap();
     assert_eq!((cut.mode, cut.size, cut.mtime == cut.ctime), (0o777, 10, true));
     mode(0o6777);
     assert_eq!(w.set_attr(&root(), truncate).unwrap().mode, 0o6777);
+
     mode(0o700);
     assert_eq!(code(w.set_attr(&user(6), truncate)), ErrorCode::ErrorAccess);
     assert!(w.set_attr(&user(6), v1::SetAttr { by_handle: true, ..truncate }).is_ok());
+
     let too_big = v1::SetAttr { size: Some(1 << 63), ..set(file.ino) };
     assert_eq!(code(w.set_attr(&root(), too_big)), ErrorCode::ErrorFileTooBig);
     assert_eq!(code(w.set_attr(&root(), v1::SetAttr { size: Some(0), ..set(ROOT) })), ErrorCode::ErrorIsDir);
     w.set_xattr(&root(), file.ino, "security.capability", b"caps").unwrap();
     mode(0o4711);
+
     let op = v1::Commit { ino: file.ino, kill_priv: true, ..Default::default() };
     let killed = attr_of(w.mutate(&user(6), mutation::Op::Commit(op)).unwrap());
     assert_eq!(killed.mode, 0o711);
@@ -189,6 +200,7 @@ fn what_is_set_with_bytes_is_checked_like_any_change_and_happens_with_them_or_no
         record_end: 10,
         envelope: None,
     };
+
     let chunk = w.alloc(1).remove(0);
     let commit = |cred: &v1::Cred, slices: Vec<v1::CommitSlice>, set: v1::SetAttr| {
         let op = v1::Commit { ino: file.ino, slices, set: Some(set), ..v1::Commit::default() };
@@ -196,14 +208,17 @@ fn what_is_set_with_bytes_is_checked_like_any_change_and_happens_with_them_or_no
     };
     let chmod = v1::SetAttr { mode: Some(0o640), mtime: old, ..set(0) };
     let before = w.attr(file.ino).unwrap();
+
     assert_eq!(code(commit(&user(6), vec![slice(&chunk)], chmod)), ErrorCode::ErrorNotPermitted);
     assert_eq!(w.attr(file.ino).unwrap(), before, "neither bytes nor attributes");
     let done = commit(&user(5), vec![slice(&chunk)], chmod).unwrap();
     assert_eq!((done.mode, done.size, done.mtime), (0o640, 10, old));
     assert_eq!(done.version, before.version + 1);
+
     // A commit without data keeps the mtime.
     let chown = v1::SetAttr { uid: Some(6), ..set(0) };
     assert_eq!(code(commit(&user(5), vec![], chown)), ErrorCode::ErrorNotPermitted);
+
     let done = commit(&root(), vec![], chown).unwrap();
     assert_eq!((done.uid, done.mtime), (6, old));
     for other in [v1::SetAttr { size: Some(0), ..set(0) }, v1::SetAttr { flags: Some(0), ..set(0) }] {
@@ -218,15 +233,18 @@ fn times_follow_utimensat() {
     let old = Some(Timestamp { seconds: -5, nanos: 7 });
     let both_now = v1::SetAttr { atime_now: true, mtime_now: true, ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(6), both_now)), ErrorCode::ErrorAccess);
+
     w.chmod(&user(5), file.ino, 0o666).unwrap();
     assert!(w.set_attr(&user(6), both_now).is_ok(), "writers may say now");
     let one_now = v1::SetAttr { mtime_now: true, ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(6), one_now)), ErrorCode::ErrorNotPermitted);
+
     let given = v1::SetAttr { mtime: old, ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(6), given)), ErrorCode::ErrorNotPermitted);
     let done = w.set_attr(&user(5), given).unwrap();
     assert_eq!(done.mtime, old);
     assert!(done.ctime.unwrap().seconds > 1_000_000);
+
     let bad = v1::SetAttr { mtime: Some(Timestamp { seconds: 0, nanos: 1_000_000_000 }), ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(5), bad)), ErrorCode::ErrorInvalid);
     // Lazy atime: a maximum, no new version.
@@ -236,6 +254,7 @@ fn times_follow_utimensat() {
         w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items })).unwrap();
         w.attr(file.ino).unwrap()
     };
+
     let version = w.attr(file.ino).unwrap().version;
     assert_eq!(touch(5).atime.unwrap(), w.attr(file.ino).unwrap().atime.unwrap());
     let far = touch(i64::MAX);
@@ -251,14 +270,17 @@ fn a_late_access_time_update_keeps_a_time_set_since() {
         w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items })).unwrap();
         w.attr(file.ino).unwrap().atime
     };
+
     let old = Some(Timestamp { seconds: 5, nanos: 0 });
     let before = Some(w.now());
     w.set_attr(&user(5), v1::SetAttr { atime: old, ..set(file.ino) }).unwrap();
     assert_eq!(read(before, file.atime), old);
+
     // A read that saw the new atime happened after it was set, even if other changes arrive before the touch.
     let after = Some(w.now());
     w.chmod(&user(5), file.ino, 0o600).unwrap();
     assert_eq!(read(after, old), after);
+
     let last = Some(w.now());
     assert_eq!(read(last, old), last, "another reader's, after the last change");
 }
@@ -269,10 +291,12 @@ fn policy_and_flags_are_checked() {
     let nodump = v1::SetAttr { flags: Some(0x40), ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(6), nodump)), ErrorCode::ErrorNotPermitted);
     assert_eq!(w.set_attr(&user(5), nodump).unwrap().flags, 0x40);
+
     let immutable = v1::SetAttr { flags: Some(0x50), ..set(file.ino) };
     assert_eq!(code(w.set_attr(&user(5), immutable)), ErrorCode::ErrorNotPermitted);
     let unknown = v1::SetAttr { flags: Some(0x8000_0000), ..set(file.ino) };
     assert_eq!(code(w.set_attr(&root(), unknown)), ErrorCode::ErrorNotSupported);
+
     let policy = |replicas, chunk_size| {
         w.set_attr(
             &root(),
@@ -281,6 +305,7 @@ fn policy_and_flags_are_checked() {
     };
     assert_eq!(code(policy(10, 0)), ErrorCode::ErrorInvalid);
     assert_eq!(code(policy(2, 7)), ErrorCode::ErrorInvalid);
+
     policy(2, 8).unwrap();
     let child = w.make(&root(), ROOT, "child", File, 0o644).unwrap();
     assert_eq!((child.replicas, child.chunk_size), (2, 8), "directories hand their policy down");
@@ -307,6 +332,7 @@ fn an_access_acl_lets_a_named_user_in_and_chmod_moves_its_mask() {
     assert_eq!(code(w.set_xattr(&user(6), file.ino, ACCESS, &list)), ErrorCode::ErrorNotPermitted);
     assert_eq!(w.set_xattr(&user(5), file.ino, ACCESS, &list).unwrap().mode, 0o660);
     assert_eq!(w.get_xattr(&user(6), file.ino, ACCESS).unwrap(), list);
+
     let write = |cred: &Cred| {
         let open = v1::Open { ino: file.ino, write: true, ..Default::default() };
         check_open(&w.kv, cred, &open).unwrap().is_ok()
@@ -314,12 +340,14 @@ fn an_access_acl_lets_a_named_user_in_and_chmod_moves_its_mask() {
     assert!(write(&user(9)) && !write(&member(8, &[5])) && !write(&user(8)));
     assert_eq!(w.chmod(&user(5), file.ino, 0o640).unwrap().mode, 0o640);
     assert!(!write(&user(9)), "the mask says so");
+
     let masked = acl_bytes(&[(1, 6, ANY), (2, 6, 9), (4, 4, ANY), (0x10, 4, ANY), (0x20, 0, ANY)]);
     assert_eq!(w.get_xattr(&user(5), file.ino, ACCESS).unwrap(), masked);
     // An ACL that is equivalent to the mode is stored only as the mode.
     let minimal = acl_bytes(&[(1, 7, ANY), (4, 5, ANY), (0x20, 5, ANY)]);
     assert_eq!(w.set_xattr(&user(5), file.ino, ACCESS, &minimal).unwrap().mode, 0o755);
     assert_eq!(code(w.get_xattr(&user(5), file.ino, ACCESS)), ErrorCode::ErrorNoData);
+
     let remove = v1::RemoveXattr { ino: file.ino, name: ACCESS.into() };
     w.mutate(&user(5), mutation::Op::RemoveXattr(remove)).unwrap();
     assert_eq!(code(w.set_xattr(&user(5), file.ino, ACCESS, b"rubbish")), ErrorCode::ErrorInvalid);
@@ -332,13 +360,16 @@ fn a_default_acl_replaces_the_umask_and_goes_down() {
     let (w, dir, _) = world();
     let default = acl_bytes(&[(1, 7, ANY), (2, 7, 9), (4, 7, ANY), (0x10, 7, ANY), (0x20, 5, ANY)]);
     w.set_xattr(&root(), dir, DEFAULT, &default).unwrap();
+
     let file = w.make(&user(5), dir, "new", File, 0o666).unwrap();
     assert_eq!(file.mode, 0o664, "no umask");
     let got = acl_bytes(&[(1, 6, ANY), (2, 7, 9), (4, 7, ANY), (0x10, 6, ANY), (0x20, 4, ANY)]);
     assert_eq!(w.get_xattr(&user(5), file.ino, ACCESS).unwrap(), got);
+
     let sub = w.make(&user(5), dir, "sub", Dir, 0o777).unwrap();
     assert_eq!(sub.mode, 0o775);
     assert_eq!(w.get_xattr(&user(5), sub.ino, DEFAULT).unwrap(), default);
+
     let link = w.make(&user(5), dir, "link", Symlink, 0).unwrap();
     assert_eq!(link.mode, 0o777);
     assert_eq!(code(w.set_xattr(&root(), link.ino, ACCESS, &got)), ErrorCode::ErrorNotSupported);
@@ -354,6 +385,7 @@ fn xattr_namespaces_limits_and_flags() {
     let big = vec![7; dfs_proto::limits::XATTR_VALUE_MAX];
     set(&user(5), file.ino, "user.big", &big).unwrap();
     assert_eq!(w.get_xattr(&user(5), file.ino, "user.big").unwrap(), big);
+
     set(&user(5), file.ino, "user.big", b"small").unwrap();
     assert_eq!(w.get_xattr(&user(5), file.ino, "user.big").unwrap(), b"small");
     set(&user(5), file.ino, "user.empty", b"").unwrap();
@@ -370,10 +402,12 @@ fn xattr_namespaces_limits_and_flags() {
     assert_eq!(code(set(&user(5), file.ino, "security.x", b"")), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(set(&user(6), file.ino, "user.x", b"")), ErrorCode::ErrorAccess);
     assert_eq!(code(w.get_xattr(&user(6), file.ino, "user.big")), ErrorCode::ErrorAccess);
+
     set(&root(), file.ino, "trusted.x", b"1").unwrap();
     set(&root(), file.ino, "security.x", b"2").unwrap();
     assert_eq!(code(w.get_xattr(&user(5), file.ino, "trusted.x")), ErrorCode::ErrorNoData);
     assert_eq!(w.get_xattr(&user(6), file.ino, "security.x").unwrap(), b"2");
+
     let list = |cred: &Cred| match w
         .ask(cred, v1::query::Op::ListXattr(v1::ListXattr { ino: file.ino }))
         .unwrap()
@@ -385,6 +419,7 @@ fn xattr_namespaces_limits_and_flags() {
     };
     assert_eq!(list(&user(5)), ["security.x", "user.big", "user.empty"]);
     assert_eq!(list(&root()), ["security.x", "trusted.x", "user.big", "user.empty"]);
+
     let flags = |name: &str, create, replace| {
         let op = v1::SetXattr {
             ino: file.ino,
@@ -397,6 +432,7 @@ fn xattr_namespaces_limits_and_flags() {
     };
     assert_eq!(code(flags("user.big", true, false)), ErrorCode::ErrorExists);
     assert_eq!(code(flags("user.none", false, true)), ErrorCode::ErrorNoData);
+
     let fifo = w.make(&user(5), dir, "p", Fifo, 0o666).unwrap();
     assert_eq!(code(set(&user(5), fifo.ino, "user.x", b"")), ErrorCode::ErrorNotPermitted);
     let remove = |name: &str| {
@@ -421,6 +457,7 @@ fn each_capability_grants_its_right_and_only_over_mapped_inodes() {
     fn may(w: &World, cred: &Cred, ino: u64, mask: u32) -> bool {
         w.ask(cred, v1::query::Op::Access(v1::Access { ino, mask })).is_ok()
     }
+
     let read = Capability::DacReadSearch.bit() | Capability::DacOverride.bit();
     let all = Capability::ALL;
     let calls: [(u32, Call); 7] = [
@@ -438,6 +475,7 @@ fn each_capability_grants_its_right_and_only_over_mapped_inodes() {
             w.set_xattr(by, ino, "security.capability", b"x").is_ok()
         }),
     ];
+
     for (index, (needed, call)) in calls.into_iter().enumerate() {
         let attempt = |capabilities, uid, gid| {
             let (w, dir, file) = world();
@@ -445,6 +483,7 @@ fn each_capability_grants_its_right_and_only_over_mapped_inodes() {
             w.set_attr(&root(), v1::SetAttr { uid: Some(uid), gid: Some(gid), ..set(file.ino) }).unwrap();
             call(&w, &in_namespace(capabilities), dir, file.ino)
         };
+
         let results = [(needed, 150, 150), (all & !needed, 150, 150), (all, 200, 150), (all, 150, 0)];
         assert_eq!(
             results.map(|(set, uid, gid)| attempt(set, uid, gid)),
@@ -460,6 +499,7 @@ fn capabilities_grant_nothing_that_needs_the_initial_namespace() {
     let by = in_namespace(u32::MAX);
     let file = w.make(&by, dir, "own", File, 0o644).unwrap();
     assert_eq!((file.uid, file.gid), (100, 100));
+
     let refused = [
         w.set_attr(&by, v1::SetAttr { uid: Some(0), ..set(file.ino) }),
         w.set_attr(&by, v1::SetAttr { gid: Some(200), ..set(file.ino) }),
@@ -469,6 +509,7 @@ fn capabilities_grant_nothing_that_needs_the_initial_namespace() {
         w.make(&by, dir, "disk", Kind::Block, 0o600),
     ];
     assert_eq!(refused.map(code), [ErrorCode::ErrorNotPermitted; 6]);
+
     w.chmod(&by, file.ino, 0o6755).unwrap();
     assert_eq!(w.set_attr(&by, v1::SetAttr { size: Some(1), ..set(file.ino) }).unwrap().mode, 0o755);
 }

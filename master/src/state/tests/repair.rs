@@ -36,9 +36,11 @@ fn sample() -> Sample {
     let copy = w.make(&root(), dir, "copy", Kind::File, 0o640).unwrap().ino;
     let link = w.make(&root(), dir, "link", Kind::Symlink, 0).unwrap().ino;
     let gone = w.make(&root(), ROOT, "gone", Kind::File, 0o640).unwrap().ino;
+
     w.make(&root(), dir, "sub", Kind::Dir, 0o755).unwrap();
     w.link(&root(), file, dir, "second").unwrap();
     w.set_xattr(&root(), file, "user.colour", b"blue").unwrap();
+
     let chunks: Vec<u64> = w.alloc(3).iter().map(|chunk| chunk.chunk).collect();
     let [sealed, idle, open] = chunks[..] else { panic!("three chunks") };
     let slice = |file_offset, chunk, chunk_offset, length| v1::CommitSlice {
@@ -52,6 +54,7 @@ fn sample() -> Sample {
     };
     w.commit(file, vec![slice(0, sealed, 0, 100)]).unwrap();
     w.commit(copy, vec![slice(200, sealed, 100, 50)]).unwrap();
+
     let op = v1::CopyRange { from: file, from_offset: 20, to: copy, length: 60, ..Default::default() };
     w.mutate(&root(), mutation::Op::CopyRange(op)).unwrap();
     w.punch(file, 40, 10);
@@ -176,10 +179,12 @@ fn intact_rows_are_not_modified() {
     let s = sample();
     let findings = s.w.findings();
     assert_eq!((findings.problems, findings.faults), (vec![], vec![]));
+
     // Nothing changes even if a command lists every row as a fault.
     let mut before = rows(&s.w.kv);
     let mut faults = vec![What::Numbers(v1::Empty {})];
     faults.extend(before.keys().map(|key| What::Row(key.clone().into())));
+
     for key in before.keys() {
         let at = |index| keys::number(key, index).unwrap();
         match key[0] {
@@ -196,10 +201,12 @@ fn intact_rows_are_not_modified() {
             _ => {}
         }
     }
+
     let faults: Vec<_> = faults.into_iter().map(|what| v1::Fault { what: Some(what) }).collect();
     for (mended, faults) in (0..).zip(faults.chunks(MEND_FAULTS_MAX)) {
         assert_eq!(s.w.repair_faults(mended, faults).unwrap(), Vec::<String>::new());
     }
+
     let mut after = rows(&s.w.kv);
     before.remove(&keys::cluster());
     after.remove(&keys::cluster());
@@ -218,6 +225,7 @@ fn counters_of_the_cluster_and_of_chunks() {
     s.w.heals("counts 0 live bytes of 150", &["counts 150 live bytes"]);
     s.w.change::<ChunkState>(keys::chunk(ChunkId(s.sealed)), |row| row.nodes = vec![1, 3, 1]);
     s.w.heals("has the replicas [1, 3, 1]", &["index rows are rebuilt"]);
+
     // Files are created and removed during the check, so a counter fault is a difference.
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| row.files += 5);
     let findings = s.w.findings();
@@ -250,11 +258,13 @@ fn rows_that_follow_from_others() {
         ("the unsealed index disagree", keys::unsealed(session, open)),
         ("the idle index disagree", keys::idle(idle)),
     ];
+
     for (found, key) in missing {
         s.w.put_raw(key.clone(), None);
         s.w.heals(found, &["its index rows are rebuilt"]);
         assert!(s.w.kv.get(&key).unwrap().is_some());
     }
+
     let none = SessionId(77);
     let now = s.w.now().encode_to_vec();
     let superfluous: [(&str, Vec<u8>, Vec<u8>, &str); 11] = [
@@ -285,6 +295,7 @@ fn rows_that_follow_from_others() {
         ("orphan 4711 does not", keys::orphan(InodeNo(4711)), vec![0], "orphan 4711"),
         ("of inode 4711", keys::xattr(InodeNo(4711), b"user.x", 0), vec![1], "an attribute of inode 4711"),
     ];
+
     for (found, key, value, mended) in superfluous {
         s.w.put_raw(key.clone(), Some(value));
         s.w.heals(found, &[mended]);
@@ -300,13 +311,16 @@ fn link_counts_sizes_and_marks_of_inodes() {
     s.w.change_attr(s.dir, |attr| (attr.nlink, attr.size, attr.parent) = (7, 1, 5));
     s.w.heals("has nlink 7 and should have 3", &["nlink 3, size 5"]);
     assert_eq!(s.w.attr(s.dir).unwrap().parent, ROOT);
+
     s.w.change_attr(s.link, |attr| attr.size = 1);
     s.w.heals("symlink", &["size 6"]);
     s.w.change_attr(s.file, |attr| (attr.size, attr.bare, attr.has_acl) = (60, true, true));
+
     let version = s.w.attr(s.file).unwrap().version;
     s.w.heals("beyond the size 60", &["size 100"]);
     let attr = s.w.attr(s.file).unwrap();
     assert!(!attr.bare && !attr.has_acl && attr.version > version);
+
     s.w.change::<InodeRow>(keys::inode(InodeNo(s.copy)), |row| row.mapped_bytes = 1 << 40);
     s.w.heals("mapped bytes", &["mapped bytes"]);
     // A removed inode without an orphan row; then a linked inode with one.
@@ -343,10 +357,12 @@ fn entries_without_inodes_and_inodes_without_entries() {
         keys::dentry(InodeNo(parent), cookie::of_name(&hash_key, name.as_bytes()), name.as_bytes())
     };
     let entry = |ino, kind: Kind| DentryRow { ino, kind: kind.into() }.encode_to_vec();
+
     // Its inode is gone and left nothing.
     s.w.put_raw(keys::inode(InodeNo(s.link)), None);
     s.w.heals("names inode", &["the entry \"link\"", "the cluster counts"]);
     assert_eq!(code(s.w.lookup(&root(), s.dir, "link")), ErrorCode::ErrorNotFound);
+
     // The wrong kind, the wrong hash, not in a directory.
     s.w.put_raw(key(s.dir, "copy"), Some(entry(s.copy, Kind::Fifo)));
     s.w.heals("has the wrong kind", &["is corrected"]);
@@ -354,29 +370,35 @@ fn entries_without_inodes_and_inodes_without_entries() {
     s.w.put_raw(keys::dentry(InodeNo(s.dir), 99, b"copy"), Some(entry(s.copy, Kind::File)));
     s.w.heals("has the wrong hash", &["is corrected"]);
     assert_eq!(s.w.lookup(&root(), s.dir, "copy").unwrap().ino, s.copy);
+
     s.w.put_raw(key(s.file, "x"), Some(entry(s.copy, Kind::File)));
     s.w.heals("is not a directory", &["not a directory, is removed"]);
     // An inode loses its last name: first a file, then a directory with its contents.
     let bytes = s.w.bytes(s.copy);
     s.w.put_raw(key(s.dir, "copy"), None);
     s.w.heals("has nlink 1 and should have 0", &["nlink 3, size 3", "/lost+found/#"]);
+
     let lost = s.w.lookup(&root(), ROOT, "lost+found").unwrap();
     assert_eq!((lost.mode, lost.uid, lost.size), (0o700, 0, 1));
     assert_eq!(s.w.lookup(&root(), lost.ino, &format!("#{}", s.copy)).unwrap().ino, s.copy);
     assert_eq!(s.w.bytes(s.copy), bytes);
+
     s.w.put_raw(key(ROOT, "dir"), None);
     let problems = s.w.findings().problems;
     assert!(problems.iter().any(|text| text.contains("should have 0")), "{problems:?}");
     s.w.repair();
     s.w.check();
+
     let dir = s.w.lookup(&root(), lost.ino, &format!("#{}", s.dir)).unwrap();
     assert_eq!(s.w.lookup(&root(), dir.ino, "second").unwrap().ino, s.file);
     assert_eq!(s.w.lookup(&root(), dir.ino, "..").unwrap().ino, lost.ino);
+
     // The same if the directory is also marked as removed.
     s.w.put_raw(key(lost.ino, &format!("#{}", s.dir)), None);
     s.w.change_attr(s.dir, |attr| attr.nlink = 0);
     s.w.put_raw(keys::orphan(InodeNo(s.dir)), Some(vec![0]));
     assert!(s.w.findings().problems.iter().any(|text| text.contains("has no name any more, but")));
+
     s.w.repair();
     s.w.check();
     let dir = s.w.lookup(&root(), lost.ino, &format!("#{}", s.dir)).unwrap();
@@ -391,11 +413,13 @@ fn inodes_of_which_only_bytes_or_entries_are_left() {
     s.w.put_raw(keys::inode(InodeNo(s.dir)), None);
     s.w.repair();
     s.w.check();
+
     let file = s.w.lookup(&root(), ROOT, "file").unwrap();
     assert_eq!((file.ino, file.nlink, file.mode, file.uid), (s.file, 2, 0o600, 0));
     assert_eq!(s.w.bytes(s.file), bytes);
     assert_eq!(s.w.get_xattr(&root(), s.file, "user.colour").unwrap(), b"blue");
     assert_eq!(s.w.lookup(&root(), s.dir, "copy").unwrap().ino, s.copy);
+
     s.w.put_raw(keys::inode(InodeNo::ROOT), None);
     s.w.repair();
     s.w.check();
@@ -410,6 +434,7 @@ fn extents_and_their_users() {
     let extent = keys::extent(sealed, ByteOffset(0));
     let users = of_table(&rows(&s.w.kv), tag::USER);
     assert_eq!(users.len(), 2, "a clone, and the second half of what was cut");
+
     for user in users.keys() {
         s.w.put_raw(user.clone(), None);
     }
@@ -424,14 +449,17 @@ fn extents_and_their_users() {
     s.w.heals("is not used by inode 4711", &["counts 3 users"]);
     s.w.put_raw(keys::user(sealed, ByteOffset(777), InodeNo(4711), ByteOffset(0)), Some(vec![]));
     s.w.heals("has users but does not exist", &["are removed"]);
+
     // The extent's row is missing: repair recreates and counts it from its slices.
     s.w.put_raw(extent.clone(), None);
     s.w.repair();
     s.w.check();
+
     // Too short; and one that nothing uses.
     s.w.change::<ExtentRow>(extent, |row| row.length = 10);
     s.w.repair();
     s.w.check();
+
     let row = ExtentRow { length: 5, has_first: true, first_ino: s.file, first_offset: 0, others: 0 };
     s.w.put_raw(keys::extent(ChunkId(s.idle), ByteOffset(3)), Some(row.encode_to_vec()));
     s.w.repair();
@@ -480,6 +508,7 @@ fn damage() -> impl Strategy<Value = Damage> {
         tag::REPLICA,
         tag::SESSION,
     ]);
+
     prop_oneof![
         6 => (tables, any()).prop_map(|(table, at)| Damage::Delete(table, at)),
         2 => (any(), 0_u8..5).prop_map(|(at, what)| Damage::Attr(at, what)),
@@ -505,6 +534,7 @@ fn inflict(w: &World, damage: &Damage) {
         Damage::Counter(_) => Some(keys::cluster()),
     };
     let Some(key) = chosen else { return };
+
     let at = |index| keys::number(&key, index).unwrap();
     match damage {
         Damage::Delete(..) => w.put_raw(key, None),

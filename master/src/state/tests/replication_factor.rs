@@ -131,6 +131,7 @@ fn a_lower_factor_waits_for_the_seal_and_for_all_users_of_the_chunk() {
         (w.complete_changes(), w.wanted(chunk), w.pending_changes().len()),
         (vec![ChunkId(chunk)], 3, 2)
     );
+
     let joined = w.state(chunk).joined;
     let wish = v1::Wish { chunk, replicas: 2, joined };
     assert_eq!(w.set_factors(vec![wish]).unwrap(), [chunk], "it is open");
@@ -141,6 +142,7 @@ fn a_lower_factor_waits_for_the_seal_and_for_all_users_of_the_chunk() {
         "others have joined"
     );
     assert_eq!((w.complete_changes(), w.wanted(chunk), w.pending_changes()), (vec![], 2, vec![]));
+
     w.set(b, 0);
     w.complete_changes();
     assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
@@ -157,10 +159,12 @@ fn a_file_with_a_higher_factor_raises_the_chunks_that_it_begins_to_use() {
     w.set(more, 4);
     w.set(less, 1);
     assert_eq!(w.pending_changes(), vec![], "there is nothing to look at");
+
     w.copy(a, less, 50);
     assert_eq!(w.wanted(chunk), 3);
     w.copy(a, more, 50);
     assert_eq!(w.wanted(chunk), 4);
+
     w.write(more, 50, chunk, (200, 10));
     w.check();
     // The file with the highest factor is removed. The surplus is found when a remaining file's factor is
@@ -169,6 +173,7 @@ fn a_file_with_a_higher_factor_raises_the_chunks_that_it_begins_to_use() {
     w.reap_all();
     w.seal(chunk);
     assert_eq!(w.wanted(chunk), 4);
+
     w.set(a, 3);
     w.complete_changes();
     assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
@@ -193,11 +198,13 @@ fn a_factor_that_changes_meanwhile_stays_pending() {
     let noted = w.pending_changes();
     let first = w.update_files(&noted);
     assert_eq!((first.outcome.updated.clone(), w.wanted(chunk)), (noted.clone(), 5));
+
     w.set(a, 6);
     w.mark_complete(noted);
     assert_eq!(w.pending_changes().len(), 1, "it was set again");
     w.complete_changes();
     assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 6));
+
     // The xattr also sets the factor.
     w.seal(chunk);
     w.set_xattr(&root(), a, "user.dfs.replication", b"2").unwrap();
@@ -213,18 +220,22 @@ fn a_factor_is_not_lowered_after_a_new_user_joins_the_chunk() {
         w.set(ino, 1);
         w.plan(&w.pending_changes()).wishes
     };
+
     w.set(b, 1);
     let wishes = plan(a);
     assert_eq!(wishes.len(), 1);
+
     let late = w.file_of("late");
     w.copy(a, late, 10);
     assert_eq!((w.set_factors(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
     w.check();
+
     // A slice that is cut in two is another user.
     w.set(late, 1);
     let wishes = plan(a);
     w.punch(a, 40, 10);
     assert_eq!((w.set_factors(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
+
     w.complete_changes();
     assert_eq!((w.wanted(chunk), w.pending_changes()), (1, vec![]));
 }
@@ -237,6 +248,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
     w.seal(chunk);
     w.complete_changes();
     assert_eq!(w.wanted(chunk), 2);
+
     let reserved = w.system(system::Op::ReserveChunk(v1::ReserveChunk::default())).unwrap();
     let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
     let to = list.chunks[0];
@@ -245,6 +257,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
         w.system(system::Op::Relocate(v1::Relocate { to, new, moves })).unwrap();
         w.check();
     };
+
     // The rewrite began when the factor was three.
     relocate(
         0,
@@ -256,6 +269,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
             ..v1::NewChunk::default()
         }),
     );
+
     assert_eq!(w.wanted(to), 2);
     let joined = w.state(to).joined;
     w.set(b, 5);
@@ -290,10 +304,12 @@ fn entries_of_the_first_version_do_what_they_did() {
         let (writes, _) = apply(&old, &batch).unwrap();
         old.apply(&writes).unwrap();
     }
+
     assert_eq!(pending_replication_changes(&old, InodeNo(0), 9).unwrap(), vec![]);
     let state = chunk_state(&old, ChunkId(chunk)).unwrap().unwrap();
     assert_eq!((state.wanted_replicas, state.joined), (3, 0));
     assert_eq!(check_invariants(&old), Vec::<String>::new(), "nothing was promised then");
+
     // From now on the invariant is maintained.
     let mut now = World::over(old, 2_000_000);
     now.session = now.open_session();
@@ -311,6 +327,7 @@ fn corrupt_replication_factors_are_found_and_repaired() {
         let row = (keys::chunk(ChunkId(chunk)), Some(prost::Message::encode_to_vec(&state)));
         w.kv.apply(&write_set([row])).unwrap();
     };
+
     let repair_all = |mended| {
         let mut check = Check::default();
         let (from, to) = keys::everything();
@@ -319,25 +336,30 @@ fn corrupt_replication_factors_are_found_and_repaired() {
             std::ops::ControlFlow::Continue(())
         })
         .unwrap();
+
         let findings = check.findings();
         assert!(!findings.problems.is_empty() && findings.mended == mended);
         let op = v1::Mend { mended, faults: findings.faults };
         w.system(system::Op::Mend(op)).unwrap();
         w.check();
     };
+
     // Only the file without a pending change is a fault.
     edit(2);
     repair_all(0);
     assert_eq!(w.pending_changes().len(), 2);
+
     w.complete_changes();
     assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 5));
     edit(0);
     repair_all(1);
     w.complete_changes();
     assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 5));
+
     w.kv.apply(&write_set([(keys::replication_change(InodeNo(ROOT)), Some(vec![0; 8]))])).unwrap();
     repair_all(2);
     assert_eq!(w.pending_changes(), vec![]);
+
     // Listing intact files as faults changes nothing.
     let op = v1::Mend {
         mended: 3,
@@ -345,12 +367,14 @@ fn corrupt_replication_factors_are_found_and_repaired() {
     };
     let answer = w.system(system::Op::Mend(op)).unwrap();
     assert_eq!(answer, system_answer::Body::Mended(v1::Mended { lines: vec![] }));
+
     // A recreated file has the default factor.
     w.set(a, 1);
     w.set(b, 1);
     w.seal(chunk);
     w.complete_changes();
     assert_eq!(w.wanted(chunk), 1);
+
     w.kv.apply(&write_set([(keys::inode(InodeNo(a)), None)])).unwrap();
     repair_all(4);
     w.complete_changes();

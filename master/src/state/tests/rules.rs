@@ -15,6 +15,7 @@ fn a_new_cluster_has_a_root_and_nothing_works_before() {
             ..Default::default()
         }],
     };
+
     let (writes, results) = apply(&kv, &open(BATCH_VERSION)).unwrap();
     assert!(writes.is_empty());
     assert!(matches!(
@@ -22,6 +23,7 @@ fn a_new_cluster_has_a_root_and_nothing_works_before() {
         Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Failure(_)) })
     ));
     assert!(apply(&kv, &open(BATCH_VERSION + 1)).is_err(), "a log of another version is not guessed at");
+
     let w = World::new();
     let first = cluster_row(&w.kv).unwrap().unwrap();
     let again = v1::Init {
@@ -31,6 +33,7 @@ fn a_new_cluster_has_a_root_and_nothing_works_before() {
         ..v1::Init::default()
     };
     w.system(system::Op::Init(again)).unwrap();
+
     let second = cluster_row(&w.kv).unwrap().unwrap();
     assert_eq!((first.hash_key, first.replicas), (second.hash_key, second.replicas));
     assert_eq!(w.attr(ROOT).unwrap().nlink, 2);
@@ -43,10 +46,12 @@ fn create_lookup_and_the_times_of_the_parent() {
     let before = w.attr(ROOT).unwrap();
     let file = w.make(&root(), ROOT, "a", File, 0o6666).unwrap();
     assert_eq!((file.mode, file.nlink, file.size, file.blocks), (0o6644, 1, 0, 0));
+
     let after = w.attr(ROOT).unwrap();
     assert!(after.mtime.unwrap().key() > before.mtime.unwrap().key());
     assert_eq!(after.mtime, after.ctime);
     assert_eq!((after.version, after.size, after.nlink), (before.version + 1, 1, 2));
+
     let dir = w.make(&root(), ROOT, "d", Dir, 0o1777).unwrap();
     assert_eq!((dir.mode, dir.nlink, dir.parent), (0o1755, 2, ROOT));
     assert_eq!(w.attr(ROOT).unwrap().nlink, 3);
@@ -56,6 +61,7 @@ fn create_lookup_and_the_times_of_the_parent() {
     assert_eq!(code(w.lookup(&root(), file.ino, "b")), ErrorCode::ErrorNotDir);
     assert_eq!(code(w.lookup(&root(), 999, "b")), ErrorCode::ErrorStale);
     assert_eq!(code(w.lookup(&root(), ROOT, &"n".repeat(NAME_MAX + 1))), ErrorCode::ErrorNameTooLong);
+
     let link = w.make(&root(), ROOT, "l", Symlink, 0).unwrap();
     assert_eq!((link.mode, link.size), (0o777, 6));
     w.check();
@@ -75,15 +81,18 @@ fn create_refuses_as_open_and_mknod_do() {
     assert_eq!(code(w.make(&root(), 999, "x", File, 0)), ErrorCode::ErrorStale);
     assert_eq!(code(w.make(&user(5), ROOT, "x", File, 0)), ErrorCode::ErrorAccess);
     assert_eq!(code(w.make(&user(5), ROOT, "f", File, 0)), ErrorCode::ErrorExists, "the name is seen first");
+
     let shared = |name: &str| v1::Create { exclusive: false, ..new(ROOT, name, File, 0o600) };
     assert_eq!(w.create(&user(5), shared("f")).unwrap().ino, file.ino);
     assert_eq!(code(w.create(&root(), shared("d"))), ErrorCode::ErrorIsDir);
     w.unlink(&root(), ROOT, "d", true).unwrap();
     assert_eq!(code(w.make(&root(), dir.ino, "x", File, 0)), ErrorCode::ErrorNotFound, "a removed directory");
+
     w.chmod(&root(), ROOT, 0o777).unwrap();
     let device = v1::Create { rdev: 0x103, ..new(ROOT, "c", Char, 0o666) };
     assert_eq!(code(w.create(&user(5), device.clone())), ErrorCode::ErrorNotPermitted);
     assert_eq!(w.create(&root(), device).unwrap().rdev, 0x103);
+
     let fifo = w.make(&user(5), ROOT, "p", Fifo, 0o666).unwrap();
     assert_eq!((fifo.kind(), fifo.uid, fifo.gid), (Fifo, 5, 5));
     let long = v1::Create { target: vec![b'x'; 4096].into(), ..new(ROOT, "l", Symlink, 0) };
@@ -104,6 +113,7 @@ fn unlink_and_rmdir() {
     assert_eq!(code(w.unlink(&root(), ROOT, "x", false)), ErrorCode::ErrorNotFound);
     assert_eq!(code(w.unlink(&root(), ROOT, ".", true)), ErrorCode::ErrorInvalid);
     assert_eq!(code(w.unlink(&root(), dir.ino, "..", true)), ErrorCode::ErrorNotEmpty);
+
     let left = w.unlink(&root(), ROOT, "f", false).unwrap();
     assert_eq!(left.nlink, 1);
     assert!(left.ctime.unwrap().key() > file.ctime.unwrap().key());
@@ -112,6 +122,7 @@ fn unlink_and_rmdir() {
     assert_eq!(orphans(&w.kv, InodeNo(0), 9).unwrap(), vec![InodeNo(file.ino)]);
     assert!(w.attr(file.ino).is_ok(), "open files live on");
     assert_eq!(code(w.link(&root(), file.ino, ROOT, "again")), ErrorCode::ErrorNotFound);
+
     w.unlink(&root(), dir.ino, "inside", false).unwrap();
     assert_eq!(w.unlink(&root(), ROOT, "d", true).unwrap().nlink, 0);
     assert_eq!(w.attr(ROOT).unwrap().nlink, 2);
@@ -144,10 +155,12 @@ fn link_refuses_directories_and_too_many() {
     let w = World::new();
     let dir = w.make(&root(), ROOT, "d", Dir, 0o755).unwrap();
     assert_eq!(code(w.link(&root(), dir.ino, ROOT, "e")), ErrorCode::ErrorNotPermitted);
+
     let file = w.make(&root(), ROOT, "f", File, 0o644).unwrap();
     let row = w.kv.get(&keys::inode(InodeNo(file.ino))).unwrap().unwrap();
     let mut row: v1::InodeRow = prost::Message::decode(row.as_slice()).unwrap();
     row.attr.as_mut().unwrap().nlink = dfs_proto::limits::LINK_MAX;
+
     let value = prost::Message::encode_to_vec(&row);
     w.kv.apply(&write_set([(keys::inode(InodeNo(file.ino)), Some(value))])).unwrap();
     assert_eq!(code(w.link(&root(), file.ino, ROOT, "g")), ErrorCode::ErrorTooManyLinks);
@@ -173,14 +186,17 @@ fn rename_replaces_as_posix_says() {
     assert_eq!(code(mv((ROOT, "."), (ROOT, "z"))), ErrorCode::ErrorBusy);
     assert_eq!(code(w.rename(&root(), (ROOT, "a"), (ROOT, "b"), "noreplace")), ErrorCode::ErrorExists);
     assert_eq!(code(w.rename(&root(), (ROOT, "a"), (ROOT, "c"), "exchange")), ErrorCode::ErrorNotFound);
+
     // Over an empty directory, then into another one: ".." and the link counts follow.
     let renamed = mv((ROOT, "a"), (ROOT, "b")).unwrap();
     assert_eq!((renamed.moved.unwrap().ino, renamed.replaced.unwrap().ino), (a.ino, b.ino));
     assert_eq!(renamed.replaced.unwrap().nlink, 0);
+
     let c = w.make(&root(), ROOT, "c", Dir, 0o755).unwrap();
     mv((ROOT, "b"), (c.ino, "b")).unwrap();
     assert_eq!((w.attr(ROOT).unwrap().nlink, w.attr(c.ino).unwrap().nlink), (3, 3));
     assert_eq!(w.lookup(&root(), a.ino, "..").unwrap().ino, c.ino);
+
     // A rename between two names of one inode keeps both.
     w.link(&root(), f.ino, ROOT, "g").unwrap();
     let same = mv((a.ino, "f"), (ROOT, "g")).unwrap();
@@ -213,11 +229,13 @@ fn rename_leaves_a_whiteout_in_the_same_step() {
     let f = w.make(&user(5), ROOT, "f", File, 0o644).unwrap();
     let files = || cluster_row(&w.kv).unwrap().unwrap().files;
     w.rename(&user(5), (ROOT, "f"), (d.ino, "g"), "whiteout").unwrap();
+
     let left = w.lookup(&root(), ROOT, "f").unwrap();
     assert_eq!((left.kind(), left.rdev, left.mode, left.nlink), (Char, 0, 0, 1));
     assert_eq!((left.uid, left.gid), (5, 5));
     assert_eq!(w.lookup(&root(), d.ino, "g").unwrap().ino, f.ino);
     assert_eq!((w.attr(ROOT).unwrap().size, files()), (2, 4));
+
     for (flags, refusal) in [
         ("whiteout", ErrorCode::ErrorNotDir),
         ("whiteout noreplace", ErrorCode::ErrorExists),
@@ -225,9 +243,11 @@ fn rename_leaves_a_whiteout_in_the_same_step() {
     ] {
         assert_eq!(code(w.rename(&root(), (ROOT, "d"), (ROOT, "f"), flags)), refusal, "{flags}");
     }
+
     w.rename(&root(), (ROOT, "d"), (ROOT, "e"), "whiteout noreplace").unwrap();
     let top = w.attr(ROOT).unwrap();
     assert_eq!((w.lookup(&root(), ROOT, "d").unwrap().kind(), top.size, top.nlink), (Char, 3, 3));
+
     // A rename between two names of one inode keeps both, and creates no whiteout.
     w.link(&root(), f.ino, ROOT, "h").unwrap();
     w.rename(&root(), (ROOT, "h"), (d.ino, "g"), "whiteout").unwrap();
@@ -246,20 +266,24 @@ fn immutable_and_append_only_hold_for_root_too() {
     assert_eq!(code(w.unlink(&root(), ROOT, "f", false)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.link(&root(), f.ino, ROOT, "g")), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.set_xattr(&root(), f.ino, "user.a", b"")), ErrorCode::ErrorNotPermitted);
+
     let open = |append| {
         let open = v1::Open { ino: f.ino, write: true, append, ..Default::default() };
         check_open(&w.kv, &root(), &open).unwrap().map_err(|error| error.code)
     };
     assert_eq!(open(true).unwrap_err(), ErrorCode::ErrorNotPermitted);
+
     flags(f.ino, dfs_proto::attr::FLAG_APPEND).unwrap();
     assert_eq!(open(false).unwrap_err(), ErrorCode::ErrorNotPermitted);
     assert!(open(true).is_ok());
+
     let truncate = v1::SetAttr { ino: f.ino, size: Some(0), by_handle: true, ..Default::default() };
     assert_eq!(code(w.set_attr(&root(), truncate)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.rename(&root(), (ROOT, "f"), (ROOT, "g"), "")), ErrorCode::ErrorNotPermitted);
     flags(f.ino, 0).unwrap();
     flags(ROOT, dfs_proto::attr::FLAG_APPEND).unwrap();
     assert_eq!(code(w.unlink(&root(), ROOT, "f", false)), ErrorCode::ErrorNotPermitted);
+
     w.make(&root(), ROOT, "new", File, 0o644).unwrap();
     w.check();
 }
@@ -271,6 +295,7 @@ fn many_names_are_listed_once_in_stable_pages() {
     for number in 0..names {
         w.make(&root(), ROOT, &format!("file-{number}"), File, 0o644).unwrap();
     }
+
     let mut cookie = 0;
     let mut seen = std::collections::BTreeSet::new();
     let mut pages = 0;
@@ -283,6 +308,7 @@ fn many_names_are_listed_once_in_stable_pages() {
             cookie = entry.cookie;
             assert!(seen.insert(entry.name.clone()));
         }
+
         // Removing an entry meanwhile does not move the others.
         if pages == 3 {
             let gone = page.entries[0].name.clone();
@@ -292,6 +318,7 @@ fn many_names_are_listed_once_in_stable_pages() {
             break;
         }
     }
+
     assert_eq!(seen.len(), names);
     assert_eq!(w.page(ROOT, cookie, 10), v1::DirPage { entries: vec![], end: true });
 }
@@ -337,14 +364,17 @@ fn replicas_and_chunk_size_are_attributes_that_files_take_over_from_their_direct
     let dir = w.make(&root(), ROOT, "dir", Dir, 0o755).unwrap();
     let name = "user.dfs.replication";
     assert_eq!(code(w.get_xattr(&root(), dir.ino, name)), ErrorCode::ErrorNoData);
+
     let set = w.set_xattr(&root(), dir.ino, name, b"2").unwrap();
     assert_eq!((set.replicas, set.chunk_size), (2, 0));
     w.set_xattr(&root(), dir.ino, "user.dfs.chunk_size", b"1MiB").unwrap();
     assert_eq!(w.get_xattr(&root(), dir.ino, name).unwrap(), b"2");
     assert_eq!(w.get_xattr(&root(), dir.ino, "user.dfs.chunk_size").unwrap(), b"1048576");
+
     let made = w.make(&root(), dir.ino, "made", File, 0o600).unwrap();
     assert_eq!((made.replicas, made.chunk_size), (2, 1 << 20));
     assert_eq!((file.replicas, file.chunk_size), (0, 0));
+
     for (name, value) in [
         (name, b"0".as_slice()),
         (name, b"10"),
@@ -359,6 +389,7 @@ fn replicas_and_chunk_size_are_attributes_that_files_take_over_from_their_direct
             "{name} {value:?}"
         );
     }
+
     let remove = |cred: &Cred| {
         let op = v1::RemoveXattr { ino: made.ino, name: name.into() };
         w.mutate(cred, mutation::Op::RemoveXattr(op)).map(attr_of)

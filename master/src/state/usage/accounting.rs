@@ -103,6 +103,7 @@ impl Deltas {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -120,9 +121,11 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
     if changes.is_empty() {
         return Ok(());
     }
+
     let mut deltas = Deltas::new(s);
     let mut inodes = BTreeMap::new();
     let mut moved_dirs = BTreeMap::new();
+
     // Inode rows sort before links.
     for (key, before) in changes.iter().filter(|(key, _)| matches!(key[0], tag::INODE | tag::PARENT)) {
         let ino = InodeNo(number(key, 0)?);
@@ -136,12 +139,15 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
             if old != new {
                 deltas.grow(s, &inode, new + -old, changes)?;
             }
+
             inodes.insert(ino, (old, new));
             continue;
         }
+
         // A link changes without its inode only when fsck repairs the index. The counters never followed that
         // fault.
         let Some(&(old, new)) = inodes.get(&ino) else { continue };
+
         let delta =
             if before.is_some() { -deltas.weight(s, ino, old)? } else { deltas.weight(s, ino, new)? };
         deltas.add(key, delta)?;
@@ -150,11 +156,13 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
             *link = before.is_none().then_some(key).or(*link);
         }
     }
+
     deltas.propagate(s)?;
     if obeys_quotas && deltas.tree.uses_quotas {
         deltas.check_quotas(s)?;
     }
     deltas.apply(s)?;
+
     for (dir, link) in moved_dirs {
         match link {
             Some(link) => set_parent(s, dir, link)?,
@@ -192,9 +200,11 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
     if !s.cluster.parent_index.as_ref().is_some_and(|index| index.complete) {
         return parent_index::extend(s).map(drop);
     }
+
     if s.cluster.tree.is_none() {
         restart(s.tree());
     }
+
     let Some(first) = s.tree().uncounted.clone() else { return Ok(()) };
     let links = s.tx.collect(&(first.into(), keys::table(tag::PARENT).1), PAGE, |key, _| Ok(key.to_vec()))?;
     for link in &links {
@@ -202,6 +212,7 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
         let ino = InodeNo(number(link, 0)?);
         let dir = InodeNo(number(link, 1)?);
         let Some(inode) = s.tx.find_inode(ino)?.filter(|_| dir != NO_PARENT) else { continue };
+
         let mut deltas = Deltas::new(s);
         let weight = deltas.weight(s, ino, Totals::of_inode(&inode))?;
         deltas.add(link, weight)?;
@@ -211,6 +222,7 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
             set_parent(s, ino, link)?;
         }
     }
+
     if links.len() < PAGE {
         let tree = s.tree();
         (tree.uncounted, tree.ready) = (None, true);

@@ -97,6 +97,7 @@ pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
         let mut limits = Vec::new();
         let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree);
         let Some(tree) = tree.filter(|tree| tree.uses_quotas) else { return Ok(Vec::new()) };
+
         let mut names_below: BTreeMap<InodeNo, u64> = BTreeMap::new();
         for dir in nearest_directories(&tx, ino)? {
             *names_below.entry(dir).or_default() += 1;
@@ -111,6 +112,7 @@ pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
                 names,
             }));
         }
+
         Ok(limits)
     })
 }
@@ -131,6 +133,7 @@ pub fn filter_below(kv: &dyn Kv, top: InodeNo, inos: &[InodeNo]) -> io::Result<V
                 inside.insert(dir);
             }
         }
+
         Ok(inos
             .iter()
             .zip(starts)

@@ -106,6 +106,7 @@ pub fn set_schedule(
             format!("a schedule keeps at most {KEEP_MAX} snapshots of each period"),
         );
     }
+
     if !by.cred.is_root()
         && s.directories.get(&s.tx, dir.ino())?.schedule.is_some_and(|old| old.uid != by.cred.uid)
     {

@@ -74,6 +74,7 @@ mod tests {
         };
         ask(false);
         assert_eq!(watch.hits(), CacheHits { watched: 1, hits: 1 });
+
         ask(true);
         assert_eq!(watch.hits(), CacheHits { watched: 2, hits: 1 });
         ask(false);

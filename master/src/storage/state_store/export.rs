@@ -167,6 +167,7 @@ impl Export {
         if self.cursor >= keys::everything().1 {
             return Ok(Piece::End);
         }
+
         let limit = self.end_of_kept(max_bytes);
         let mut rows = BTreeMap::new();
         let mut bytes = 0;
@@ -179,16 +180,19 @@ impl Export {
                 reached = (bytes >= max_bytes).then(|| keys::successor(key));
                 if reached.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
+
             self.cursor = reached.unwrap_or(until);
             // A gap counts like a row, so that a piece takes a bounded time.
             bytes += self.cursor.len();
             self.pass_gap(&limit);
         }
+
         let later = self.kept.split_off(&self.cursor);
         for (key, value) in std::mem::replace(&mut self.kept, later) {
             self.kept_bytes -= key.len() + value.len();
             rows.insert(key, value);
         }
+
         // A piece may be empty although more follows: everything in it was new since the export began.
         Ok(Piece::Rows(rows.into_iter().collect()))
     }
@@ -299,6 +303,7 @@ mod tests {
         for tag in [2, 3, 4] {
             exports.apply(&kv, numbered(tag, 0..3, Some(b"old"))).unwrap();
         }
+
         let expected = rows(&kv);
         exports.begin(1);
         // Sequential keys like inodes, and scattered keys like names.
@@ -307,6 +312,7 @@ mod tests {
             exports.apply(&kv, numbered(2, [3 + number], Some(b"new"))).unwrap();
             exports.apply(&kv, numbered(3, [3 + scattered], Some(b"new"))).unwrap();
         }
+
         let remembered = |export: &Export| (export.kept.len(), export.gaps.len());
         assert_eq!(remembered(&exports.active()[&1]), (0, 2));
         assert_eq!(pieces(&exports, &kv, 1, 100), [expected]);
@@ -355,11 +361,13 @@ mod tests {
         exports.apply(&kv, write(2)).unwrap();
         exports.begin(2);
         exports.apply(&kv, write(3)).unwrap();
+
         let shown = |number| match exports.next(&kv, number, 9).unwrap() {
             Piece::Rows(rows) => rows[0].1[0],
             Piece::End | Piece::Cancelled => panic!("it has a row"),
         };
         assert_eq!((shown(2), shown(1)), (2, 1));
+
         exports.end(1);
         assert!(matches!(exports.next(&kv, 1, 9).unwrap(), Piece::Cancelled));
         assert!(matches!(exports.next(&kv, 2, 9).unwrap(), Piece::End));

@@ -117,6 +117,7 @@ impl Memtable {
             failed: AtomicBool::new(false),
             stop: AtomicBool::new(false),
         });
+
         let writer = {
             let inner = Arc::clone(&inner);
             thread::Builder::new()
@@ -152,6 +153,7 @@ impl Memtable {
             if self.inner.stop.load(Ordering::Acquire) {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the state store is closed"));
             }
+
             if flush_progress.is_none() {
                 // The disk may have less spare space than at the last write.
                 self.wake_writer();
@@ -163,6 +165,7 @@ impl Memtable {
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
+
         Ok(())
     }
 
@@ -255,6 +258,7 @@ impl MemtableCore {
             let rows_left = tables.flushing.len() as u64 * left / tables.flushing_bytes.max(1);
             (tables.active.len() as u64 + rows_left, tables.bytes + left)
         };
+
         match self.store.hold(&self.disk_reserve, rows, bytes) {
             Err(error) if is_full(&error) => {
                 if self.disk_reserve.set_store_waiting(true) {
@@ -289,6 +293,7 @@ impl MemtableCore {
         let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
         self.hold()?;
+
         let (flushing, bytes) = {
             let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
             if tables.active.is_empty() {
@@ -298,11 +303,13 @@ impl MemtableCore {
             tables.flushing_bytes = std::mem::take(&mut tables.bytes);
             (Arc::clone(&tables.flushing), tables.flushing_bytes)
         };
+
         let rows = flushing.len() as u64;
         self.publish_progress(Some(0));
         // sled may panic. Whatever goes wrong, `flushing` stays where readers see it.
         let fails = FailOnDrop(&self.failed);
         let mut begun = Instant::now();
+
         self.store.apply_in_parts(&flushing, &mut |taken| {
             let flush_progress = Some(bytes * taken as u64 / rows);
             self.publish_progress(flush_progress);
@@ -312,12 +319,14 @@ impl MemtableCore {
             while taken < flushing.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
                 thread::sleep(POLL_INTERVAL);
             }
+
             // Leave the processor to requests between two parts, unless they are waiting for this flush.
             if !self.needs_backpressure(flush_progress) {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }
             begun = Instant::now();
         })?;
+
         std::mem::forget(fails);
         {
             let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
@@ -440,6 +449,7 @@ impl Kv for Memtable {
             self.wake_writer();
             return Ok(());
         }
+
         self.wait_for_capacity()?;
         let bytes = {
             let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
@@ -448,6 +458,7 @@ impl Kv for Memtable {
             }
             tables.bytes
         };
+
         let waited = self.inner.disk_reserve.is_store_waiting();
         let hurries = match self.inner.hold() {
             Ok(()) => bytes >= self.inner.full(),
@@ -455,6 +466,7 @@ impl Kv for Memtable {
             // interval.
             Err(_) => !waited,
         };
+
         if hurries {
             self.wake_writer();
         }
@@ -514,6 +526,7 @@ mod tests {
             kv.apply(&write_set([(vec![1], Some(value.clone())), (vec![2], Some(value))])).unwrap();
         };
         write(0);
+
         thread::scope(|scope| {
             let writer = scope.spawn(|| (1..20_000).for_each(write));
             while !writer.is_finished() {
@@ -528,6 +541,7 @@ mod tests {
     fn a_writer_that_outpaces_the_store_waits_for_it_part_by_part() {
         const BATCH: u64 = 100;
         const BATCHES: u64 = 4 * FULL_BYTES / (BATCH * 1000);
+
         let dir = tempfile::tempdir().unwrap();
         let kv = open(dir.path());
         let mut waited = 0;
@@ -538,6 +552,7 @@ mod tests {
             let bytes = kv.inner.tables.read().unwrap().bytes;
             assert!(bytes < 2 * FULL_BYTES, "{bytes} wait");
         }
+
         assert!(waited > 1, "it was never crowded");
         let mut seen = 0;
         kv.scan(&[0], &[1], &mut |_, _| {
@@ -546,6 +561,7 @@ mod tests {
         })
         .unwrap();
         assert_eq!(seen, BATCHES * BATCH);
+
         kv.close().unwrap();
         assert!(!kv.needs_backpressure());
     }
@@ -588,19 +604,23 @@ mod tests {
         let free = Arc::new(AtomicU64::new(1 << 40));
         let kv = open_with(dir.path(), &free);
         kv.replace(&mut std::iter::empty()).unwrap();
+
         let write = |key: u8, bytes| kv.apply(&write_set([(vec![key], Some(vec![key; bytes]))])).unwrap();
         write(1, 1);
         kv.flush().unwrap();
         free.store(0, Ordering::Relaxed);
+
         // More than the store has blocks for.
         write(2, 4 << 20);
         assert!(is_full(&kv.flush().unwrap_err()));
         write(3, 1);
         assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
+
         // Free space exceeds the reserve but is too little for the rows: mutations stay refused until they
         // are flushed.
         free.store(6 << 20, Ordering::Relaxed);
         assert_eq!(kv.inner.disk_reserve.look(), SpaceLevel::Short);
+
         free.store(1 << 40, Ordering::Relaxed);
         kv.flush().unwrap();
         assert_eq!(kv.inner.disk_reserve.look(), SpaceLevel::Plenty);
@@ -609,6 +629,7 @@ mod tests {
         kv.close().unwrap();
         drop(kv);
         wait_for_sled(dir.path());
+
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(usable, Ok(()));
         let there = [1, 2, 3, 4].map(|key| store.get(&[key]).unwrap().is_some());
@@ -690,15 +711,18 @@ mod tests {
         let kv = open(dir.path());
         // As startup does with a store that is not usable yet.
         kv.replace(&mut std::iter::empty()).unwrap();
+
         for number in 0..3_000_u32 {
             let key = number.to_be_bytes().to_vec();
             let last = (vec![255], Some(key.clone()));
             kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
         }
+
         kv.close().unwrap();
         assert_eq!(kv.get(&[255]).unwrap_err().kind(), io::ErrorKind::NotConnected);
         drop(kv);
         wait_for_sled(dir.path());
+
         let kv = open(dir.path());
         assert_eq!(kv.get(&[255]).unwrap(), Some(2_999_u32.to_be_bytes().to_vec()));
         for number in 3_000..6_000_u32 {
@@ -706,9 +730,11 @@ mod tests {
             let last = (vec![255], Some(key.clone()));
             kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
         }
+
         // Drop the store without closing it: rows that are only in memory are lost.
         drop(kv);
         wait_for_sled(dir.path());
+
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(usable, Ok(()));
         let last = store.get(&[255]).unwrap().unwrap();

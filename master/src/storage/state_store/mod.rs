@@ -78,6 +78,7 @@ impl StateStore {
                 Box::new(std::iter::once(Ok((applied_key(), row))).chain(RowIter::from(reader)))
             }
         };
+
         match self {
             Self::Disk(store) => store.replace(&mut rows),
             #[cfg(any(test, feature = "sim"))]

@@ -62,6 +62,7 @@ fn encode(writes: &WriteSet) -> io::Result<Vec<u8>> {
         length.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a row of 4 GiB"))
     };
     let lengths = writes.iter().map(|(key, value)| 8 + key.len() + value.as_ref().map_or(0, Vec::len));
+
     let mut bytes = Vec::with_capacity(lengths.sum::<usize>() + 8);
     for (key, value) in writes {
         bytes.extend(length(key)?.to_le_bytes());
@@ -69,6 +70,7 @@ fn encode(writes: &WriteSet) -> io::Result<Vec<u8>> {
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(value.as_deref().unwrap_or_default());
     }
+
     bytes.extend(END.to_le_bytes());
     bytes.extend(crc32c(&bytes).to_le_bytes());
     Ok(bytes)
@@ -80,6 +82,7 @@ fn decode(bytes: &[u8]) -> Option<WriteSet> {
     if crc32c(checked) != u32::from_le_bytes(*sum) {
         return None;
     }
+
     let mut writes = WriteSet::new();
     let mut left = checked;
     loop {

@@ -166,6 +166,7 @@ impl SledKv {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err("there is none yet".to_owned()),
             Err(error) => return Err(error),
         };
+
         let usable = note.and_then(|note| {
             if note.format != FORMAT {
                 Err(format!("it has format {}, this program knows {FORMAT}", note.format))
@@ -177,6 +178,7 @@ impl SledKv {
                 Ok(note.generation)
             }
         });
+
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         let opened = usable.and_then(|generation| {
@@ -187,6 +189,7 @@ impl SledKv {
             store.finish(&opened).map_err(|error| error.to_string())?;
             Ok(opened)
         });
+
         let (opened, usable) = match opened {
             Ok(opened) => (opened, Ok(())),
             Err(reason) => {
@@ -195,6 +198,7 @@ impl SledKv {
             }
         };
         store.remove_all_but(opened.generation)?;
+
         // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty
         // store trusted.
         store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
@@ -212,6 +216,7 @@ impl SledKv {
             .cache_capacity(self.cache_bytes)
             .flush_every_ms(Some(1000));
         let deadline = Instant::now() + RELEASE_TIMEOUT;
+
         let db = loop {
             match guarded(|| config.open().map_err(sled_error)) {
                 Err(error) if is_locked(&error) && Instant::now() < deadline => {
@@ -220,6 +225,7 @@ impl SledKv {
                 opened => break opened?,
             }
         };
+
         let ends = guarded(|| Ends::of(&db))?;
         let file = fs::OpenOptions::new().write(true).open(self.path(generation).join("db"))?;
         Ok(Opened { db, file, ends, generation })
@@ -289,16 +295,19 @@ impl SledKv {
         if self.path(next).exists() {
             fs::remove_dir_all(self.path(next))?;
         }
+
         let fresh = self.open_generation(next)?;
         // Row by row, for the reason given at `take_in_parts`.
         for row in rows {
             let (key, value) = row?;
             fresh.db.insert(key, value).map_err(sled_error)?;
         }
+
         // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
         let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
         self.note(next, false)?;
+
         let old = self.opened.write().unwrap_or_else(PoisonError::into_inner).replace(fresh);
         drop(old);
         self.remove_all_but(next)
@@ -346,9 +355,11 @@ impl SledKv {
             if writes.len() <= PART_ROWS {
                 return take(opened, writes);
             }
+
             let dir = self.path(opened.generation);
             // Flush first: a kill must not lose earlier batches and keep the journal.
             opened.db.flush().map_err(sled_error)?;
+
             if let Err(error) = redo_journal::put(&dir, writes) {
                 tracing::debug!(%error, "cannot write the redo journal; applying the batch in one step");
                 // Usually the disk is full by now, and in the flush sled may have truncated its file and
@@ -356,9 +367,11 @@ impl SledKv {
                 taken(0);
                 return take(opened, writes);
             }
+
             take_in_parts(opened, writes, taken)?;
             redo_journal::remove(&dir)
         });
+
         // A failed batch may be partly applied.
         applied.inspect_err(|_| self.mark_for_rebuild())
     }
@@ -428,6 +441,7 @@ fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize
         count = (count + PART_ROWS).min(writes.len());
         taken(count);
     }
+
     opened.db.flush().map(drop).map_err(sled_error)
 }
 
@@ -445,6 +459,7 @@ impl Kv for SledKv {
         if from >= to {
             return Ok(());
         }
+
         self.ask(|opened| {
             if opened.ends.lack(from, to) {
                 return Ok(());
@@ -463,6 +478,7 @@ impl Kv for SledKv {
         if from >= to {
             return Ok(None);
         }
+
         self.ask(|opened| {
             if opened.ends.lack(from, to) {
                 return Ok(None);
@@ -514,6 +530,7 @@ mod tests {
     #[test]
     fn what_the_cache_does_not_hold_is_no_hit() {
         const ROWS: u32 = 20_000;
+
         let dir = tempfile::tempdir().unwrap();
         let key = |row: u32| row.to_be_bytes().to_vec();
         let (store, _) = SledKv::open(dir.path(), 1 << 20).unwrap();
@@ -522,12 +539,14 @@ mod tests {
             // Each time far from the one before.
             store.get(&key(row * 7919 % ROWS)).unwrap();
         }
+
         let far = store.cache_hits();
         // sled caches more than its configured capacity, but far from everything.
         assert!(far.watched >= 79 && far.hits + 8 < far.watched, "{far:?}");
         for _ in 0..ROWS {
             store.get(&key(1)).unwrap();
         }
+
         let near = store.cache_hits();
         assert!(near.hits - far.hits + 1 >= near.watched - far.watched, "{far:?}, {near:?}");
     }
@@ -535,6 +554,7 @@ mod tests {
     #[test]
     fn a_rebuild_and_a_long_batch_write_each_page_in_one_piece() {
         const ROWS: u32 = 3_000;
+
         let rows = |table: u32| {
             (0..ROWS).map(move |row| (((table << 24) | row).to_be_bytes().to_vec(), vec![7; 200]))
         };
@@ -543,6 +563,7 @@ mod tests {
         store.replace(&mut rows(1).map(Ok)).unwrap();
         store.apply(&write_set(rows(2).map(|(key, value)| (key, Some(value))))).unwrap();
         store.close().unwrap();
+
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         for table in [1, 2] {
             let before = read_calls().unwrap();
@@ -563,6 +584,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         store.replace(&mut kept.iter().map(|key| Ok((key.clone(), vec![1])))).unwrap();
+
         let is_changed = |key: &[u8]| kept.binary_search(&key.to_vec()).is_err();
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
@@ -570,6 +592,7 @@ mod tests {
                     store.apply(&write_set(changed.iter().map(|row| (key(*row), value.clone())))).unwrap();
                 }
             });
+
             loop {
                 let mut seen = Vec::new();
                 let mut collect = |key: &[u8], _: &[u8]| {
@@ -578,6 +601,7 @@ mod tests {
                 };
                 store.scan(&[0], &[1], &mut collect).unwrap();
                 assert_eq!(seen, kept);
+
                 for pair in kept.windows(2) {
                     assert_eq!(store.last(&[0], &pair[1], &is_changed).unwrap().unwrap().0, pair[0]);
                 }
@@ -597,16 +621,19 @@ mod tests {
         store.apply(&put(3, 4)).unwrap();
         store.flush().unwrap();
         drop(store); // as a kill after a flush
+
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(usable, Ok(()));
         assert_eq!((store.get(&[1]).unwrap(), store.get(&[3]).unwrap()), (Some(vec![2]), Some(vec![4])));
         store.close().unwrap();
         assert!(store.get(&[1]).is_err());
+
         set_boot(dir.path(), "another boot");
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(usable, Ok(()), "it was closed cleanly");
         drop(store);
         set_boot(dir.path(), "another boot");
+
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.unwrap_err().contains("restarted"));
         assert_eq!(store.get(&[1]).unwrap(), None, "and it is empty");
@@ -631,19 +658,23 @@ mod tests {
         drop(SledKv::open(dir.path(), CACHE).unwrap());
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.is_err(), "it was never filled");
+
         store.replace(&mut (0..=255_u8).map(|key| Ok((vec![key], vec![key; 1000])))).unwrap();
         store.mark_for_rebuild();
         drop(store);
+
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.is_err());
         store.replace(&mut (0..=255_u8).map(|key| Ok((vec![key], vec![key; 1000])))).unwrap();
         store.close().unwrap();
+
         for entry in fs::read_dir(dir.path().join("state-2")).unwrap() {
             let path = entry.unwrap().path();
             if path.is_file() {
                 fs::write(path, b"not a database").unwrap();
             }
         }
+
         let (_, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.is_err());
     }
@@ -653,17 +684,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         store.replace(&mut [2, 7].map(|table| Ok((vec![table, 5], vec![1]))).into_iter()).unwrap();
+
         let lack = |store: &SledKv, from: &[u8], to: &[u8]| {
             store.with_opened(|opened| Ok(opened.ends.lack(from, to))).unwrap()
         };
         assert!(lack(&store, &[2, 6], &[3]) && lack(&store, &[3, 0], &[3, 9]));
         assert!(!lack(&store, &[2, 5], &[3]) && !lack(&store, &[2, 6], &[7, 6]), "there is something");
+
         let rows = [(vec![2, 5], None), (vec![2, 8], Some(vec![2])), (vec![2, 9], None)];
         store.apply(&write_set(rows)).unwrap();
         store.flush().unwrap();
+
         let found = |store: &SledKv| [5, 8, 9].map(|key| store.get(&[2, key]).unwrap());
         assert_eq!(found(&store), [None, Some(vec![2]), None]);
         drop(store);
+
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(found(&store), [None, Some(vec![2]), None]);
         assert!(!lack(&store, &[2, 8], &[3]) && lack(&store, &[2, 9], &[3]));

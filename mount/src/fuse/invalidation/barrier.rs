@@ -63,10 +63,12 @@ impl MountState {
         let mut progress = task.progress.subscribe();
         let mut is_checked = awaited.len() > LOOKUPS_MAX;
         let mut blocked_since = None;
+
         loop {
             let state = *progress.borrow_and_update();
             awaited.retain(|stale| names.is_pending(dir, stale));
             let Some(last_timeout) = awaited.iter().map(|stale| stale.cached.until).max() else { return };
+
             if state != Progress::Running && !is_checked {
                 is_checked = true;
                 let checks = join_all(awaited.iter().map(|stale| self.is_unchanged(dir, stale, caller)));
@@ -77,6 +79,7 @@ impl MountState {
                 awaited.retain(|_| unchanged.next() != Some(true));
                 continue;
             }
+
             // The kernel also checks permissions while it holds the lock. If no request holds it, this caller
             // may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
@@ -95,6 +98,7 @@ impl MountState {
             } else {
                 blocked_since = None;
             }
+
             let _in_time = tokio::time::timeout(PAUSE, progress.changed()).await;
         }
     }

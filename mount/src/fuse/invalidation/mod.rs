@@ -62,17 +62,20 @@ impl MountState {
         let began = Instant::now();
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
+
         let invalidate_attr = || {
             let _barrier = known.is_dir.then(|| self.lock_barrier());
             self.inodes.set_has_attr(ino, false);
             self.log_failure(kernel.invalidate_attr(node))
         };
+
         while invalidate_attr() == Some(NotifyOutcome::Unknown) {
             if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
         }
+
         self.invalidate_names(ino, known.is_dir);
         if known.is_dir
             && let Some(listed) = self.dirs.latest(|handle| handle.listed(ino))
@@ -80,6 +83,7 @@ impl MountState {
         {
             tokio::time::sleep(left).await;
         }
+
         let listed = known.is_dir && self.listings.dropped(ino);
         if known.has_pages || listed {
             self.inodes.pages_dropped(ino);
@@ -146,6 +150,7 @@ impl MountState {
                     continue;
                 }
             };
+
             let fs = Arc::clone(self);
             let ranges = without(pages, &left_out);
             let mut pass = tokio::task::spawn_blocking(move || {
@@ -153,6 +158,7 @@ impl MountState {
                     fs.drop_now(node, offset, length);
                 }
             });
+
             loop {
                 tokio::select! {
                     biased;
@@ -161,6 +167,7 @@ impl MountState {
                     }
                     () = &mut begun => begun.set(self.requests.next_begin()),
                 }
+
                 if self.requests.leave_out(ino).as_ref() != Ok(&left_out) {
                     // A request that began since may hold it up. The thread ends with that, and has done no
                     // harm.
@@ -197,6 +204,7 @@ impl MountState {
             fs.drop_now(node, offset, page_size());
         });
         let began = Instant::now();
+
         // A thread that is neither asleep nor done is waiting for a CPU.
         while began.elapsed() < NO_PROCESSOR {
             if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {

@@ -76,6 +76,7 @@ impl MountState {
         let ino = InodeNo(attr.ino);
         let names = &self.inodes.names;
         let can_expire = self.can_expire();
+
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy
         // directory.
         let users = [ino, dir];
@@ -83,9 +84,11 @@ impl MountState {
             return Duration::ZERO;
         }
         let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
+
         if reply.thread() == 0 {
             self.sees_callers.store(false, Ordering::Relaxed);
         }
+
         let can_invalidate = can_expire && self.sees_callers.load(Ordering::Relaxed);
         let ttl = if can_invalidate { left } else { left.min(SHORT_TTL) };
         // Checked after the record: a recall or a rename that begins later finds it.
@@ -152,6 +155,7 @@ impl MountState {
                 self.recall_names(ino);
             }
         };
+
         let _locked: Vec<_> = names.iter().map(|(dir, _)| self.inodes.names.request_in(*dir)).collect();
         let mut change = pin!(change);
         let result = match tokio::time::timeout(UNANSWERED, &mut change).await {
@@ -161,6 +165,7 @@ impl MountState {
                 change.await
             }
         };
+
         match result {
             Ok(()) => {
                 let is_sent = answer.send(|reply| {
@@ -197,6 +202,7 @@ impl MountState {
                 task.progress.send_replace(Progress::Running);
                 return;
             };
+
             stale.retain(|stale| stale.is_changed || self.can_expire());
             // A thread that waits for the lock cannot be killed, and delays the exit of dfs-mount. So the
             // task first waits for the requests that may hold the lock now, but not for later ones.
@@ -209,6 +215,7 @@ impl MountState {
                 let _woken = tokio::time::timeout_at(first_timeout.into(), task.wake.notified()).await;
                 continue;
             }
+
             awaited = None;
             task.progress.send_replace(Progress::Running);
             for name in &stale {
@@ -216,6 +223,7 @@ impl MountState {
                     stored(delivery).await;
                 }
             }
+
             self.notify(dir, &stale, &task).await;
             invalidated = stale;
         }
@@ -228,6 +236,7 @@ impl MountState {
         let fs = Arc::clone(self);
         let thread = Arc::new(AtomicU32::new(0));
         let own = Arc::clone(&thread);
+
         let mut sending = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);
             let Some(kernel) = fs.kernel.get() else { return };
@@ -239,6 +248,7 @@ impl MountState {
             }
             own.store(0, Ordering::Relaxed);
         });
+
         let began = Instant::now();
         let mut pause = PAUSE;
         while tokio::time::timeout(pause, &mut sending).await.is_err() {

@@ -58,6 +58,7 @@ impl MountState {
         if self.idmap || self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
             return None;
         }
+
         let suffices = match Syscall::of_sender(caller.thread)? {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
             // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on

@@ -67,6 +67,7 @@ impl Syscall {
         let mut fields = text.split_ascii_whitespace();
         let first = fields.next().filter(|first| *first != "running")?;
         let Ok(number) = first.parse::<c_long>() else { return Some(Self::Other) };
+
         if number == libc::SYS_openat {
             let flags =
                 fields.nth(2).and_then(|flags| i64::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
@@ -78,6 +79,7 @@ impl Syscall {
                 ),
             );
         }
+
         let changes_names = CHANGES_NAMES.contains(&number) || LEGACY.contains(&number);
         Some(if changes_names { Self::ChangesNames } else { Self::Other })
     }

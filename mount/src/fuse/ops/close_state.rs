@@ -153,6 +153,7 @@ mod tests {
             });
             reported
         };
+
         let fsync = || {
             let mut reported = Ok(());
             closed_with.fsync(Ok(()), |synced| {
@@ -161,11 +162,13 @@ mod tests {
             });
             reported
         };
+
         closed_with.note(&full);
         assert_eq!(close(false), Err(full.clone()), "to a program that ends");
         assert_eq!(close(true), Err(full.clone()));
         assert_eq!(close(true), Ok(()), "a later program has lost nothing");
         assert_eq!((fsync(), fsync()), (Err(full.clone()), Ok(())));
+
         closed_with.note(&full);
         assert_eq!((fsync(), close(true)), (Err(full), Ok(())));
     }

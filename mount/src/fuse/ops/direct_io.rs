@@ -90,11 +90,13 @@ impl WriteReply {
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             return Some(Self { reply, direct: None, pages: None });
         }
+
         let refused = file.refusal.begin(to.offset);
         // Whose locks count the kernel says of direct writes only.
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
             return Some(Self { reply, direct: Some((Arc::clone(file), to.offset)), pages: None });
         }
+
         let reply = Self { reply, direct: None, pages: Some(pages) };
         match refused {
             Some(errno) => {
@@ -137,6 +139,7 @@ impl MountState {
         if caller.is_killed() {
             return Err(ErrorCode::ErrorInterrupted.into());
         }
+
         let is_kernels = if file.is_direct() && file.refusal.may_be_kernels(size) {
             !in_call(caller.thread, &[libc::SYS_ftruncate]).await
         } else {
@@ -145,6 +148,7 @@ impl MountState {
         if !is_kernels {
             return Ok(None);
         }
+
         let attr = self.client.getattr(file.open.ino).await?;
         if attr.size == size { Ok(Some(attr)) } else { Err(ErrorCode::ErrorInterrupted.into()) }
     }

@@ -157,23 +157,27 @@ impl MountState {
         let mut page = dir.page.lock().await;
         let caches = dir.reader().caches();
         self.listings.reads(dir.ino, &mut dir.reader());
+
         match self.turn_to::<L>(dir, &mut page, position).await {
             Ok(()) => {}
             // Another client has removed the directory. The kernel returns ENOENT after a local removal too.
             Err(error) if error.code == ErrorCode::ErrorStale => return answer.refuse(Errno::ENOENT),
             Err(error) => return answer.fail(&error),
         }
+
         let dots = if position < DOT_DOT { self.dots(dir, position).await } else { Ok(Vec::new()) };
         let dots = match dots {
             Ok(dots) => dots,
             Err(error) => return answer.fail(&error),
         };
+
         if L::PLUS
             && page.plus
             && let Err(error) = self.complete(&mut page).await
         {
             return answer.fail(&error);
         }
+
         // A page without attributes serves only plain READDIR.
         let rest = if L::PLUS && !page.plus { &[] } else { &page.entries[page.next..] };
         let looked_at = if L::PLUS { rest } else { &[] };
@@ -182,6 +186,7 @@ impl MountState {
         // Each may wait for what another mount has to store first.
         let _settled = join_all(open.into_iter().map(|ino| self.settle_end(ino))).await;
         let mut count = 0;
+
         // Called before the reply is built, and again when it is in flight.
         let listing = || {
             if caches {
@@ -190,6 +195,7 @@ impl MountState {
         };
         listing();
         self.listings.answers(dir.ino, &mut dir.reader(), page.edition);
+
         let sent = answer.send(|mut reply| {
             let delivery = NameReply::to(answer.thread);
             count = self.fill(&mut reply, dir, rest, &dots, &delivery);
@@ -201,11 +207,13 @@ impl MountState {
             }
             reply.ok();
         });
+
         if !sent {
             self.listings.closes(dir.ino, &mut dir.reader());
         } else if caches && page.edition.is_none() && self.client.lease_term(dir.ino).is_none() {
             self.drop_soon(dir.ino);
         }
+
         if sent && count > 0 {
             page.next += count;
             page.position = page.entries[page.next - 1].cookie;
@@ -228,6 +236,7 @@ impl MountState {
         let cookie = if position <= DOT_DOT { 0 } else { position };
         // Rewinding shows what is there now, not what was.
         page.looks |= L::PLUS && position != 0;
+
         let caches = dir.reader().caches();
         // Entries that the kernel caches for other readers must not predate another client's change.
         let good =
@@ -235,11 +244,13 @@ impl MountState {
         if position != 0 && good && (page.plus || !L::PLUS) && page.seek(cookie) {
             return Ok(());
         }
+
         let known = if L::PLUS && position == 0 {
             self.client.names_listed(dir.ino, limits::DIR_PAGE_MAX)
         } else {
             None
         };
+
         // An empty directory has nothing to save, and the client must see that it was listed.
         let known = known
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
@@ -257,6 +268,7 @@ impl MountState {
                 listed
             }
         };
+
         *page = Page {
             // A page without entries that is not the end would be asked for again and again.
             end: fetched.end || fetched.entries.is_empty(),
@@ -268,6 +280,7 @@ impl MountState {
             edition,
             looks: page.looks,
         };
+
         Ok(())
     }
 
@@ -278,6 +291,7 @@ impl MountState {
         if page.entries.iter().skip(next).take(REPLY_MAX).all(|entry| entry.attr.is_some()) {
             return Ok(());
         }
+
         for entry in page.entries.iter_mut().skip(next).take(REPLY_MAX) {
             if entry.attr.is_none() {
                 entry.attr = match self.client.getattr(InodeNo(entry.ino)).await {
@@ -288,6 +302,7 @@ impl MountState {
                 };
             }
         }
+
         let mut at = 0;
         page.entries.retain(|entry| {
             at += 1;
@@ -353,6 +368,7 @@ impl MountState {
                 return count;
             }
         }
+
         for entry in entries {
             let ino = InodeNo(entry.ino);
             // Count the lookup before computing the cache lifetime, and before the kernel can forget the
@@ -360,6 +376,7 @@ impl MountState {
             if L::PLUS {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
             }
+
             let attr = if L::PLUS { self.entry_attr(dir, entry, delivery) } else { None };
             let added = self.line(entry, attr.as_ref()).map(|line| {
                 let full = reply.add(&line);
@@ -368,6 +385,7 @@ impl MountState {
                 }
                 full
             });
+
             match added {
                 Ok(false) => {}
                 Ok(true) => return count,
@@ -378,8 +396,10 @@ impl MountState {
                     tracing::warn!(%ino, %error, "a directory entry was left out");
                 }
             }
+
             count += 1;
         }
+
         count
     }
 

@@ -116,12 +116,14 @@ impl MountState {
             // Else the kernel could bring them back into the emptied file.
             self.bring_mapped(ino).await;
         }
+
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
         match self.open_unless_fenced(caller, &cred, ino, wanted).await {
             Ok(open) => {
                 if ends_privileges {
                     self.invalidate_privileges(ino);
                 }
+
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, how) = self.opened(Arc::clone(&open), flags, caller.thread);
                 if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
@@ -129,6 +131,7 @@ impl MountState {
                     // first page.
                     self.drop_pages_of(ino, 0..1).await;
                 }
+
                 if !answer.send(|reply| reply.opened(handle, how)) {
                     self.close_unused(handle).await;
                 }
@@ -144,25 +147,30 @@ impl MountState {
         let _locked = self.inodes.names.request_in(parent);
         let made = self.create_unless_fenced(caller, what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
+
         let (made, open) = match made {
             Ok(made) => made,
             Err(error) => return answer.fail(&error),
         };
         let (handle, how) = self.opened(open, flags, caller.thread);
+
         match self.shown(&made.attr) {
             Ok(shown) => {
                 let ino = InodeNo(made.attr.ino);
                 self.inodes.looked_up(ino, false, caller.thread);
                 // One time-out for both.
                 let delivery = NameReply::to(caller.thread);
+
                 let mut ttl = self.ttl(&made.attr);
                 if !anonymous {
                     let name = self.created_name(parent, &name, &made.attr);
                     ttl = ttl.min(self.name_ttl(&delivery, name, &made.attr));
                 }
+
                 // As with a link: what was there before, the kernel may know better by now.
                 let ttl = if made.created { ttl } else { Duration::ZERO };
                 self.record_entry_reply(caller.thread, &made.attr, ttl, ttl);
+
                 let generation = Generation(made.attr.generation);
                 if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, how)) {
                     self.inodes.forget(ino, 1);
@@ -182,6 +190,7 @@ impl MountState {
         if flags & libc::O_NOATIME != 0 {
             open.leave_atime();
         }
+
         // An append-only open adds no pages to the kernel's cache.
         let has_pages = !append || open.flags.read;
         let had_pages = self.inodes.known(open.ino).is_some_and(|known| known.has_pages);
@@ -190,6 +199,7 @@ impl MountState {
             // By itself, when it has the answer.
             self.requests.pages_dropped(open.ino);
         }
+
         let how = match (append, keep) {
             // The kernel's idea of the end is not asked for: every write comes here, and lands where the end
             // is.
@@ -197,6 +207,7 @@ impl MountState {
             (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
             (false, false) => FopenFlags::empty(),
         };
+
         let lockers = LockOwners::default();
         let refusal = FailedDirectWrite::default();
         let closed_with = CloseError::default();
@@ -220,11 +231,13 @@ impl MountState {
         let Ok(file) = self.file(to.handle) else {
             return reply.refuse(Errno::EBADF);
         };
+
         let ino = file.open.ino;
         let id = request.request_id().0;
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
         let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
         let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
+
         // Shared pages are written back through any handle, at their own place.
         let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
@@ -234,6 +247,7 @@ impl MountState {
         };
         let direct = file.is_direct() && !write_back;
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
+
         if !direct {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
@@ -247,11 +261,13 @@ impl MountState {
                     self.client.try_write(&file.open, to.offset, data, &privileges)
                 }
             });
+
             match std::panic::catch_unwind(now) {
                 Ok(Some(Ok(()))) => {
                     if write_back || !self.requests.written_at_once(ino, id, &range) {
                         return reply.written(written);
                     }
+
                     let waiting = self.write_waits(ino, id, &range);
                     let term = self.client.lease_term(ino);
                     return self.serve(
@@ -276,14 +292,17 @@ impl MountState {
                 Err(_) => return reply.refuse(Errno::EIO),
             }
         }
+
         let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
         let privileges = ended_by(&|| caller.cred(self));
+
         // Register the write before an invalidation can wait for its pages. Write-back under a lease waits
         // only for memory, and must be buffered before the lease ends: later it would overwrite other
         // clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
         let waiting = (!direct && !has_lease).then(|| self.write_waits(ino, id, &range));
+
         self.serve(request, reply, policy, move |fs, answer| async move {
             let before = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
@@ -296,6 +315,7 @@ impl MountState {
                     fs.client.write(&file.open, to.offset, &data, &privileges).await
                 }
             };
+
             let mut given_up = false;
             let done = tokio::select! {
                 biased;
@@ -307,6 +327,7 @@ impl MountState {
                 }
                 done = write => done,
             };
+
             if !direct && !write_back && fs.requests.written(ino, id) {
                 fs.show_written(ino, id, &range).await;
             }
@@ -314,6 +335,7 @@ impl MountState {
             if ends_privileges {
                 fs.invalidate_privileges(ino);
             }
+
             answer.give(done, |reply, ()| reply.written(written));
             // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
             // all pages.
@@ -323,6 +345,7 @@ impl MountState {
             {
                 fs.drop_pages(node, 0, 0).await;
             }
+
             if !direct {
                 fs.drop_pages_unless_leased(ino, before, range).await;
             }
@@ -391,6 +414,7 @@ impl MountState {
                 return answer.give(read, |reply, bytes| reply.data(&bytes));
             }
         }
+
         let read = self.client.read(&file.open, offset, length).await;
         drop(waiting);
         answer.give(read, |reply, bytes| reply.data(&bytes));
@@ -424,6 +448,7 @@ impl MountState {
                 _ => {}
             }
         }
+
         let (offset, mut until_it_is_gone) = if to.open_flags & libc::O_APPEND == 0 {
             if self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
                 return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
@@ -435,6 +460,7 @@ impl MountState {
             let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
             self.client.append_marked(&file.open, data, privileges, mark).await?
         };
+
         if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
             // Answers with the old end that the kernel has not begun to take in count no more.
             self.invalidate_attr(ino);
@@ -443,6 +469,7 @@ impl MountState {
             until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.wait_for_size_recipients(ino).await;
         }
+
         if self.inodes.has_read_pages(ino) {
             // The kernel invalidated the range that it expected, and did so before the write. Other threads
             // may have read the old last page since, which has zeroes after the old end.
@@ -451,6 +478,7 @@ impl MountState {
             self.drop_pages_of(ino, offset.min(to.offset)..end).await;
         }
         drop(until_it_is_gone);
+
         if to.open_flags & libc::O_DSYNC != 0 {
             // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
             if to.open_flags & libc::O_APPEND == 0 {
@@ -474,6 +502,7 @@ impl MountState {
         let Ok(file) = self.file(handle) else {
             return answer.refuse(Errno::EBADF);
         };
+
         let ino = file.open.ino;
         let mut unlocked = self.client.release_locks(ino, owner).await;
         if file.open.fence().is_raised() {
@@ -552,6 +581,7 @@ impl MountState {
         if mode & !known != 0 || (punch && (zero || !has(libc::FALLOC_FL_KEEP_SIZE))) {
             return Err(FsError::new(ErrorCode::ErrorNotSupported, format!("fallocate mode {mode:#x}")));
         }
+
         let keep = has(libc::FALLOC_FL_KEEP_SIZE);
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
         let cred = caller.cred(self);
@@ -590,6 +620,7 @@ impl MountState {
                 libc::SEEK_HOLE => SeekKind::Hole,
                 _ => return Err(ErrorCode::ErrorInvalid.into()),
             };
+
             let from = u64::try_from(offset).map_err(|_| FsError::from(ErrorCode::ErrorNoDeviceAddress))?;
             let file = self.file(handle)?;
             let ino = file.open.ino;
@@ -600,10 +631,12 @@ impl MountState {
                 (Ok(at), _) => self.client.getattr(ino).await.is_ok_and(|attr| *at >= attr.size),
                 _ => false,
             };
+
             if !is_certain {
                 self.bring_mapped(ino).await;
                 found = self.client.seek(&file.open, from, kind).await;
             }
+
             let found = found?;
             i64::try_from(found).map_err(|_| ErrorCode::ErrorOverflow.into())
         };
@@ -626,6 +659,7 @@ impl MountState {
             let cred = caller.cred(self);
             let copy = pin!(self.client.copy_range(&cred, &source.open, from.1, &target.open, to.1, length));
             let copied = target.open.fence().guard(copy).await;
+
             if ends_privileges {
                 self.invalidate_privileges(target.open.ino);
             }

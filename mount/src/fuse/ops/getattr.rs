@@ -49,10 +49,12 @@ impl Dfs {
             if let Some(relocation) = relocation {
                 fs.relocate(relocation).await;
             }
+
             if fs.has_barrier(ino) {
                 fs.pass_barrier(ino, caller).await;
             }
             fs.forget_shared(ino);
+
             let (attr, _settled) = match fs.settle_end(ino).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),

@@ -52,6 +52,7 @@ impl Command {
             SET_XFLAGS => word().and_then(from_xflags).filter(|_| input[4..].iter().all(|byte| *byte == 0)),
             _ => return None,
         };
+
         Some(flags.map(Self::SetFlags).ok_or_else(|| {
             FsError::new(
                 ErrorCode::ErrorNotSupported,
@@ -84,11 +85,13 @@ impl MountState {
             // The masters may not know this caller either, so no check would remain.
             return answer.refuse(Errno::ENOTTY);
         }
+
         let result = match Command::parse(number, &input) {
             None => return answer.refuse(Errno::ENOTTY),
             Some(Ok(command)) => self.carry_out(caller, ino, command).await,
             Some(Err(error)) => Err(error),
         };
+
         answer.give(result, |reply, mut bytes| {
             // The kernel's own calls pass an int buffer although the ioctl number says long
             // (fs/fuse/ioctl.c).
@@ -126,6 +129,7 @@ impl MountState {
                 {
                     return Err(ErrorCode::ErrorNotPermitted.into());
                 }
+
                 let change = v1::SetAttr { ino: ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
                 self.setattr(caller, change, None).await?;
                 // The kernel does not know that this changes ctime.
@@ -150,6 +154,7 @@ mod tests {
         let set = |number, word: u32| Command::parse(number, &word.to_ne_bytes());
         assert_eq!(set(SET_FLAGS[0], 0x30), Some(Ok(Command::SetFlags(0x30))));
         assert!(matches!(set(SET_FLAGS[1], 0x40), Some(Err(_))));
+
         let mut xattr = [0; XFLAGS_LEN];
         xattr[..4].copy_from_slice(&0x18_u32.to_ne_bytes());
         assert_eq!(Command::parse(SET_XFLAGS, &xattr), Some(Ok(Command::SetFlags(0x30))));

@@ -44,9 +44,11 @@ impl Dfs {
         if acquires && self.0.is_fenced(handle) {
             return reply.error(fuser::Errno::EIO);
         }
+
         if acquires && let Some(file) = self.0.files.get(handle) {
             file.lockers.add(LockOwner(lock.owner));
         }
+
         let lock = v1::Lock { wait: lock.wait && acquires, ..lock };
         let policy = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };
         let wait = lock.wait.then(|| LockWait {
@@ -56,6 +58,7 @@ impl Dfs {
             lock: Some(lock),
             flock: kind == LockKind::Flock,
         });
+
         self.0.serve(request, reply, policy, move |fs, answer| async move {
             let acquire = fs.take_unless_interrupted(ino, lock, kind, &answer);
             let taken = match wait {

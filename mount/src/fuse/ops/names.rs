@@ -51,10 +51,12 @@ impl Dfs {
             self.0.inodes.name_removed(parent, name);
             Some(())
         };
+
         let respond = |reply, removed| Responder::at_once(request, reply).empty(removed);
         let Some(reply) = at_once(reply, || self.change_at_once(request, parent, remove), respond) else {
             return;
         };
+
         let name = Bytes::copy_from_slice(name);
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
@@ -79,6 +81,7 @@ impl Dfs {
             let make = |client: &Client, cred: &Cred| client.create_at_once(cred, what);
             self.change_at_once(request, InodeNo(what.parent), make)
         };
+
         let respond = |reply, made: FsResult<v1::Attr>| {
             let created = what.as_ref().ok().zip(made.as_ref().ok());
             let name =
@@ -86,6 +89,7 @@ impl Dfs {
             Responder::at_once(request, reply).entry(&self.0, made, name);
         };
         let Some(reply) = at_once(reply, made, respond) else { return };
+
         let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let what = match what {
@@ -96,6 +100,7 @@ impl Dfs {
             let name = what.name.clone();
             let _locked = fs.inodes.names.request_in(parent);
             let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
+
             fs.changed_by(caller.thread, [parent]);
             let name = made.as_ref().ok().map(|attr| fs.created_name(parent, &name, attr));
             answer.entry(&fs, made, name);
@@ -123,6 +128,7 @@ impl Dfs {
         if !understood.contains(flags) || (exchange && (no_replace || whiteout)) {
             return reply.error(Errno::EINVAL);
         }
+
         let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let cred = caller.cred(&fs);
@@ -133,6 +139,7 @@ impl Dfs {
                 cached.map(|attr| InodeNo(attr.ino)).or_else(|| fs.inodes.names.inode_of(dir, name))
             };
             let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
+
             let rename = async {
                 let change = async {
                     if whiteout {
@@ -145,6 +152,7 @@ impl Dfs {
                             .await
                     }
                 };
+
                 let names = [(parent, &child[..]), (new_parent, &new_child[..])];
                 let renamed = fs.guard_names(caller, &names, pin!(change)).await;
                 fs.changed_by(
@@ -153,6 +161,7 @@ impl Dfs {
                 );
                 renamed
             };
+
             let old = (parent, &child);
             let new = (new_parent, &new_child);
             let record = || fs.name_moved(old, new, exchange);

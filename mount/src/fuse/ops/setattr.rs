@@ -72,15 +72,18 @@ impl MountState {
         if change.kill_priv && self.goes_before_a_write(caller, &change).await? {
             return self.client.getattr(InodeNo(change.ino)).await;
         }
+
         // The kernel holds pages back as long as a size is being set.
         if change.size.is_none() && (change.mtime.is_some() || change.flags.is_some_and(|flags| flags != 0)) {
             // Else the kernel could bring them later: the file would have the time of that, or be immutable
             // by then.
             self.bring_mapped(InodeNo(change.ino)).await;
         }
+
         if let Some(privileged) = self.is_copied_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
+
         match self.client.setattr(&cred, change).await {
             Err(error)
                 if error.code == ErrorCode::ErrorAccess && change.size.is_some() && !change.by_handle =>
@@ -107,10 +110,12 @@ impl MountState {
             // The kernel does not check who clears privileges by chown(2) with -1 twice.
             return Ok(cred.without_capabilities());
         }
+
         let is_chmod = change.uid.is_none() && change.gid.is_none() && change.size.is_none();
         let Some(mode) = change.mode.filter(|_| is_chmod && cred.uid == Cred::NOBODY) else {
             return Ok(cred);
         };
+
         let ino = InodeNo(change.ino);
         let checked = self.inodes.owner(ino);
         if mode & PRIVILEGED != 0 && !checked.is_some_and(|(_, is_settled)| is_settled) {
@@ -118,6 +123,7 @@ impl MountState {
             return Err(ErrorCode::ErrorNotPermitted.into());
         }
         let Some((uid, _)) = checked else { return Ok(cred) };
+
         let owner = Cred { uid, ..cred.without_capabilities() };
         let keeps_setgid = Capabilities::for_all_ids(Capability::Fsetid.bit());
         Ok(if self.client.accepts_capabilities() { owner.with_capabilities(&keeps_setgid) } else { owner })

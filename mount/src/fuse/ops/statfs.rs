@@ -25,6 +25,7 @@ impl Dfs {
                 reply.statfs(total, unused, free, files, free_files, STATFS_BLOCK, name_max, STATFS_BLOCK);
             });
         });
+
         self.0.readers.pass();
     }
 }

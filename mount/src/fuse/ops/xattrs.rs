@@ -52,9 +52,11 @@ impl Dfs {
         // EOPNOTSUPP.
         let unsupported = !fs.has_selinux && key.as_bytes() == SELINUX_XATTR;
         let none = if unsupported { Errno::EOPNOTSUPP } else { errno(ErrorCode::ErrorNoData) };
+
         // Of every file that is listed the kernel wants to know the ACL.
         let lacks = || fs.client.lacks_xattr(ino, key.as_bytes()).then_some(());
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
+
         let key = name(key);
         let caller = Caller::of(request);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
@@ -78,6 +80,7 @@ impl Dfs {
         let lacks = || self.0.client.lacks_xattrs(ino).then_some(());
         let respond = |reply, ()| Responder::at_once(request, reply).value(&[], buffer_size);
         let Some(reply) = at_once(reply, lacks, respond) else { return };
+
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             match fs.client.listxattr(&caller.cred(&fs), ino).await {
                 Ok(names) => {

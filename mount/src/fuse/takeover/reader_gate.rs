@@ -75,6 +75,7 @@ mod tests {
             gate.open();
             assert!(parked && !early);
         });
+
         assert_eq!(gate.lock().parked, 0);
     }
 }

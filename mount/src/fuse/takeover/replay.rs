@@ -55,15 +55,18 @@ impl Replay {
                 "the mount uses unsupported FUSE capabilities: {unknown:?}"
             )));
         }
+
         fs.0.lock_waits.freeze();
         fs.0.readers.close();
         let (socket, session_end) = UnixDatagram::pair()?;
         socket.set_write_timeout(Some(TIMEOUT))?;
+
         // Capabilities cannot be added to a live connection, so those that the old process did not enable are
         // hidden.
         let offered = connection.offered & !(wanted & !connection.enabled) | InitFlags::FUSE_INIT_EXT.bits();
         let init = [connection.major, connection.minor, u32::MAX, offered as u32, (offered >> 32) as u32];
         socket.send(&request(INIT, MADE_UP, 0, &init.map(u32::to_ne_bytes).concat()))?;
+
         let session = Session::from_fd(fs, session_end.into(), config.acl, config)?;
         Ok((Self { socket, session_fd: session.as_fd().as_raw_fd(), lock_waits }, session))
     }
@@ -96,6 +99,7 @@ impl Replay {
         if unsafe { libc::dup3(device.as_raw_fd(), self.session_fd, libc::O_CLOEXEC) } < 0 {
             return Err(io::Error::last_os_error());
         }
+
         for wait in &self.lock_waits {
             // The old process may have read the request's only FUSE_INTERRUPT. EAGAIN makes the kernel send
             // it again, and fails with EINVAL if there was none (`queue_interrupt` in fs/fuse/dev.c).
@@ -104,6 +108,7 @@ impl Replay {
             let again = [&length[..], &errno, &(wait.unique | INT_REQ_BIT).to_ne_bytes()].concat();
             let _not_interrupted = device.write(&again);
         }
+
         fs.client.resume();
         fs.unpause();
         Ok(())

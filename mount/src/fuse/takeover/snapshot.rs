@@ -155,6 +155,7 @@ fn decode_inode(inode: takeover::Inode) -> SavedInode {
         owner,
         owner_in_flight,
     } = inode;
+
     let owner = owner.map(|uid| (uid, !owner_in_flight));
     let names = names.into_iter().map(|takeover::Name { parent, name, left_ms }| SavedName {
         parent,

@@ -48,6 +48,7 @@ impl Channel {
         let frame = Frame { body: Some(body) };
         let bytes = encode(&frame)?;
         let descriptors: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
+
         let mut sent = 0;
         while sent < bytes.len() {
             self.0.set_write_timeout(Some(time_left(deadline)))?;
@@ -60,6 +61,7 @@ impl Channel {
                 Err(errno) => retry_if_interrupted(errno)?,
             }
         }
+
         Ok(())
     }
 
@@ -116,6 +118,7 @@ impl Channel {
                 Err(errno) => retry_if_interrupted(errno)?,
             }
         }
+
         Ok(())
     }
 }

@@ -35,6 +35,7 @@ pub fn run(named: &Path, namespace: &MountNamespace) -> Result<(), Failure> {
     if caller != 0 && caller != owner {
         return Err(failure(&"only root and the user who mounted it may"));
     }
+
     let program = own_program(&mount).map_err(|error| failure(&error))?;
     let channel = control_socket::connect(owner, &mount).ok_or_else(|| {
         failure(

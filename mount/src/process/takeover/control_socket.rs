@@ -102,10 +102,12 @@ fn bind_in_private_dir(path: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
+
     let found = fs::symlink_metadata(dir)?;
     if !found.is_dir() || found.uid() != geteuid().as_raw() || found.mode() & 0o077 != 0 {
         return Err(io::Error::other("its directory is not private to this user"));
     }
+
     // Left by an earlier mount with this device number. If it cannot be removed, bind(2) reports that.
     let _removed = fs::remove_file(path);
     let listener = UnixListener::bind(path)?;

@@ -97,6 +97,7 @@ impl Predecessor<'_> {
         if !self.await_connection() {
             return Err(io::Error::other("the cluster is unreachable"));
         }
+
         let (channel, mut child) = self
             .spawn(program)
             .map_err(|error| io::Error::other(format!("cannot start {}: {error}", program.display())))?;
@@ -106,6 +107,7 @@ impl Predecessor<'_> {
         {
             return Err(io::Error::other(format!("the new process ended ({status})")));
         }
+
         if child.kill().is_err() || reap(&mut child).is_none() {
             tracing::warn!(pid = child.id(), "the new process has not exited");
         }
@@ -142,6 +144,7 @@ impl Predecessor<'_> {
                 "written data could not be flushed within {FLUSH_TIMEOUT:?}"
             )));
         }
+
         let (snapshot, paused_at) = self.pause()?;
         let items = snapshot.inodes.len() + snapshot.files.len() + snapshot.dirs.len();
         let leases =
@@ -150,6 +153,7 @@ impl Predecessor<'_> {
         let timeout = RESTORE_TIMEOUT + RESTORE_TIMEOUT_PER_ITEM * u32::try_from(items).unwrap_or(u32::MAX);
         let deadline = after(timeout.min(RESTORE_TIMEOUT_MAX));
         let sent = successor.send(Body::Snapshot(snapshot), deadline);
+
         let error = match (successor.receive_last(deadline), sent) {
             (Ok(Body::Serving(_)), _) => {
                 tracing::info!(pause_ms = paused_at.elapsed().as_millis(), items, "handed the mount over");
@@ -160,6 +164,7 @@ impl Predecessor<'_> {
             (Err(error), Err(unsent)) if error.kind() != io::ErrorKind::Other => unsent,
             (Err(error), _) => error,
         };
+
         self.fs.client.resume();
         self.fs.unpause();
         Err(of_new_process(error))
@@ -178,10 +183,12 @@ impl Predecessor<'_> {
             minor: self.control.device.1,
             has_namespace: self.namespace.is_foreign(),
         };
+
         let mut descriptors = vec![self.device.as_fd(), self.control.as_fd()];
         descriptors.extend(self.namespace.descriptor());
         let deadline = after(PREPARE_TIMEOUT);
         successor.send_with(Body::Setup(setup), &descriptors, deadline)?;
+
         let Body::Prepared(_) = successor.receive(deadline)? else { return Err(unexpected()) };
         Ok(())
     }
@@ -196,15 +203,18 @@ impl Predecessor<'_> {
                 std::thread::sleep(POLL);
             }
             self.park_readers().inspect_err(|_| self.fs.unpause())?;
+
             let paused_at = Instant::now();
             let busy = match self.fs.runtime.block_on(self.drain()) {
                 Ok(snapshot) => return Ok((snapshot, paused_at)),
                 Err(busy) => busy,
             };
             self.fs.unpause();
+
             if Instant::now() >= deadline || !self.await_connection() {
                 return Err(io::Error::other(format!("the mount did not become idle: {busy}")));
             }
+
             tracing::debug!(busy, "the mount is not idle yet");
             // On a busy machine the readers may not have run yet, and two pauses would become one.
             self.fs.readers.wait_for_parked(0, PARK_TIMEOUT);
@@ -217,11 +227,13 @@ impl Predecessor<'_> {
         let place = self.namespace.enter(|| mountpoint::reachable_place(self.control.device))?;
         let place = place.ok_or_else(|| io::Error::other("the mount is detached or covered by another"))?;
         self.fs.readers.close();
+
         let namespace = Arc::clone(self.namespace);
         // Its last call may stay in the kernel's queue until the pause ends, so nothing waits for it.
         self.fs
             .runtime
             .spawn(async move { assist(HelperTask::Statfs, &namespace, &place, PAUSES_TIMEOUT).await });
+
         if self.fs.readers.wait_for_parked(READERS, PARK_TIMEOUT) {
             Ok(())
         } else {

@@ -56,18 +56,22 @@ fn take_over(mut request: MountRequest, predecessor: &Channel) -> Result<u8, Fai
     else {
         return Err(Failure::operation(unexpected()));
     };
+
     let namespace = MountNamespace::adopt(descriptors.next().as_ref().filter(|_| setup.has_namespace))?;
     request.place = decode_path(&setup.mount_point);
     request.log_file = setup.log_file.as_ref().map(decode_path);
     request.pid_file = setup.pid_file.as_ref().map(decode_path);
     request.options.config = setup.config_file.as_ref().map(decode_path);
+
     // The environment has its absolute path.
     request.options.credential = None;
     let mut config = lifecycle::settings(&Env::real(), &request.options, &request.place)?;
     config.cluster_id.clone_from(&setup.cluster_id);
+
     // The configured masters may all have been replaced since the mount began.
     config.masters.retain(|master| *master != setup.leader);
     config.masters.insert(0, setup.leader.clone());
+
     let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
     let _drain_log = logging::start(&request, &request.place, &telemetry, logging::filter(&request)?)?;
     let successor = Successor { predecessor, setup, listener };

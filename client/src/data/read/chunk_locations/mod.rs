@@ -107,6 +107,7 @@ impl ChunkLocations {
         if !fresh && let Some(access) = self.cached(chunk).and_then(with_token) {
             return Ok(access);
         }
+
         let mut chunks = self.fetch_locations(place.ino, &[place]).await?;
         match chunks.pop().map(Arc::new).and_then(with_token) {
             Some(access) if access.chunk == chunk.get() => Ok(access),
@@ -140,6 +141,7 @@ impl ChunkLocations {
             ino: ino.get(),
             offsets: places.iter().map(|place| place.offset).collect(),
         });
+
         match self.master.query(&Cred::default(), query).await? {
             Body::Chunks(answer) => {
                 self.learn(&answer.chunks);

@@ -57,6 +57,7 @@ pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bo
         let from = record.offset;
         let to = last.file_end();
         clear(&mut parts, from, to);
+
         parts.insert(
             from,
             Part {
@@ -70,6 +71,7 @@ pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bo
             },
         );
     }
+
     let mut slices: Vec<CommitSlice> = Vec::with_capacity(parts.len());
     for (file_offset, part) in parts {
         if let Some(last) = slices.last_mut()
@@ -81,6 +83,7 @@ pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bo
             last.record_end = part.record_end;
             continue;
         }
+
         slices.push(CommitSlice {
             file_offset,
             chunk: part.chunk,
@@ -91,6 +94,7 @@ pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bo
             envelope: part.envelope,
         });
     }
+
     slices
 }
 
@@ -105,6 +109,7 @@ fn clear(parts: &mut BTreeMap<u64, Part>, from: u64, to: u64) {
             parts.insert(to, whole.skip(to - start));
         }
     }
+
     while let Some((&start, &part)) = parts.range(from..to).next() {
         parts.remove(&start);
         if start + part.length > to {

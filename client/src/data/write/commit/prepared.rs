@@ -156,6 +156,7 @@ impl<P: PoolKey> Inode<P> {
         {
             ahead.fate = Fate::Lost;
         }
+
         match self.prepared.as_mut().filter(|prepared| lost(&prepared.ahead)) {
             Some(prepared) => {
                 prepared.ahead.fate = Fate::Lost;

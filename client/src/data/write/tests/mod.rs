@@ -164,26 +164,31 @@ fn a_small_synced_write_sends_its_commit_in_parallel_with_the_data() {
     };
     assert_eq!(sync(&mut world, 2), (1, 1));
     assert!(world.commits[0].2.prepare && world.commits[0].2.confirms.is_none());
+
     world.deliver_commit(0);
     assert_eq!(world.flushes.len(), 1, "it is not on the disks");
     let chunk = world.appends[0].chunk;
     let last = world.appends[0].to[1].clone();
     world.deliver_to(chunk, &last);
     assert_eq!(world.flushes.len(), 1, "one disk has it");
+
     world.deliver_append(0);
     assert!(world.flushes.is_empty() && world.core.dirty(ino).is_some());
     // The replies arrive in the opposite order, and this commit confirms the previous one.
     assert_eq!(sync(&mut world, 3), (1, 1));
     assert!(world.commits[0].2.prepare && world.commits[0].2.confirms.is_some());
+
     world.deliver_append(0);
     assert_eq!(world.flushes.len(), 1, "the masters do not know");
     world.deliver_commit(0);
     assert!(world.flushes.is_empty());
+
     // No commit follows, so the timer confirms it.
     world.tick(50);
     assert!(world.commits[0].2.only_decides());
     world.deliver_commit(0);
     assert_eq!((world.core.dirty(ino), world.committed[&ino].len()), (None, 13));
+
     // Other clients may see the file, so no commit is prepared.
     world.core.sync(ino, None, world.now).unwrap();
     world.write(1, 4, 10);
@@ -197,6 +202,7 @@ fn what_is_set_after_a_write_goes_with_its_bytes() {
     let ino = InodeNo(1);
     let root = v1::Cred::default();
     assert!(!world.set_times(1), "nothing waits to be committed");
+
     world.write(1, 0, 100);
     assert!(world.set_times(1));
     let mode = AttrSet { mode: Some(0o600), ..AttrSet::default() };
@@ -207,6 +213,7 @@ fn what_is_set_after_a_write_goes_with_its_bytes() {
         Timestamp::default(),
         world.now
     ));
+
     assert!(world.core.set_attrs(ino, &root, mode, Timestamp::default(), world.now));
     let shown = world.core.dirty(ino).unwrap().set.unwrap().0;
     assert_eq!((shown.mode, shown.mtime.map(|time| time.seconds)), (Some(0o600), Some(-1)));
@@ -215,11 +222,13 @@ fn what_is_set_after_a_write_goes_with_its_bytes() {
     world.deliver_append(0);
     assert_eq!(world.commits.len(), 1);
     assert_eq!(world.commits[0].2.set, Some(shown.change()));
+
     // Attributes that are set while the commit is in flight follow in a commit without data.
     assert!(world.set_times(1));
     world.flush(1);
     world.deliver_commit(0);
     assert!(world.commits[0].2.slices.is_empty() && !world.flushes.is_empty());
+
     world.deliver_commit(0);
     assert!(world.flushes.is_empty() && world.core.dirty(ino).is_none());
     // A later write supersedes the mtime that was set.
@@ -227,6 +236,7 @@ fn what_is_set_after_a_write_goes_with_its_bytes() {
     world.set_times(1);
     world.write(1, 0, 10);
     assert_eq!(world.core.dirty(ino).unwrap().set.unwrap().0.mtime, None);
+
     world.settle();
     assert_eq!(world.times, world.due_times);
 }
@@ -243,20 +253,24 @@ fn attributes_that_are_refused_are_reported_and_the_bytes_go_without_them() {
         world.tick(50);
         world.deliver_alloc();
         world.deliver_append(0);
+
         let (ino, id, _) = world.commits.remove(0);
         world.core.committed((ino, id), world.session, Err(ErrorCode::ErrorNotPermitted.into()), world.now);
         world.act();
         assert_eq!(world.commits[0].2.set, None);
+
         world.deliver_commit(0);
         assert_eq!(world.lost.len(), usize::from(waits));
         assert_eq!(world.core.flush(ino, world.now).is_err(), !waits);
         world.lost.clear();
     }
+
     // An error that its receiver could not pass on to a program.
     world.core.keep_error(InodeNo(1), ErrorCode::ErrorIo.into(), false, world.now);
     assert_eq!(world.core.dirty_inodes(), [InodeNo(1)]);
     assert!(world.core.flush(InodeNo(1), world.now).is_err());
     assert!(world.core.flush(InodeNo(1), world.now).is_ok() && world.core.dirty_inodes().is_empty());
+
     // A sync of all files has reported it. Another such sync does not, but the writer still gets it.
     world.core.keep_error(InodeNo(1), ErrorCode::ErrorIo.into(), true, world.now);
     assert!(world.core.dirty_inodes().is_empty() && world.core.flush(InodeNo(1), world.now).is_err());
@@ -271,9 +285,11 @@ fn batched_files_share_a_record_whose_end_their_commits_name() {
     }
     world.tick(50);
     world.deliver_alloc();
+
     let sent: Vec<_> = world.appends.iter().map(|sent| (sent.payload.len(), sent.ino, sent.sync)).collect();
     assert_eq!(sent, [(300, 0, true)]);
     world.deliver_append(0);
+
     let slices = world.commits.iter().flat_map(|(_, _, commit)| &commit.slices);
     let named: Vec<_> = slices.map(|slice| (slice.chunk_offset, slice.record_end)).collect();
     assert_eq!(named, [(0, 300), (100, 300), (200, 300)]);
@@ -306,11 +322,13 @@ fn closing_a_small_file_takes_one_append_and_one_commit() {
     world.deliver_alloc();
     assert_eq!(world.appends.len(), 1);
     assert!(world.appends[0].sync && world.appends[0].payload.len() == 100);
+
     world.deliver_append(0);
     assert_eq!(world.commits.len(), 1);
     assert_eq!(world.commits[0].2.mtime, Some(Timestamp { seconds: 1, nanos: 0 }));
     world.deliver_commit(0);
     assert!(world.flushes.is_empty() && world.core.used() == 0);
+
     // The next one goes into the same chunk.
     world.write(2, 0, 50);
     world.flush(2);
@@ -329,39 +347,48 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     world.flush(1);
     world.deliver_alloc();
     assert_eq!(way(&world, 0), (2, 0));
+
     let chunk = world.appends[0].chunk;
     let to = world.appends[0].to.clone();
     world.deliver_to(chunk, &to[1]);
     assert!(world.commits.is_empty(), "one of them has not answered");
+
     // More small records join the fan-out. A stream waits until it ends.
     world.write(2, 0, 100);
     world.flush(2);
     assert_eq!(way(&world, 1), (2, 0));
+
     world.write(3, 0, 2 << 20);
     world.write(4, 0, 100);
     world.flush(4);
     assert_eq!(world.appends.len(), 2, "nobody overtakes it");
+
     world.deliver_to(chunk, &to[0]);
     assert_eq!((world.commits.len(), world.appends.len()), (1, 1));
     world.deliver_append(0);
     assert_eq!((world.commits.len(), way(&world, 0)), (2, (1, 1)));
+
     // Later records follow the stream through the chain.
     world.write(1, 0, 100);
     world.flush(1);
     assert!((0..world.appends.len()).all(|nth| way(&world, nth) == (1, 1)));
+
     world.store();
     world.write(1, 0, 100);
     world.flush(1);
     assert_eq!(way(&world, 0), (2, 0));
+
     world.store();
     // A long sync does not use fan-out, because other writes would have to wait for it.
     world.write(1, 0, 1 << 20);
     world.deliver_append(0);
     world.flush(1);
     assert!(world.appends[0].payload.is_empty() && way(&world, 0) == (1, 1));
+
     world.store();
     world.write(1, 0, 100);
     world.flush(1);
+
     // The client cannot reach one replica. It abandons the chunk, and later chunks use chain replication.
     world.link_down(world.appends[0].to[1].as_bytes()[4] as usize - b'1' as usize);
     world.store();
@@ -465,16 +492,19 @@ fn files_without_a_waiter_are_stored_with_one_sync() {
     (1..=3).for_each(|ino| close(&mut world, ino));
     assert!(world.set_times(3));
     assert_eq!((world.appends.len(), world.core.is_idle()), (0, false));
+
     world.tick(50);
     let sent =
         |world: &World| world.appends.iter().map(|sent| (sent.payload.len(), sent.sync)).collect::<Vec<_>>();
     assert_eq!(sent(&world), [(30, true)]);
+
     world.store();
     // A flush takes the batch along, and a full batch does not wait for a tick.
     close(&mut world, 1);
     world.write(2, 0, 10);
     world.flush(2);
     assert_eq!(sent(&world), [(20, true)]);
+
     world.store();
     (0..64).for_each(|ino| close(&mut world, ino));
     assert_eq!(sent(&world), [(640, true)]);
@@ -487,24 +517,29 @@ fn a_name_change_follows_the_data_and_does_not_consume_its_error() {
     world.write(1, 0, 100);
     world.flush(1);
     world.store();
+
     let ino = InodeNo(1);
     assert_eq!(world.core.follow(ino, QueuePosition(1), world.now), Ok(None), "everything is committed");
     world.write(1, 0, 100);
     assert!(world.core.may_be_followed(ino, world.now));
+
     world.follow(1);
     assert!(world.appends.is_empty(), "it is stored together with others");
     world.core.hurry(world.now);
     world.act();
     world.deliver_append(0);
     assert!(world.core.may_be_followed(ino, world.now) && world.core.is_followed(ino));
+
     world.write(1, 50, 100);
     assert!(!world.core.may_be_followed(ino, world.now), "one commit is on its way, and another one to come");
     world.store();
     assert!(world.flushes.is_empty() && !world.core.is_followed(ino));
+
     world.write(1, 0, 100);
     world.follow(1);
     world.tick(50);
     world.deliver_append(0);
+
     let (ino, id, _) = world.commits.remove(0);
     world.core.committed((ino, id), world.session, Err(ErrorCode::ErrorNoSpace.into()), world.now);
     world.act();
@@ -552,15 +587,18 @@ fn a_write_back_error_after_close_is_reported_to_the_next_call() {
         world.flush(1);
         world.store();
     }
+
     world.write(1, 0, 100);
     assert!(world.leave(1));
     world.tick(50);
     world.deliver_append(0);
+
     let (ino, id, _) = world.commits.remove(0);
     world.core.committed((ino, id), world.session, Err(ErrorCode::ErrorNoSpace.into()), world.now);
     world.act();
     assert!(!world.leave(1) && world.lost.len() == 1);
     assert_eq!(world.lost[0].code, ErrorCode::ErrorNoSpace);
+
     world.write(1, 0, 100);
     assert!(!world.leave(1), "one was refused lately");
 }
@@ -604,6 +642,7 @@ fn full_runs_are_sent_unsynced_in_the_background_and_a_flush_requests_one_sync()
     }
     assert_eq!(world.appends.len(), 3);
     assert!(world.appends.iter().all(|request| !request.sync));
+
     world.flush(1);
     assert_eq!(world.appends.len(), 4);
     let last = &world.appends[3];
@@ -611,6 +650,7 @@ fn full_runs_are_sent_unsynced_in_the_background_and_a_flush_requests_one_sync()
     for _ in 0..4 {
         world.deliver_append(0);
     }
+
     assert_eq!(world.commits[0].2.slices.len(), 1, "neighbours become one slice");
     assert_eq!(world.commits[0].2.slices[0].length, 3 << 20);
     world.settle();
@@ -623,12 +663,14 @@ fn small_files_go_into_another_chunk_than_a_stream_that_is_ahead_of_the_disks() 
         world.write(1, mib << 20, 1 << 20);
         world.deliver_alloc();
     }
+
     let stream = world.appends[0].chunk;
     assert!(world.appends.len() == 6 && world.appends.iter().all(|request| request.chunk == stream));
     world.write(2, 0, 100);
     world.flush(2);
     assert_eq!(world.appends.len(), 7);
     assert_ne!(world.appends[6].chunk, stream);
+
     world.deliver_append(6);
     world.deliver_commit(0);
     assert!(world.flushes.is_empty() && world.appends.len() == 6, "it has not waited for the stream");
@@ -644,15 +686,18 @@ fn a_stream_that_is_ahead_of_its_disks_goes_on_to_others_if_there_are_any() {
             world.write(1, mib << 20, 1 << 20);
             world.deliver_alloc();
         }
+
         let chunks: Vec<u64> = world.appends.iter().map(|request| request.chunk).collect();
         assert_eq!(chunks.len(), sent);
         assert!(chunks.chunk_by(|one, next| one == next).all(|piece| piece.len() == 8), "{chunks:?}");
+
         // Small files do not wait for it.
         world.write(2, 0, 100);
         world.flush(2);
         world.deliver_alloc();
         assert!(!chunks.contains(&world.appends.last().expect("it is sent").chunk));
         assert_eq!(world.appends.len(), sent + 1, "nor does it follow them");
+
         world.flush(1);
         world.settle();
         assert_eq!(world.committed[&InodeNo(1)], world.written[&InodeNo(1)]);
@@ -672,6 +717,7 @@ fn a_stream_that_moves_to_another_chunk_waits_for_its_fan_out() {
         world.write(1, mib << 20, 1 << 20);
         world.deliver_alloc();
     }
+
     let small = world.appends[6].chunk;
     let sent = |world: &World| world.appends.iter().filter(|request| request.chunk == small).count();
     assert_eq!((world.appends.len(), sent(&world)), (9, 1));
@@ -742,19 +788,23 @@ fn when_every_daemon_is_full_the_error_comes_soon_but_only_when_that_is_certain(
             world.tick(50);
         }
     };
+
     world.write(1, 0, 10);
     world.flush(1);
     wait(&mut world, FULL_MS - 100);
     assert!(world.lost.is_empty(), "{:?}", world.lost);
+
     wait(&mut world, 1300);
     assert_eq!(world.lost.len(), 1);
     assert_eq!(world.lost[0].code, ErrorCode::ErrorNoSpace);
     assert_eq!(world.core.used(), 0);
+
     // A daemon may have space for a while, which restarts the period.
     world.write(1, 0, 10);
     world.flush(1);
     wait(&mut world, 2000);
     world.refusal = ErrorCode::ErrorNoNodes;
+
     // By now the client retries once a second.
     wait(&mut world, 1100);
     world.refusal = ErrorCode::ErrorNoSpace;
@@ -787,6 +837,7 @@ fn data_that_a_name_waits_for_does_not_wait_for_other_commits_under_backpressure
     world.fail_append(0);
     world.deliver_append(0);
     assert_eq!((world.appends.len(), world.commits.len()), (0, 1));
+
     // This commit may be ordered after the name change.
     world.write(2, 0, 5000);
     world.follow(2);
@@ -805,11 +856,13 @@ fn data_that_fits_an_open_chunk_is_stored_without_space_for_another_chunk() {
     (world.refuse, world.refusal) = (true, ErrorCode::ErrorNoSpace);
     world.write(1, 0, 20 << 20);
     world.flush(1);
+
     for _ in 0..8 {
         world.deliver_alloc();
         world.deliver_append(0);
         world.tick(500);
     }
+
     world.settle();
     assert!(world.lost.is_empty(), "{:?}", world.lost);
 }
@@ -820,6 +873,7 @@ fn a_caller_whose_turn_is_late_keeps_waiting_while_slow_disks_take_others() {
     world.refuse = true;
     world.write(1, 0, 10);
     world.flush(1);
+
     let wait = |world: &mut World, others_go_on: bool| {
         for _ in 0..1300 {
             world.deliver_alloc();
@@ -829,11 +883,13 @@ fn a_caller_whose_turn_is_late_keeps_waiting_while_slow_disks_take_others() {
             }
         }
     };
+
     let since = world.now;
     wait(&mut world, true);
     assert!(world.time_out(since).is_empty());
     wait(&mut world, false);
     assert_eq!(world.time_out(since).len(), 1, "nothing moves any more");
+
     world.refuse = false;
     world.write(2, 0, 10);
     world.flush(2);
@@ -864,15 +920,18 @@ fn a_busy_daemon_gets_more_time_than_a_silent_one() {
     world.flush(1);
     world.deliver_alloc();
     assert!(world.appends.len() >= 4);
+
     let chunks: Vec<u64> = world.appends.iter().map(|request| request.chunk).collect();
     let same =
         chunks.iter().rposition(|chunk| world.chunks[chunk].replicas == world.chunks[&chunks[0]].replicas);
     let last = chunks[same.unwrap()];
     assert_ne!(last, chunks[0]);
+
     world.tick(3500);
     world.deliver_append(0);
     world.tick(1500);
     assert!(!world.chunks[&last].fenced, "its daemon has just answered");
+
     // The other daemon's chunks were abandoned meanwhile, so the time-out is longer now, but still bounded.
     world.tick(20_000);
     assert!(world.chunks[&last].fenced);

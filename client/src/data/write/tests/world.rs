@@ -177,6 +177,7 @@ impl World {
                 }
             }
         }
+
         self.core.validate();
     }
 
@@ -226,10 +227,12 @@ impl World {
             let data = self.chunks[&slice.chunk].held(slice.chunk_offset, slice.length);
             let end = self.chunks[&slice.chunk].ends.range(slice.chunk_offset + slice.length..).next();
             assert_eq!(Some(&slice.record_end), end, "a replica is cut only between two records");
+
             file.resize(file.len().max(to), 0);
             let newer = file[from..to].iter().zip(data).all(|(old, new)| old <= new);
             assert!(newer, "an older write came back");
             file[from..to].copy_from_slice(data);
+
             let chunk = self.chunks.get_mut(&slice.chunk).unwrap();
             chunk.committed = chunk.committed.max(slice.record_end);
         }
@@ -262,6 +265,7 @@ impl World {
             Some(Err(error)) => self.lost.push(error),
             None => assert!(self.core.used() > 0),
         }
+
         self.act();
         self.check_read(ino);
     }
@@ -376,11 +380,13 @@ impl World {
         let goes = |sent: &Sent| sent.chunk == id && sent.to.iter().any(|to| to == address);
         // The chunk may have been abandoned.
         let Some(at) = self.appends.iter().position(goes) else { return };
+
         self.appends[at].to.retain(|to| to != address);
         let request = self.appends[at].request.clone();
         if self.appends[at].to.is_empty() {
             self.appends.remove(at);
         }
+
         let left = self.left_for(id);
         let chunk = self.chunks.get_mut(&id).unwrap();
         let mut reply = AppendReply { id: request.id, chunk: id, ..AppendReply::default() };
@@ -396,12 +402,14 @@ impl World {
                 reply.failure = Some(FsError::new(ErrorCode::ErrorNoSpace, "full").into());
                 break;
             }
+
             data.extend_from_slice(&request.payload);
             assert!(data.len() as u64 <= self.capacity);
             reply.length = data.len() as u64;
             reply.synced = if request.sync { reply.length } else { 0 };
             reply.free_bytes = self.free_space.min(left - reply.length);
         }
+
         self.core.append_replied(address, reply, self.now);
         self.act();
     }
@@ -410,6 +418,7 @@ impl World {
         if self.commits.is_empty() {
             return;
         }
+
         let (ino, id, commit) = self.commits.remove(nth % self.commits.len());
         let stale = commit.slices.iter().any(|slice| self.chunks[&slice.chunk].fenced);
         let harmless = commit.prepare || (commit.only_decides() && self.flushes.is_empty());
@@ -431,10 +440,12 @@ impl World {
                 }
                 self.make(ino, &commit.slices);
             }
+
             let file = self.committed.entry(ino).or_default();
             // Some responses time out, but only harmless ones: for other commits the waiters would get an
             // error.
             self.answers += 1;
+
             if self.forgets && self.answers.is_multiple_of(5) && harmless {
                 Err(ErrorCode::ErrorTimedOut.into())
             } else {
@@ -474,9 +485,11 @@ impl World {
         if self.appends.is_empty() {
             return;
         }
+
         let at = nth % self.appends.len();
         let Sent { request, to } = self.appends.remove(at);
         self.chunks.get_mut(&request.chunk).unwrap().broken = true;
+
         let failure: Failure = FsError::new(self.failure, "disk").into();
         let reply = AppendReply {
             id: request.id,
@@ -538,6 +551,7 @@ impl World {
             self.deliver_append(0);
             self.deliver_commit(0);
         }
+
         assert_eq!(self.core.used(), 0, "everything leaves memory");
         assert!(self.flushes.is_empty(), "every flush returns");
     }

@@ -27,6 +27,7 @@ impl LeaseTable {
         for ino in &inos {
             self.nodes.entry(*ino).or_default().claims.push(id);
         }
+
         self.claims.insert(id, Claim { session, what, inos });
         self.waiting.insert(id);
         let passed = self.try_pass(id, now);
@@ -53,6 +54,7 @@ impl LeaseTable {
                 stamp.last = self.changes;
             }
         }
+
         for ino in claim.inos {
             self.settle(ino, now);
         }
@@ -73,6 +75,7 @@ impl LeaseTable {
         let session = claim.session;
         let what = claim.what;
         let inos = claim.inos.clone();
+
         let mut passes = true;
         for ino in &inos {
             passes &= self.try_clear(id, session, what, *ino, now);
@@ -84,6 +87,7 @@ impl LeaseTable {
             self.waiting.remove(&id);
             return true;
         };
+
         self.remove(id);
         for ino in inos {
             if self.holders.contains_key(&session) && self.held(session, ino) < Some(kind) {
@@ -151,12 +155,14 @@ impl LeaseTable {
         let keep = what.leaves();
         let own = node.leases.iter().find(|lease| lease.session == session);
         let both_flush = what.is_change() && own.is_some_and(|lease| lease.flushing);
+
         let bars = |lease: &&Lease| {
             lease.session != session
                 && what.conflicts_with(lease.kind)
                 && !(both_flush && lease.flushing)
                 && !(what == What::Names && lease.session == SEALING)
         };
+
         for lease in node.leases.iter().filter(bars) {
             barred = true;
             let recalled = self.recalled.entry((lease.session, ino));
@@ -173,11 +179,13 @@ impl LeaseTable {
                     more
                 }
             };
+
             // If the grant has not been sent yet, the recall follows right after it.
             if news && lease.sent == Some(lease.kind) {
                 self.actions.recalls.push(Recall { session: lease.session, ino, grant: lease.grant, keep });
             }
         }
+
         barred
     }
 
@@ -205,6 +213,7 @@ impl LeaseTable {
         if self.waiting.is_empty() {
             return;
         }
+
         let waiting: Vec<ClaimId> =
             node.claims.iter().copied().filter(|id| self.waiting.contains(id)).collect();
         for id in waiting {

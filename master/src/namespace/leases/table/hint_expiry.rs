@@ -71,6 +71,7 @@ impl LeaseTable {
         let session = *session;
         let mut look = before.filter(|look| look.session == session).unwrap_or_else(|| HintScan::at(session));
         let mut looked = 0;
+
         for ino in holder.inos.range(look.next..).take(most) {
             // A writer is the inode's only lease holder.
             let kind = if self.writer(*ino).is_some() { Kind::Write } else { Kind::Read };
@@ -78,10 +79,12 @@ impl LeaseTable {
             look.next = InodeNo(ino.get().saturating_add(1));
             looked += 1;
         }
+
         if looked == most {
             self.look = Some(look);
             return Some(Vec::new());
         }
+
         let unused = holder.notes.beyond(&look.seen);
         self.look = Some(HintScan::at(SessionId(session.get() + 1)));
         let holder = self.holders.get_mut(&session)?;

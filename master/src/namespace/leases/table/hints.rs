@@ -64,6 +64,7 @@ impl LeaseTable {
         if noted.has(bucket) {
             return true;
         }
+
         // If this hint is already requested, so is the rest of its group.
         if !self.actions.notes.contains(&(session, kind, bucket)) {
             let wanted = match kind {

@@ -352,6 +352,7 @@ impl LeaseTable {
             .or_insert_with(|| Holder { notes: notes.clone().unwrap_or_default(), ..Holder::default() });
         let mut before = std::mem::take(&mut holder.inos);
         let mut lowered = Vec::new();
+
         for (ino, kind) in held {
             let known = self.held(session, ino);
             let kind = match known {
@@ -362,12 +363,14 @@ impl LeaseTable {
                 self.actions.recalls.push(Recall { session, ino, grant: 0, keep: None });
                 continue;
             };
+
             self.put(Lease { session, kind, sent: Some(kind), grant: 0, flushing: false }, ino);
             if known > Some(kind) {
                 lowered.push(ino);
             }
             self.recall_again(session, ino, kind, now);
         }
+
         for ino in &before {
             self.drop_lease(session, *ino);
         }
@@ -512,6 +515,7 @@ impl LeaseTable {
         if !self.holders.contains_key(&session) || self.recalled.contains_key(&(session, ino)) {
             return false;
         }
+
         let held = self.held(session, ino);
         if held >= Some(kind)
             || !ino.is_leasable()
@@ -523,6 +527,7 @@ impl LeaseTable {
         {
             return false;
         }
+
         self.give(session, ino, kind);
         true
     }
@@ -554,6 +559,7 @@ impl LeaseTable {
                 self.actions.recalls.push(Recall { session, ino: *ino, grant: number, keep: recalled.keep });
             }
         }
+
         (number, grants)
     }
 
@@ -587,6 +593,7 @@ impl LeaseTable {
         if lease.grant != grant || lease.sent.is_none() {
             return;
         }
+
         match keep {
             Some(keep) => {
                 lease.kind = lease.kind.min(keep);
@@ -597,6 +604,7 @@ impl LeaseTable {
             }
             None => self.end_lease(session, ino),
         }
+
         self.settle(ino, now);
     }
 
@@ -653,6 +661,7 @@ impl LeaseTable {
         if let Some(look) = &mut self.look {
             look.saw(lease.session, lease.kind, ino);
         }
+
         let node = self.nodes.entry(ino).or_default();
         match node.leases.iter_mut().find(|held| held.session == lease.session) {
             Some(held) => *held = lease,
@@ -663,6 +672,7 @@ impl LeaseTable {
                 self.total += 1;
             }
         }
+
         if let Some(holder) = self.holders.get_mut(&lease.session) {
             holder.inos.insert(ino);
         }

@@ -47,16 +47,19 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
         assert!(leases.grant(session, ino, Kind::Read, leases.clock()));
         assert_eq!(leases.sent(session, &[ino]).1, [(ino, Kind::Read)]);
     }
+
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()), "it has one");
     assert!(!leases.grant(a, ino, Kind::Write, leases.clock()));
     let (change, passed) = leases.claim(c, What::Change, vec![ino], NOW);
     assert!(!passed);
+
     let recalls = leases.take_actions().recalls;
     assert_eq!(recalls.iter().map(|r| (r.session, r.keep)).collect::<Vec<_>>(), [(a, None), (b, None)]);
     assert!(!leases.grant(c, ino, Kind::Write, leases.clock()));
     leases.returned(a, ino, recalls[0].grant, None, NOW);
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()), "a change is under way");
     assert_eq!(leases.take_actions(), Actions::default());
+
     leases.returned(b, ino, recalls[1].grant, None, NOW);
     assert_eq!(leases.take_actions().passed, [change]);
     let before = leases.clock();
@@ -91,19 +94,23 @@ fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_i
     let [ino, _] = INOS;
     let (_, passed) = leases.claim(a, What::Take(Kind::Write), vec![ino], NOW);
     assert!(passed && leases.writer(ino) == Some(a));
+
     let (look, passed) = leases.claim(b, What::See, vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.is_empty(), "the holder does not know of its lease yet");
     let (grant, _) = leases.sent(a, &[ino]);
     assert_eq!(leases.take_actions().recalls, [Recall { session: a, ino, grant, keep: Some(Kind::Read) }]);
+
     let (take, passed) = leases.claim(c, What::Take(Kind::Write), vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.is_empty(), "the query comes first");
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
     assert!(passed, "or nobody would ever go on");
+
     leases.end(flush, NOW);
     leases.returned(a, ino, grant, Some(Kind::Read), NOW);
     assert_eq!(leases.take_actions().passed, [look]);
     leases.returned(a, ino, grant, None, NOW);
     assert!(leases.take_actions().passed.is_empty(), "who asked has not looked yet");
+
     leases.end(look, NOW);
     assert_eq!(leases.take_actions().passed, [take]);
     assert_eq!((leases.writer(ino), leases.held(a, ino)), (Some(c), None));
@@ -117,10 +124,12 @@ fn who_waits_is_not_overtaken() {
     let (first, _) = leases.claim(a, What::Change, vec![ino], NOW);
     let (take, passed) = leases.claim(b, What::Take(Kind::Read), vec![ino], NOW);
     assert!(!passed);
+
     let (second, passed) = leases.claim(c, What::Change, vec![ino], NOW);
     assert!(!passed, "changes without end would keep the reader waiting for ever");
     leases.end(first, NOW);
     assert_eq!(leases.take_actions().passed, [take]);
+
     let (grant, _) = leases.sent(b, &[ino]);
     assert_eq!(leases.take_actions().recalls.len(), 1);
     leases.returned(b, ino, grant, None, NOW);
@@ -136,15 +145,18 @@ fn nobody_sees_what_a_lost_session_has_prepared_before_it_is_decided() {
         assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     }
     leases.sent(a, &INOS);
+
     let (look, passed) = leases.claim(b, What::See, vec![ino], NOW);
     assert!(!passed);
     leases.undecided(&[ino]);
     leases.end_session(a, NOW);
     assert!(leases.take_actions().passed.is_empty() && leases.is_hidden(c, ino));
     assert!(leases.grant(c, other, Kind::Write, leases.clock()), "all else is free");
+
     let (rename, passed) = leases.claim(c, What::Names, vec![ino], NOW);
     assert!(passed, "or a file whose replicas are gone could not be removed");
     leases.end(rename, NOW);
+
     let before = leases.clock();
     leases.decided(&[ino], NOW);
     assert_eq!(leases.take_actions().passed, [look]);
@@ -192,11 +204,13 @@ fn a_session_that_reads_many_buckets_gets_hints_for_whole_groups() {
     let [a, ..] = SESSIONS;
     let far = InodeNo(INODES_PER_BUCKET * u64::from(BUCKETS - 1));
     leases.assert_session(a, [], NOW);
+
     for bucket in 0..MANY_BUCKETS {
         assert!(!leases.is_noted(a, InodeNo(INODES_PER_BUCKET * u64::from(bucket)), Kind::Read));
         assert_eq!(leases.take_actions().notes, [(a, Kind::Read, bucket)]);
         leases.noted(a, Kind::Read, bucket, NOW);
     }
+
     assert!(!leases.is_noted(a, far, Kind::Read));
     let notes = leases.take_actions().notes;
     assert!(notes.len() > 1 && notes.contains(&(a, Kind::Read, BUCKETS - 1)), "{notes:?}");
@@ -215,6 +229,7 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
     let [near, far] = INOS.map(bucket_of);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
+
     let (grant, _) = leases.sent(a, &INOS);
     let unused = |leases: &mut LeaseTable| {
         let mut all = Vec::new();
@@ -224,12 +239,14 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
         all
     };
     assert_eq!(unused(&mut leases), [(a, Kind::Write, far)]);
+
     leases.returned(a, ino, grant, Some(Kind::Read), NOW);
     assert_eq!(unused(&mut leases), [(a, Kind::Write, near)]);
     leases.returned(a, other, grant, None, NOW);
     assert_eq!(unused(&mut leases), [(a, Kind::Read, far)]);
     assert!(!leases.grant(a, other, Kind::Read, leases.clock()));
     assert_eq!(leases.take_actions().notes, [(a, Kind::Read, far)]);
+
     leases.noted(a, Kind::Read, far, NOW);
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
     // A lease that is granted during the scan counts.
@@ -258,21 +275,26 @@ fn after_an_election_only_what_a_silent_session_may_hold_waits_for_it() {
     let [ino, other] = INOS;
     let mut notes = LeaseHints::default();
     notes.add(Kind::Read, bucket_of(ino));
+
     let mut leases = LeaseTable::new(1000, [(a, notes), (c, LeaseHints::default())]);
     begin(&mut leases, b);
     leases.assert_session(b, [(other, Kind::Write)], NOW);
     assert_eq!(leases.take_actions().recalls.len(), 1, "it had no such lease");
+
     let (_, passed) = leases.claim(b, What::Change, vec![other], NOW);
     assert!(passed);
     let (_, passed) = leases.claim(b, What::See, vec![ino], NOW);
     assert!(passed, "nobody can have written there");
+
     let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed);
     leases.assert_session(a, [(ino, Kind::Read), (other, Kind::Read)], NOW);
+
     let actions = leases.take_actions();
     assert!(actions.passed.is_empty());
     let recalled: Vec<InodeNo> = actions.recalls.iter().map(|recall| recall.ino).collect();
     assert_eq!(recalled, [other, ino], "one is being changed, one is to be changed");
+
     leases.end_session(a, NOW);
     assert_eq!(leases.take_actions().passed, [change]);
 }
@@ -283,14 +305,17 @@ fn a_session_that_does_not_give_back_is_overdue_unless_it_is_at_it() {
     let [a, b, _] = SESSIONS;
     let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
+
     leases.sent(a, &[ino]);
     leases.claim(b, What::See, vec![ino], NOW);
     assert!(leases.overdue(NOW).is_empty());
     assert_eq!(leases.overdue(NOW * 2), BTreeSet::from([a]));
+
     leases.progress(a, ino, NOW * 2);
     assert!(leases.overdue(NOW * 2).is_empty());
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW * 2);
     assert!(passed && leases.overdue(NOW * 9).is_empty(), "the log takes its time");
+
     leases.end(flush, NOW * 9);
     assert!(leases.overdue(NOW * 9).is_empty());
     assert_eq!(leases.overdue(NOW * 10), BTreeSet::from([a]));
@@ -302,15 +327,18 @@ fn a_writer_flushes_although_a_silent_session_may_hold_something_near() {
     let [ino, _] = INOS;
     let mut near = LeaseHints::default();
     near.add(Kind::Read, bucket_of(ino));
+
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (c, near)]);
     leases.assert_session(a, [(ino, Kind::Write)], NOW);
     let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.len() == 1);
+
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
     assert!(passed, "nobody else can hold anything where it writes");
     leases.end(flush, NOW);
     leases.returned(a, ino, 0, None, NOW);
     assert!(leases.take_actions().passed.is_empty(), "it may have read the same before");
+
     leases.end_session(c, NOW);
     assert_eq!(leases.take_actions().passed, [change]);
 }
@@ -325,15 +353,18 @@ fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
         assert!(leases.grant(session, ino, Kind::Read, leases.clock()));
         grants.push(leases.sent(session, &[ino]).0);
     }
+
     let (change, _) = leases.claim(c, What::Change, vec![ino], NOW);
     leases.flushing(a, ino, grants[0], NOW);
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
     assert!(!passed, "the other one may still rely on its lease");
+
     let (other, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed);
     assert!(leases.take_actions().passed.is_empty());
     leases.flushing(b, ino, grants[1], NOW);
     assert_eq!(leases.take_actions().passed, [flush, other]);
+
     for (session, grant, flush) in [(a, grants[0], flush), (b, grants[1], other)] {
         assert!(leases.take_actions().passed.is_empty(), "both come before what is to be made way for");
         leases.end(flush, NOW);
@@ -363,13 +394,16 @@ fn a_reclaim_of_a_weaker_lease_unblocks_queries() {
     let [a, b, _] = SESSIONS;
     let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
+
     leases.sent(a, &[ino]);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     leases.sent(a, &[ino]);
+
     let (query_claim, passed) = leases.claim(b, What::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
     drop(leases.take_actions());
     leases.assert_session(a, [(ino, Kind::Read)], NOW);
+
     let actions = leases.take_actions();
     assert_eq!((actions.passed, actions.recalls), (vec![query_claim], vec![]), "the grant to write was lost");
     assert!(leases.overdue(NOW * 2).is_empty());
@@ -480,6 +514,7 @@ impl World {
             if actions == Actions::default() {
                 return;
             }
+
             for (session, kind, bucket) in actions.notes {
                 self.log[client(session)].add(kind, bucket);
                 self.leases.noted(session, kind, bucket, NOW);
@@ -487,6 +522,7 @@ impl World {
             for id in actions.passed {
                 self.passed(id);
             }
+
             for recall in actions.recalls {
                 self.inbox[client(recall.session)].push_back(Message::Recall(recall));
             }
@@ -530,6 +566,7 @@ impl World {
                     (_, true) => vec![INOS[0]],
                     (_, false) => vec![INOS[1]],
                 };
+
                 let inos = chosen(first, second);
                 let (id, passed) = self.leases.claim(SESSIONS[who], what, inos.clone(), NOW);
                 self.claims.insert(id, (who, what, inos, false));
@@ -545,6 +582,7 @@ impl World {
                         assert!(!self.leases.is_hidden(SESSIONS[who], *ino), "asked, and not answered");
                     }
                 }
+
                 if what == What::Change && passed {
                     for ino in inos {
                         *self.versions.get_mut(&ino).expect("known") += 1;
@@ -560,6 +598,7 @@ impl World {
                         }
                     }
                 }
+
                 self.leases.end(id, NOW);
             }
             Step::Deliver(who) => match self.inbox[who].pop_front() {
@@ -583,6 +622,7 @@ impl World {
                 if !self.attached[who] || (belief.recalled.is_none() && !unasked) {
                     return;
                 }
+
                 let grant = belief.grant;
                 let keep = belief.recalled.take().flatten();
                 match keep {
@@ -622,6 +662,7 @@ impl World {
             }
             Step::Claim(..) => {}
         }
+
         self.act();
     }
 
@@ -637,9 +678,11 @@ impl World {
             self.claims.remove(&id);
             self.leases.end(id, NOW);
         }
+
         self.act();
         self.inbox[who].clear();
         self.beliefs[who].retain(|_, belief| !belief.flushing);
+
         let held: Vec<(InodeNo, Kind)> = self.beliefs[who].iter().map(|(ino, b)| (*ino, b.kind)).collect();
         self.beliefs[who].values_mut().for_each(|belief| (belief.grant, belief.recalled) = (0, None));
         self.leases.assert_session(SESSIONS[who], held, NOW);
@@ -661,6 +704,7 @@ impl World {
                     "a new leader would not wait for client {who}"
                 );
             }
+
             for (who, what, inos, passed) in self.claims.values() {
                 let others = assumed_holders.iter().any(|(other, _)| other != who);
                 assert!(
@@ -669,6 +713,7 @@ impl World {
                 );
             }
         }
+
         let total: usize = self.leases.nodes.values().map(|node| node.leases.len()).sum();
         assert_eq!(total, self.leases.total());
         assert_eq!(total, SESSIONS.iter().map(|session| self.leases.count(*session)).sum::<usize>());
@@ -688,6 +733,7 @@ impl World {
                 self.step(&Step::Reattach(who));
             }
         }
+
         for _ in 0..200 {
             for who in 0..3 {
                 while !self.inbox[who].is_empty() {
@@ -699,6 +745,7 @@ impl World {
                     self.check();
                 }
             }
+
             match self.claims.values().position(|(_, _, _, passed)| *passed) {
                 Some(at) => self.step(&Step::End(at)),
                 None if self.claims.is_empty() && self.inbox.iter().all(VecDeque::is_empty) => return,
@@ -706,6 +753,7 @@ impl World {
             }
             self.check();
         }
+
         panic!("some wait for ever: {:?}", self.claims);
     }
 
@@ -783,6 +831,7 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
         all.push(Step::Claim(who, What::See, false, true));
         all.push(Step::Deliver(who));
     }
+
     all.extend((0..2).map(Step::End));
     let mut seen = HashSet::new();
     let mut paths: Vec<Vec<Step>> = vec![Vec::new()];
@@ -791,6 +840,7 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
         path.iter().for_each(|step| world.step(step));
         world
     };
+
     let is_short = std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short");
     let (depth, fewest_states) = if is_short { (3, 500) } else { (4, 5_000) };
     for _ in 0..depth {
@@ -807,7 +857,9 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
                 }
             }
         }
+
         paths = longer;
     }
+
     assert!(seen.len() > fewest_states, "only {} states", seen.len());
 }

@@ -113,6 +113,7 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
     if new.data_key != s.cluster.data_key {
         return refused(ErrorCode::ErrorConflict, "the data key has changed during the rewrite");
     }
+
     let mut chunk = ChunkState {
         chunk: id.get(),
         epoch: Epoch::FIRST.next().get(),
@@ -133,6 +134,7 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
         former_form: new.former_form,
     };
     forms::create(s, &mut chunk)?;
+
     if chunk.form().has_replicas() {
         check_nodes(s, &chunk.nodes)?;
     }
@@ -168,6 +170,7 @@ fn move_extent(
     let extent = ByteOffset(op.extent);
     let key = keys::extent(from, extent);
     let Some(row) = s.tx.row::<ExtentRow>(&key)? else { return Ok(1) };
+
     let source = existing(s, op.chunk)?;
     if op.chunk == target.chunk
         || source.phase() != Phase::Sealed
@@ -177,6 +180,7 @@ fn move_extent(
         let text = format!("the extent at {extent} of chunk {from} is not one to be moved");
         return refused(ErrorCode::ErrorConflict, text);
     }
+
     let plaintext = if source.data_key == 0 { op.length } else { plain_len(op.length) };
     let reencrypted =
         (source.data_key != target.data_key).then(|| Envelope::at(target.chunk, op.to_offset, plaintext));
@@ -185,6 +189,7 @@ fn move_extent(
     place_in(s, target, to, length)?;
     target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
     replication_factor::count(s, target);
+
     let first = row.has_first.then_some((InodeNo(row.first_ino), ByteOffset(row.first_offset)));
     let further =
         s.tx.collect(&keys::users(from, extent), budget - usize::from(first.is_some()), |key, _| {
@@ -195,11 +200,13 @@ fn move_extent(
         let slice_key = keys::slice(*ino, *at);
         let old: SliceRow =
             s.tx.row(&slice_key)?.ok_or_else(|| corrupt(&slice_key, "an extent's user, but not there"))?;
+
         // A stale user, which `dfs fsck --repair` removes. Moving its slice would change the file's data.
         if (old.chunk, old.extent) != (from.get(), extent.get()) {
             let text = format!("inode {ino} at {at} does not use the extent at {extent} of chunk {from}");
             return refused(ErrorCode::ErrorConflict, text);
         }
+
         let new = SliceRow {
             chunk: target.chunk,
             chunk_offset: to.get() + (old.chunk_offset - extent.get()),
@@ -211,5 +218,6 @@ fn move_extent(
         s.tx.put_row(slice_key, &new);
         slices::remove_user(s, &old, *ino, *at)?;
     }
+
     Ok(users.len())
 }

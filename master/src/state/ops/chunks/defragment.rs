@@ -45,17 +45,21 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     if run.slices.iter().any(|slice| slice.chunk == target.chunk) {
         return refused(ErrorCode::ErrorConflict, "a run that is in this chunk already");
     }
+
     let ino = InodeNo(run.ino);
     let length = ByteLen(length);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(()) };
+
     let found = slices::overlapping(&s.tx, ino, from, from + length, run.slices.len() + 1)?;
     if !consists_of(&found, from, &run.slices) {
         return Ok(());
     }
+
     let envelope = (target.data_key != 0).then(|| v1::Envelope::at(target.chunk, place.get(), length.get()));
     place_in(s, target, place, envelope.map_or(length, |envelope| ByteLen(stored_len(envelope.length))))?;
     replication_factor::join(s, target, &inode);
     slices::cut(s, &mut inode, from, from + length)?;
+
     let chunk = target.chunk;
     let at = place.get();
     // The inode is not written: its mapped byte count is unchanged.

@@ -25,10 +25,12 @@ pub(super) fn create(s: &mut ApplyContext<'_>, chunk: &mut ChunkState) -> OpResu
             "an invalid form, or not one chunk daemon for each fragment",
         );
     }
+
     for (fragment, node) in form.fragments(id).zip(holders) {
         check_nodes(s, &[node])?;
         take_reservation(s, fragment)?;
         s.tx.put(keys::replica(NodeId(node), fragment), Vec::new());
+
         let length = form.fragment_len(chunk.committed);
         s.tx.put_chunk(&ChunkState {
             chunk: fragment.get(),
@@ -42,6 +44,7 @@ pub(super) fn create(s: &mut ApplyContext<'_>, chunk: &mut ChunkState) -> OpResu
             ..*chunk
         });
     }
+
     if form.tier == 0 { Ok(()) } else { tiers::add_objects(s, chunk) }
 }
 
@@ -61,6 +64,7 @@ pub(in crate::state) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op
         if !policy.form().is_valid() {
             return refused(ErrorCode::ErrorInvalid, CODES);
         }
+
         let nodes = s.tx.collect(&keys::table(tag::NODE), usize::MAX, decode::<NodeRow>)?;
         let needed = policy.form().width();
         let usable = nodes.iter().filter(|node| !node.draining).count();
@@ -72,6 +76,7 @@ pub(in crate::state) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op
         }
         attr.erasure = (needed > 0).then_some(policy);
     }
+
     if let Some(policy) = op.tier {
         attr.tier = (policy.tier != 0).then_some(policy);
     }

@@ -30,6 +30,7 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
     if op.placements.is_empty() {
         return refused(ErrorCode::ErrorNoNodes, "no chunk daemon has room");
     }
+
     // The chunk size counts file bytes, so that even the smallest encrypted chunk holds some.
     let capacity = if s.cluster.data_key == 0 { capacity } else { stored_len(capacity).min(CHUNK_SIZE_MAX) };
     let mut chunks = Vec::with_capacity(op.placements.len());
@@ -49,6 +50,7 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
             data_key: s.cluster.data_key,
             ..ChunkState::default()
         };
+
         s.cluster.next_chunk += 1;
         s.cluster.chunks += 1;
         let id = ChunkId(state.chunk);
@@ -56,9 +58,11 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
         for node in &state.nodes {
             s.tx.put(keys::replica(NodeId(*node), id), Vec::new());
         }
+
         s.tx.put_chunk(&state);
         chunks.push(chunk_access(&s.tx, &state)?);
     }
+
     Ok(answer::Body::Chunks(v1::Chunks { chunks }))
 }
 
@@ -105,18 +109,22 @@ pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system
         Phase::Open => return refused(ErrorCode::ErrorConflict, "the chunk was not fenced"),
         Phase::Fenced => {}
     }
+
     if state.epoch != op.epoch {
         return refused(ErrorCode::ErrorStaleEpoch, format!("the chunk is at epoch {}", state.epoch));
     }
+
     if op.length < state.committed || op.length > state.capacity {
         return refused(
             ErrorCode::ErrorConflict,
             format!("sealing at {} what is committed up to {}", op.length, state.committed),
         );
     }
+
     check_nodes(s, &op.nodes)?;
     let id = ChunkId(state.chunk);
     prepared::decide(s, id, ByteLen(op.length))?;
+
     // Prepared commits may have added live bytes.
     state = existing(s, op.chunk)?;
     for node in std::mem::take(&mut state.nodes) {
@@ -125,6 +133,7 @@ pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system
     for node in &op.nodes {
         s.tx.put(keys::replica(NodeId(*node), id), Vec::new());
     }
+
     state.nodes.clone_from(&op.nodes);
     state.committed = op.length;
     state.set_phase(Phase::Sealed);
@@ -155,11 +164,13 @@ pub fn drop_replica(s: &mut ApplyContext<'_>, op: &v1::DropReplica) -> OpResult<
     if state.phase() != Phase::Sealed {
         return refused(ErrorCode::ErrorConflict, "the chunk is not sealed");
     }
+
     let stays = |node: &u64| *node != op.node && state.nodes.contains(node);
     if op.relied.is_empty() || !op.relied.iter().all(stays) {
         let text = format!("the replicas are {:?}, not {:?} without {}", state.nodes, op.relied, op.node);
         return refused(ErrorCode::ErrorConflict, text);
     }
+
     if state.nodes.contains(&op.node) {
         state.nodes.retain(|node| *node != op.node);
         s.tx.delete(keys::replica(NodeId(op.node), ChunkId(op.chunk)));
@@ -173,6 +184,7 @@ pub fn drop_chunks(s: &mut ApplyContext<'_>, op: &v1::DropChunks) -> OpResult<sy
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
     }
+
     let mut dropped = Vec::new();
     for id in op.chunks.iter().copied().map(ChunkId) {
         let Some(state) = s.tx.find_chunk(id)? else { continue };

@@ -46,6 +46,7 @@ pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpR
     if let Some(before) = &before {
         prepared::check_owner(s, by, before)?;
     }
+
     let confirmed = before.as_ref().filter(|before| op.confirms == Some(v1::Confirmed::of(&before.slices)));
     if let Some(confirmed) = confirmed {
         make_prepared(s, &mut inode, confirmed)?;
@@ -61,6 +62,7 @@ pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpR
     } else {
         commit_now(s, by, &mut inode, op)?;
     }
+
     prepared::list(s, &inode, before.as_ref());
     s.tx.put_inode(&inode);
     Ok(entry(&inode, false))
@@ -74,6 +76,7 @@ fn check(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitS
     if inode.has_flag(FLAG_IMMUTABLE) {
         return refused(ErrorCode::ErrorNotPermitted, "the immutable flag is set");
     }
+
     for slice in slices {
         range_end(slice.file_offset, slice.length)?;
         if inode.has_flag(FLAG_APPEND) && slice.file_offset < inode.attr.size {
@@ -84,6 +87,7 @@ fn check(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitS
             check_quorum(s, inode, slice)?;
         }
     }
+
     Ok(())
 }
 
@@ -101,6 +105,7 @@ fn check_quorum(s: &ApplyContext<'_>, inode: &Inode, slice: &CommitSlice) -> OpR
     if copies >= required(usize::MAX) {
         return Ok(());
     }
+
     let nodes: Vec<v1::NodeRow> = s.tx.collect(&keys::table(keys::tag::NODE), usize::MAX, decode)?;
     let required = required(nodes.iter().filter(|node| !node.draining).count());
     if copies < required { Err(write_quorum::commit_refusal(copies, required).into()) } else { Ok(()) }
@@ -133,6 +138,7 @@ fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: 
     if !op.slices.is_empty() || op.set.is_none() {
         inode.attr.mtime = Some(past_or_now(s, op.mtime));
     }
+
     if let Some(set) = &op.set {
         attr_rules::set_with_bytes(s, by, inode, set)?;
     }
@@ -158,12 +164,14 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
     let from = ByteOffset(slice.file_offset);
     // Cut first: it may free an extent, which changes the chunk's row.
     slices::cut(s, inode, from, end)?;
+
     let mut chunk = chunk_of(s, slice)?;
     let stored = slice.extent_range();
     let bytes = (ByteOffset(stored.start), ByteLen(stored.end - stored.start));
     // An envelope never grows: its last unit may be short.
     let extended = slice.envelope.is_none() && slices::extend(s, inode, &mut chunk, from, bytes)?;
     let extent = if extended { None } else { Some(slices::extent_for(s, &mut chunk, bytes.0, bytes.1)?) };
+
     if slice.envelope.is_some()
         && stored.start < chunk.committed
         && slices::extent_before(&s.tx, ChunkId(slice.chunk), bytes.0 + bytes.1)?
@@ -171,9 +179,11 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
     {
         return refused(ErrorCode::ErrorInvalid, "an envelope inside another one");
     }
+
     chunk.committed = chunk.committed.max(slice.record_end);
     replication_factor::join(s, &mut chunk, inode);
     s.tx.put_chunk(&chunk);
+
     if let Some(extent) = extent {
         let row = SliceRow {
             chunk: slice.chunk,
@@ -184,6 +194,7 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
         };
         slices::insert(s, inode, from, &row)?;
     }
+
     Ok(())
 }
 
@@ -201,6 +212,7 @@ fn check_appendable(s: &ApplyContext<'_>, by: &Caller<'_>, slice: &CommitSlice) 
     if chunk.phase() != Phase::Open || chunk.epoch != slice.epoch || chunk.session != by.session.get() {
         return refused(ErrorCode::ErrorStaleEpoch, format!("chunk {id} is at epoch {}", chunk.epoch));
     }
+
     let is_valid = |envelope: v1::Envelope| {
         envelope == v1::Envelope::at(id, envelope.start, envelope.length)
             && envelope.contains(slice.chunk_offset, slice.length)
@@ -211,6 +223,7 @@ fn check_appendable(s: &ApplyContext<'_>, by: &Caller<'_>, slice: &CommitSlice) 
             format!("a slice that does not match the encryption of chunk {id}"),
         );
     }
+
     let fits = slice.length > 0 && slice.extent_range().end <= slice.record_end;
     if !fits || slice.record_end > chunk.capacity {
         return refused(ErrorCode::ErrorInvalid, format!("a slice that does not fit into chunk {id}"));
@@ -239,12 +252,14 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     if op.length == 0 {
         return refused(ErrorCode::ErrorInvalid, "an empty range");
     }
+
     if op.punch_hole && (!op.keep_size || op.zero_range) {
         return refused(
             ErrorCode::ErrorNotSupported,
             "FALLOC_FL_PUNCH_HOLE goes with FALLOC_FL_KEEP_SIZE only",
         );
     }
+
     let mut inode = file(&s.tx, op.ino)?;
     let end = range_end(op.offset, op.length)?;
     let changes_bytes = op.punch_hole || op.zero_range;
@@ -252,6 +267,7 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     if is_fixed && !by.begun {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
+
     if changes_bytes {
         slices::cut(s, &mut inode, ByteOffset(op.offset), ByteOffset(end))?;
     }
@@ -264,6 +280,7 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
             preallocate(s, &mut inode, op.offset, end)?;
         }
     }
+
     if !op.keep_size {
         inode.attr.size = inode.attr.size.max(end);
     }
@@ -282,12 +299,14 @@ fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> O
         inode.change_preallocation(|ranges| ranges.add(0..to, written));
         return Ok(());
     }
+
     let limit = LAYOUT_SLICES_MAX as usize;
     let inside = to.min(size);
     let found = slices::overlapping(&s.tx, inode.ino(), ByteOffset(from), ByteOffset(inside), limit)?;
     let range_of = |(at, slice): &Placed| at.get().max(from)..(at.get() + slice.length).min(to);
     let written = found.iter().map(|slice| inode.preallocation.outside(&range_of(slice))).sum();
     let scanned = found.last().filter(|_| found.len() == limit).map_or(to, |last| range_of(last).end);
+
     inode.change_preallocation(|ranges| {
         ranges.add(from..scanned, written);
         ranges.add(scanned.max(size)..to, 0);
@@ -303,6 +322,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     if target.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
+
     let length = op.length.min(source.attr.size.saturating_sub(op.from_offset));
     range_end(op.to_offset, length)?;
     if op.from == op.to && op.from_offset < op.to_offset + length && op.to_offset < op.from_offset + length {
@@ -311,6 +331,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     if length == 0 {
         return Ok(Body::Copied(v1::Copied { length: 0, attr: Some(target.attr) }));
     }
+
     let from = ByteOffset(op.from_offset);
     let mut to = ByteOffset(op.from_offset + length);
     let limit = LAYOUT_SLICES_MAX as usize;
@@ -320,6 +341,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     {
         to = to.min(*at + ByteLen(last.length));
     }
+
     let target_from = ByteOffset(op.to_offset);
     let target_to = target_from + (to - from);
     if s.takes_steps
@@ -329,12 +351,14 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
         to = from + (next - target_from);
         found.retain(|(at, _)| *at < to);
     }
+
     let copied = to - from;
     // A view may show the very slices that the cut removes. A temporary user keeps their extents.
     let pinned = if source.ino().is_live() { &[] } else { &found[..] };
     pinned.iter().try_for_each(|(at, slice)| slices::add_user(s, slice, source.ino(), *at))?;
     slices::cut(s, &mut target, target_from, target_from + copied)?;
     join_all(s, &target, &found)?;
+
     for slice in &found {
         copy_slice(s, &mut target, slice, (from, to), target_from)?;
     }
@@ -343,6 +367,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     if op.kill_priv {
         attr_rules::drop_privileges(s, by.cred, &mut target)?;
     }
+
     target.modified(s.now);
     s.tx.put_inode(&target);
     Ok(Body::Copied(v1::Copied { length: copied.get(), attr: Some(target.attr) }))

@@ -88,6 +88,7 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
         let Some(commit) = inode.prepared.take() else {
             return Err(corrupt(&key, "nothing is prepared in it").into());
         };
+
         if place_of(&commit).1 <= length && are_new(s, &commit)? {
             let mapped = inode.mapped.get();
             make_prepared(s, &mut inode, &commit)?;
@@ -96,9 +97,11 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
             }
             done(s, &mut inode, commit.ctime);
         }
+
         s.tx.put_inode(&inode);
         s.tx.delete(keys::prepared(chunk, ino));
     }
+
     Ok(())
 }
 

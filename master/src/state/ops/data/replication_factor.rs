@@ -106,20 +106,24 @@ pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
     if op.wishes.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
     }
+
     let mut left = Vec::new();
     for wish in &op.wishes {
         if !(1..=REPLICAS_MAX).contains(&wish.replicas) {
             return refused(ErrorCode::ErrorInvalid, "replicas out of range");
         }
         let Some(mut chunk) = s.tx.find_chunk(ChunkId(wish.chunk))? else { continue };
+
         let lowers = wish.replicas < chunk.wanted_replicas;
         if lowers && (chunk.phase() != Phase::Sealed || chunk.joined != wish.joined) {
             left.push(wish.chunk);
             continue;
         }
+
         chunk.wanted_replicas = wish.replicas;
         s.tx.put_chunk(&chunk);
     }
+
     Ok(Body::Chunks(v1::ChunkList { chunks: left }))
 }
 

@@ -43,6 +43,7 @@ pub fn overlapping(
     if from >= to || limit == 0 {
         return Ok(found);
     }
+
     let (first, last) = keys::slices(ino, ByteOffset(0), from);
     if let Some((key, value)) = tx.last(&first, &last)? {
         let before = read_row(&key, &value)?;
@@ -50,6 +51,7 @@ pub fn overlapping(
             found.push(before);
         }
     }
+
     let rest = limit - found.len();
     found.extend(tx.collect(&keys::slices(ino, from, to), rest, read_row)?);
     Ok(found)
@@ -74,6 +76,7 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
     if from.get() >= inode.attr.size {
         return Ok(());
     }
+
     let ino = inode.ino();
     let mut gone = 0;
     for slice in overlapping(&s.tx, ino, from, to, usize::MAX)? {
@@ -81,12 +84,14 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
         let slice_end = end(&slice);
         gone += slice.1.length.min(slice_end.min(to).get() - at.max(from).get());
         inode.preallocation.unmapped(&(at.max(from).get()..slice_end.min(to).get()));
+
         if slice_end > to {
             let tail = part(&slice, to, slice_end);
             add_user(s, &tail, ino, to)?;
             s.tx.put_row(keys::slice(ino, to), &tail);
             replication_factor::moved(s, ChunkId(tail.chunk))?;
         }
+
         if at < from {
             s.tx.put_row(keys::slice(ino, at), &part(&slice, at, from));
         } else {
@@ -94,6 +99,7 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
             remove_user(s, &slice.1, ino, at)?;
         }
     }
+
     inode.set_mapped(ByteLen(inode.mapped.get() - gone));
     Ok(())
 }
@@ -137,6 +143,7 @@ pub fn extent_for(
             return overlap(id, at);
         }
     }
+
     s.tx.put_row(keys::extent(id, at), &ExtentRow { length: len.get(), ..Default::default() });
     chunk.live += len.get();
     s.cluster.live_bytes += len.get();
@@ -170,9 +177,11 @@ pub fn extend(
     if file_at.get() == 0 || at.get() < chunk.committed {
         return Ok(false);
     }
+
     let ino = inode.ino();
     let (first, last) = keys::slices(ino, ByteOffset(0), file_at);
     let Some((key, value)) = s.tx.last(&first, &last)? else { return Ok(false) };
+
     let mut before = read_row(&key, &value)?;
     let follows = end(&before) == file_at
         && before.1.chunk == chunk.chunk
@@ -180,6 +189,7 @@ pub fn extend(
     if !follows {
         return Ok(false);
     }
+
     let (extent_key, mut extent) = extent_of(s, &before.1)?;
     let sole_user =
         extent.others == 0 && (extent.first_ino, extent.first_offset) == (ino.get(), before.0.get());
@@ -187,6 +197,7 @@ pub fn extend(
     if !sole_user || !ends_there || extent.length + len.get() > RECORD_MAX as u64 {
         return Ok(false);
     }
+
     extent.length += len.get();
     before.1.length += len.get();
     s.tx.put_row(extent_key, &extent);
@@ -238,10 +249,12 @@ pub fn remove_user(
             extent.others.checked_sub(1).ok_or_else(|| corrupt(&user, "an extent without this user"))?;
         s.tx.delete(user);
     }
+
     if extent.has_first || extent.others > 0 {
         s.tx.put_row(key, &extent);
         return Ok(());
     }
+
     s.tx.delete(key);
     let id = ChunkId(slice.chunk);
     let mut chunk =

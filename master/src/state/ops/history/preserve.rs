@@ -50,6 +50,7 @@ pub fn is_complete(
         if cached.epoch != epoch || (needs_snapshot && !coverage::is_current(tx, epoch, cached)?) {
             return Ok(false);
         }
+
         for key in rows.into_iter().filter(|_| cached.snapshot != 0) {
             let Some((id, row)) = (AsOf { tx, id: cached.snapshot }).history_row(key)? else {
                 return Ok(false);
@@ -60,6 +61,7 @@ pub fn is_complete(
             }
         }
     }
+
     Ok(true)
 }
 
@@ -73,6 +75,7 @@ pub fn rows(s: &mut ApplyContext<'_>, changes: &Changes) -> OpResult<()> {
             let holder = if snapshot == inode.coverage.snapshot { inode.coverage.holder } else { 0 };
             inode.coverage = Coverage { epoch, snapshot, holder };
         }
+
         let id = inode.coverage.snapshot;
         for key in rows {
             if id == 0 || (AsOf { tx: &s.tx, id }).history_row(key)?.is_some() {
@@ -86,9 +89,11 @@ pub fn rows(s: &mut ApplyContext<'_>, changes: &Changes) -> OpResult<()> {
             };
             put_row(&mut s.tx, key, id, &HistoryRow { old });
         }
+
         // By its key: fsck may be about to repair the number in the row.
         s.tx.put_row(keys::inode(owner), &inode.to_row());
     }
+
     Ok(())
 }
 
@@ -121,6 +126,7 @@ fn new_holder(s: &mut ApplyContext<'_>, file: &Inode) -> Inode {
     let tree = s.tree();
     tree.last_holder += 1;
     tree.retained_inodes += 1;
+
     let attr = Attr {
         ino: InodeClass::Holder(tree.last_holder).number().get(),
         kind: Kind::File.into(),
@@ -129,6 +135,7 @@ fn new_holder(s: &mut ApplyContext<'_>, file: &Inode) -> Inode {
         parent: file.attr.ino,
         ..Attr::default()
     };
+
     // Earlier levels must write the row as they always did.
     let Attr { erasure, tier, mtime, ctime, btime, .. } =
         if s.level() >= dfs_proto::FeatureLevel::V6 { file.attr } else { attr };

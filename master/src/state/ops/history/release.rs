@@ -42,6 +42,7 @@ pub(in crate::state) fn step(s: &mut ApplyContext<'_>) -> OpResult<()> {
         let range = (history_by_id(id, &from), history_by_id(id + 1, &[]));
         let page =
             s.tx.collect(&range, budget, |key, _| Ok(keys::tail(key, 1).unwrap_or_default().to_vec()))?;
+
         let mut heirs = Heirs::of(id);
         for key in &page {
             let row: Option<HistoryRow> = s.tx.row(&history(key, id))?;
@@ -54,12 +55,14 @@ pub(in crate::state) fn step(s: &mut ApplyContext<'_>) -> OpResult<()> {
             }
             preserve::delete_row(&mut s.tx, key, id);
         }
+
         match page.get(budget - 1) {
             Some(last) => s.tx.put(release(id), last.clone()),
             None => s.tx.delete(release(id)),
         }
         budget -= page.len().max(1);
     }
+
     Ok(())
 }
 
@@ -68,6 +71,7 @@ fn free_slice(s: &mut ApplyContext<'_>, ino: InodeNo, at: ByteOffset) -> OpResul
     let (Some(mut holder), Some(slice)) = (s.tx.find_inode(ino)?, s.tx.row::<SliceRow>(&key)?) else {
         return Ok(());
     };
+
     s.tx.delete(key);
     slices::remove_user(s, &slice, ino, at)?;
     holder.set_mapped(ByteLen(holder.mapped.get().saturating_sub(slice.length)));
@@ -75,6 +79,7 @@ fn free_slice(s: &mut ApplyContext<'_>, ino: InodeNo, at: ByteOffset) -> OpResul
         s.tx.put_inode(&holder);
         return Ok(());
     }
+
     s.tx.delete(keys::inode(ino));
     s.cluster.files = s.cluster.files.saturating_sub(1);
     s.tree().retained_inodes = s.tree().retained_inodes.saturating_sub(1);
@@ -123,9 +128,11 @@ impl Heirs {
         users.extend(tx.collect(&keys::users(chunk, offset), USERS_MAX + 1, |key, _| {
             Ok((number(key, 2)?, number(key, 3)?))
         })?);
+
         if users.len() > USERS_MAX || users.first() != Some(&(holder, at)) {
             return Ok(0);
         }
+
         for (user, at) in users {
             let file = tx.find_inode(InodeNo(user))?.map_or(0, |holder| holder.attr.parent);
             let key = keys::slice(InodeNo(file), ByteOffset(at));

@@ -88,6 +88,7 @@ pub(in crate::state) fn create(
     if op.name.is_empty() || is_dots(&op.name) {
         return refused(ErrorCode::ErrorInvalid, "a snapshot's name must not be empty, '.' or '..'");
     }
+
     check_name(&op.name)?;
     if op.locked_until.is_some() {
         require_locker(by)?;
@@ -95,12 +96,14 @@ pub(in crate::state) fn create(
     if s.tx.get(&snapshot_name(&s.hash_key, dir.ino(), &op.name))?.is_some() {
         return refused(ErrorCode::ErrorExists, "the directory has a snapshot of this name");
     }
+
     if op.period() == Period::None && count(&s.tx, dir.ino(), SNAPSHOTS_MAX)? == SNAPSHOTS_MAX {
         return refused(
             ErrorCode::ErrorTooManyLinks,
             format!("a directory can have at most {SNAPSHOTS_MAX} snapshots"),
         );
     }
+
     let looks_periodic =
         ["hourly-", "daily-", "weekly-"].iter().any(|prefix| op.name.starts_with(prefix.as_bytes()));
     let uid = match s.directories.get(&s.tx, dir.ino())?.schedule {
@@ -111,12 +114,14 @@ pub(in crate::state) fn create(
         Some(schedule) if by.session.get() == 0 => schedule.uid,
         _ => return refused(ErrorCode::ErrorInvalid, "only a schedule takes periodic snapshots"),
     };
+
     let blocks = blocks_in_use(&s.tx)?;
     let epoch = coverage::epoch(s.tree());
     let last = (epoch + blocks.len() as u64) << 32;
     if last >= SNAPSHOT_IDS_END {
         return refused(ErrorCode::ErrorOverflow, "the cluster has used all snapshot ids");
     }
+
     s.tree().last_snapshot = last;
     s.tree().snapshots += 1;
     let row = SnapshotRow {
@@ -193,12 +198,14 @@ pub(in crate::state) fn delete(
     if !by.cred.is_root() && by.cred.uid != row.uid {
         return refused(ErrorCode::ErrorNotPermitted, "another user took this snapshot");
     }
+
     if row.locked_until.is_some_and(|until| until.key() > s.now.key()) {
         return refused(
             ErrorCode::ErrorNotPermitted,
             "the snapshot is locked; `dfs snapshot ls` shows until when",
         );
     }
+
     remove(s, &row);
     let has_snapshots = count(&s.tx, dir.ino(), 1)? > 0;
     mark(s, &mut dir, has_snapshots);

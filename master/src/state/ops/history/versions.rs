@@ -91,6 +91,7 @@ fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) ->
     if !file.is_file() || file.attr.versions == 0 || file.attr.nlink == 0 {
         return Ok(());
     }
+
     let newest = all(s, file)?.pop().unwrap_or_default();
     let number = newest.number + 1;
     if newest.root == file.attr.ino
@@ -98,9 +99,11 @@ fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) ->
     {
         return Ok(());
     }
+
     let tree = s.tree();
     tree.last_snapshot += 1;
     tree.snapshots += 1;
+
     let id = tree.last_snapshot;
     let ino = file.attr.ino;
     file.coverage = Coverage { epoch: coverage::epoch(tree), snapshot: id, holder: 0 };
@@ -123,10 +126,12 @@ pub fn renamed(
     if !moved.is_file() || s.cluster.tree.is_none() {
         return Ok(());
     }
+
     let had_policy = moved.attr.versions > 0;
     if let Some(dir) = into.filter(|_| !had_policy) {
         moved.attr.versions = s.tx.inode(dir)?.attr.versions;
     }
+
     // A file with other names would show the old versions in other places.
     if let Some(replaced) =
         replaced.filter(|old| old.attr.versions > 0 && old.attr.nlink == 0 && moved.attr.nlink == 1)
@@ -142,6 +147,7 @@ pub fn renamed(
         moved.attr.versions = moved.attr.versions.max(replaced.attr.versions);
         expire(s, moved, moved.attr.versions)?;
     }
+
     if !had_policy {
         keep_unless_kept(s, moved)?;
     }

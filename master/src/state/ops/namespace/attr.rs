@@ -26,12 +26,14 @@ pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> 
     check_owner(by.cred, &inode, op)?;
     check_times(&s.tx, by.cred, &inode, op)?;
     check_policy(by.cred, &inode, op)?;
+
     if let Some(size) = op.size {
         // An intermediate step must not extend a file that another operation has truncated further.
         let size = if by.goes_on { size.min(inode.attr.size) } else { size };
         data::resize(s, &mut inode, size)?;
         inode.attr.mtime = Some(s.now);
     }
+
     if op.size.is_some() && !op.kill_priv && !chowns(op) {
         drop_privileges_unless_root(s, by, &mut inode)?;
     }
@@ -43,6 +45,7 @@ pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> 
     inode.attr.chunk_size = op.chunk_size.unwrap_or(inode.attr.chunk_size);
     forms::set_policy(s, &mut inode.attr, op)?;
     inode.changed(s.now);
+
     if (op.replicas.is_some() || op.sets_form()) && inode.mapped.get() > 0 {
         replication_factor::note(s, &inode);
     }
@@ -69,6 +72,7 @@ fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
     if (op.flags.is_some() || op.sets_policy()) && !permissions::owns(cred, &inode.attr) {
         return refused(ErrorCode::ErrorNotPermitted, "only the owner may change this");
     }
+
     if let Some(flags) = op.flags {
         let changed = flags ^ inode.attr.flags;
         if !(inode.is_file() || inode.is_dir()) || changed & !FLAGS_MODIFIABLE != 0 {
@@ -78,6 +82,7 @@ fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
             return refused(ErrorCode::ErrorNotPermitted, "these flags are for root");
         }
     }
+
     let sizes = CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX;
     if op.replicas.max(op.min_replicas).is_some_and(|replicas| replicas > REPLICAS_MAX)
         || op.chunk_size.is_some_and(|size| size != 0 && !sizes.contains(&size))

@@ -26,6 +26,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
             return existing(s, op, &dentry);
         }
     }
+
     permissions::may_add(&s.tx, by.cred, &parent)?;
     check_kind(by, op)?;
     let inode = make(s, by, &parent, op)?;
@@ -37,6 +38,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
         parent.attr.gains_entry(inode.is_dir(), s.now);
         s.tx.put_inode(&parent);
     }
+
     let dir_version = if op.anonymous { 0 } else { parent.attr.version };
     Ok(Body::Entry(v1::Entry { attr: Some(inode.attr), created: true, dir_version }))
 }
@@ -79,6 +81,7 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
         Kind::Block if !permissions::is_root(by.cred) => return Err(ErrorCode::ErrorNotPermitted.into()),
         Kind::File | Kind::Dir | Kind::Symlink | Kind::Char | Kind::Block | Kind::Fifo | Kind::Socket => {}
     }
+
     if op.anonymous && op.kind() != Kind::File {
         return refused(ErrorCode::ErrorInvalid, "only a file can go without a name");
     }
@@ -117,6 +120,7 @@ fn new_inode(
     if s.level() >= FeatureLevel::V2 && matches!(op.kind(), Kind::File | Kind::Dir) {
         attr.flags = parent.attr.flags & FLAG_NOATIME;
     }
+
     let mut acls = Vec::new();
     let inherited = if op.kind() == Kind::Symlink { None } else { acl::default_acl(&s.tx, parent)? };
     if let Some(default) = inherited {
@@ -131,6 +135,7 @@ fn new_inode(
             acls.push((acl::DEFAULT, default));
         }
     }
+
     let target = if op.kind() == Kind::Symlink { op.target.clone() } else { Bytes::new() };
     Ok((
         Inode { coverage: coverage::of_new_inode(s.cluster.tree.as_ref()), ..Inode::new(attr, target) },
@@ -146,10 +151,12 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
     if s.find(parent.ino(), &op.new_name)?.is_some() {
         return Err(ErrorCode::ErrorExists.into());
     }
+
     permissions::may_add(&s.tx, by.cred, &parent)?;
     if inode.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) || inode.is_dir() {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
+
     if inode.attr.nlink == 0 {
         // Only an O_TMPFILE inode may get a name; an unlinked one may not.
         if orphan::find(s, inode.ino())? != Some(Orphan::Anonymous) {
@@ -157,9 +164,11 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
         }
         orphan::delete(s, inode.ino());
     }
+
     if inode.attr.nlink >= LINK_MAX {
         return Err(ErrorCode::ErrorTooManyLinks.into());
     }
+
     inode.attr.nlink += 1;
     inode.changed(s.now);
     s.tx.put_inode(&inode);

@@ -60,6 +60,7 @@ pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
     if op.inos.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many orphans in one command");
     }
+
     let mut budget = match op.rows as usize {
         0 => REAP_ROWS_MAX,
         rows => rows.min(REAP_ROWS_MAX),
@@ -82,10 +83,12 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
         trash::retain(s, inode);
         return Ok(1);
     }
+
     // First and in a step of their own, so that the slices need not be preserved for them.
     if let removed @ 1.. = versions::remove_some(s, &inode, budget)? {
         return Ok(removed);
     }
+
     inode.change_preallocation(|ranges| *ranges = Preallocation::default());
     let mapped = if inode.mapped == ByteLen(0) {
         // Usually a directory. It has no slices, so skip the disk read.
@@ -94,12 +97,14 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
         let all = keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX));
         s.tx.collect(&all, budget, slices::read_row)?
     };
+
     let mut freed = mapped.len();
     for (at, row) in mapped {
         s.tx.delete(keys::slice(ino, at));
         slices::remove_user(s, &row, ino, at)?;
         inode.set_mapped(ByteLen(inode.mapped.get() - row.length));
     }
+
     let xattrs = s.tx.collect(&keys::xattrs(ino), budget - freed, |key, _| Ok(key.to_vec()))?;
     freed += xattrs.len();
     for key in xattrs {
@@ -119,6 +124,7 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
         inode.attr.has_capability = false;
         s.tx.put_inode(&inode);
     }
+
     Ok(freed)
 }
 
@@ -128,6 +134,7 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
     if op.items.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many inodes in one command");
     }
+
     for item in &op.items {
         let (Some(atime), Some(mut inode)) =
             (item.atime, s.tx.find_inode(InodeNo(item.ino))?.filter(|inode| !inode.is_retained()))
@@ -140,5 +147,6 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
             s.tx.put_inode(&inode);
         }
     }
+
     Ok(v1::answer::Body::Empty(v1::Empty {}))
 }

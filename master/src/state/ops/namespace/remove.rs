@@ -14,24 +14,29 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
     let mut parent = directory(&s.tx, InodeNo(op.parent))?;
     permissions::require(&s.tx, by.cred, &parent, EXEC)?;
     check_name(&op.name)?;
+
     match (op.name.as_ref(), op.directory) {
         (b"." | b"..", false) => return Err(ErrorCode::ErrorIsDir.into()),
         (b".", true) => return Err(ErrorCode::ErrorInvalid.into()),
         (b"..", true) => return Err(ErrorCode::ErrorNotEmpty.into()),
         _ => {}
     }
+
     let dentry = s.find(parent.ino(), &op.name)?;
     by.expects(dentry.as_ref(), |behind| behind.ino)?;
     let Some(dentry) = dentry else { return Err(ErrorCode::ErrorNotFound.into()) };
+
     let mut victim = s.named(&dentry)?;
     by.expects_unchanged(&victim)?;
     permissions::may_remove(&s.tx, by.cred, &parent, &victim)?;
+
     match (op.directory, victim.is_dir()) {
         (true, false) => return Err(ErrorCode::ErrorNotDir.into()),
         (false, true) => return Err(ErrorCode::ErrorIsDir.into()),
         (true, true) if victim.attr.size > 0 => return Err(ErrorCode::ErrorNotEmpty.into()),
         _ => {}
     }
+
     let key = s.dentry_key(parent.ino(), &op.name);
     s.tx.delete(key);
     parent.attr.loses_entry(victim.is_dir(), s.now);

@@ -31,6 +31,7 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     if op.whiteout && op.exchange {
         return refused(ErrorCode::ErrorInvalid, "RENAME_WHITEOUT with RENAME_EXCHANGE");
     }
+
     let from = directory(&s.tx, InodeNo(op.parent))?;
     permissions::require(&s.tx, by.cred, &from, EXEC)?;
     let to =
@@ -38,13 +39,16 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     permissions::require(&s.tx, by.cred, &to, EXEC)?;
     check_name(&op.name)?;
     check_name(&op.new_name)?;
+
     if is_dots(&op.name) || is_dots(&op.new_name) {
         return Err(ErrorCode::ErrorBusy.into());
     }
+
     let moved = s.find(from.ino(), &op.name)?;
     let target = s.find(to.ino(), &op.new_name)?;
     by.expects(moved.as_ref(), |behind| behind.ino)?;
     by.expects(target.as_ref(), |behind| behind.replaced)?;
+
     let Some(moved) = moved else { return Err(ErrorCode::ErrorNotFound.into()) };
     if op.no_replace && target.is_some() {
         return Err(ErrorCode::ErrorExists.into());
@@ -52,21 +56,25 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     if op.exchange && target.is_none() {
         return Err(ErrorCode::ErrorNotFound.into());
     }
+
     let moved = s.named(&moved)?;
     let target = target.map(|dentry| s.named(&dentry)).transpose()?;
     if let Some(target) = &target {
         by.expects_unchanged(target)?;
     }
+
     let ends = Ends { from: from.ino(), to: to.ino(), moved, target };
     check_loops(&s.tx, &ends, op.exchange)?;
     if ends.target.as_ref().is_some_and(|target| target.ino() == ends.moved.ino()) {
         // Both names refer to one inode: POSIX requires a no-op.
         return Ok(Body::Renamed(v1::Renamed { moved: Some(ends.moved.attr), replaced: None }));
     }
+
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
     if op.exchange {
         return exchange(s, op, ends);
     }
+
     let whiteout = if op.whiteout { Some(create::whiteout(s, by, &from)?) } else { None };
     replace(s, by, op, ends, whiteout.as_ref())
 }
@@ -79,6 +87,7 @@ fn check_loops(tx: &Tx<'_>, ends: &Ends, exchange: bool) -> OpResult<()> {
     if ends.moved.is_dir() && is_at_or_above(tx, ends.moved.ino(), ends.to)? {
         return refused(ErrorCode::ErrorInvalid, "a directory cannot move below itself");
     }
+
     if let Some(target) = &ends.target
         && target.is_dir()
         && target.attr.size > 0
@@ -100,12 +109,14 @@ fn is_at_or_above(tx: &Tx<'_>, dir: InodeNo, below: InodeNo) -> OpResult<bool> {
         if at == InodeNo::ROOT {
             return Ok(false);
         }
+
         // A removed directory has no ancestors; its ".." is stale.
         match tx.find_inode(at)? {
             Some(inode) if inode.attr.nlink > 0 => at = InodeNo(inode.attr.parent),
             _ => return Ok(false),
         }
     }
+
     refused(ErrorCode::ErrorLoop, "the directories are too deep")
 }
 
@@ -129,6 +140,7 @@ fn check_permissions(
             }
         }
     }
+
     if ends.from != ends.to {
         // A directory that changes its parent changes its "..".
         let exchanged = ends.target.as_ref().filter(|_| exchange);
@@ -136,6 +148,7 @@ fn check_permissions(
             permissions::require(&s.tx, by.cred, dir, WRITE)?;
         }
     }
+
     match &ends.target {
         Some(target) if !exchange && target.is_dir() && target.attr.size > 0 => {
             Err(ErrorCode::ErrorNotEmpty.into())
@@ -151,6 +164,7 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
     s.unindex(target.ino(), to, &op.new_name);
     s.put_dentry(from, &op.name, &target);
     s.put_dentry(to, &op.new_name, &moved);
+
     let moved_dir = u32::from(moved.is_dir());
     let target_dir = u32::from(target.is_dir());
     let now = s.now;
@@ -160,12 +174,14 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
         }
         dir.modified(now);
     })?;
+
     if from != to {
         s.update(to, |dir| {
             dir.attr.nlink = dir.attr.nlink + moved_dir - target_dir;
             dir.modified(now);
         })?;
     }
+
     // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the
     // parents' rows.
     for (inode, parent) in [(&mut moved, to), (&mut target, from)] {
@@ -194,6 +210,7 @@ fn replace(
         let key = s.dentry_key(from, &op.name);
         s.tx.delete(key);
     }
+
     s.put_dentry(to, &op.new_name, &moved);
     let now = s.now;
     let moved_dir = u32::from(moved.is_dir());
@@ -204,6 +221,7 @@ fn replace(
         dir.attr.nlink -= moved_dir;
         dir.modified(now);
     };
+
     let arrives = |dir: &mut Inode| {
         dir.attr.size += added;
         dir.attr.nlink = dir.attr.nlink + moved_dir - replaced_dir;
@@ -220,12 +238,14 @@ fn replace(
             dir.modified(now);
         })?;
     }
+
     let mut target = target;
     if let Some(target) = &mut target {
         lose_name(s, target, to, &op.new_name)?;
         s.tx.put_inode(target);
     }
     versions::renamed(s, by, &mut moved, (from != to).then_some(to), target.as_ref())?;
+
     let replaced = target.map(|target| target.attr);
     if moved.is_dir() {
         moved.attr.parent = to.get();

@@ -63,6 +63,7 @@ impl Policy {
         if op.replace && !exists {
             return Err(ErrorCode::ErrorNoData.into());
         }
+
         let text = std::str::from_utf8(&op.value).unwrap_or_default();
         let number = match self {
             Self::Replication => text.trim().parse().ok(),

@@ -45,13 +45,16 @@ pub(in crate::state) fn record(
     if !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_trash) {
         return Ok(());
     }
+
     let retention_s = s.directories.trash_seconds(&s.tx, if inode.is_dir() { inode.ino() } else { dir })?;
     if retention_s == 0 {
         return Ok(());
     }
+
     let chain = s.directories.chain(&s.tx, dir)?;
     let mut names: Vec<&[u8]> = chain.iter().rev().map(|(_, row)| &row.name[..]).collect();
     names.push(name);
+
     let ancestors = chain.iter().rev().map(|(dir, _)| dir.get()).collect();
     let row =
         TrashRow { ino: inode.attr.ino, path: names.join(&b'/').into(), ancestors, deleted: Some(s.now) };
@@ -103,6 +106,7 @@ pub(in crate::state) fn purge(
     if op.keys.len() > PURGE_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many trash entries in one command");
     }
+
     let mut orphans = Vec::new();
     for key in op.keys.iter().copied().map(trash) {
         let Some(row) = s.tx.row::<TrashRow>(&key)? else { continue };
@@ -112,9 +116,11 @@ pub(in crate::state) fn purge(
         {
             continue;
         }
+
         s.tx.delete(key);
         let tree = s.tree();
         tree.trash_entries = tree.trash_entries.saturating_sub(1);
+
         let Some(mut inode) = inode else { continue };
         inode.trash_entries = inode.trash_entries.saturating_sub(1);
         if inode.trashed && inode.trash_entries == 0 {
@@ -126,5 +132,6 @@ pub(in crate::state) fn purge(
         }
         s.tx.put_inode(&inode);
     }
+
     Ok(TreeReport { orphans, ..TreeReport::default() })
 }

@@ -32,6 +32,7 @@ fn space_of(name: &[u8]) -> OpResult<Space> {
     if name.contains(&0) {
         return refused(ErrorCode::ErrorInvalid, "an attribute's name with a zero byte");
     }
+
     let spaces =
         [(b"user.".as_slice(), Space::User), (b"trusted.", Space::Trusted), (b"security.", Space::Security)];
     for (prefix, space) in spaces {
@@ -39,6 +40,7 @@ fn space_of(name: &[u8]) -> OpResult<Space> {
             return if rest.is_empty() { Err(ErrorCode::ErrorInvalid.into()) } else { Ok(space) };
         }
     }
+
     match name {
         acl::ACCESS => Ok(Space::AccessAcl),
         acl::DEFAULT => Ok(Space::DefaultAcl),
@@ -65,6 +67,7 @@ fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space, name: &[u8])
     if inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
         return refused(ErrorCode::ErrorNotPermitted, "the immutable or append-only flag is set");
     }
+
     let forbidden = match space {
         Space::User if !carries_user_attributes(inode) => true,
         Space::User => {
@@ -89,17 +92,20 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpRe
     if op.value.len() > XATTR_VALUE_MAX {
         return Err(ErrorCode::ErrorTooBig.into());
     }
+
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
     may_write(&s.tx, by.cred, &inode, space, &op.name)?;
     if let Some(policy) = Policy::named(&op.name)? {
         return policy.set(s, by, op);
     }
+
     match space {
         Space::AccessAcl => set_access_acl(s, by, &mut inode, Acl::parse(&op.value)?)?,
         Space::DefaultAcl => set_default_acl(s, &mut inode, Acl::parse(&op.value)?)?,
         Space::User | Space::Trusted | Space::Security => set_plain(s, &mut inode, op)?,
     }
+
     inode.changed(s.now);
     s.tx.put_inode(&inode);
     Ok(entry(&inode, false))
@@ -113,12 +119,14 @@ fn set_plain(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetXattr) -> 
     if op.replace && !exists {
         return Err(ErrorCode::ErrorNoData.into());
     }
+
     if !exists {
         let listed: usize = names(&s.tx, inode.ino())?.iter().map(|name| name.len() + 1).sum();
         if listed + op.name.len() + 1 > XATTR_LIST_MAX {
             return refused(ErrorCode::ErrorNoSpace, "the inode has too many attributes");
         }
     }
+
     s.tx.put_xattr(inode.ino(), &op.name, &op.value)?;
     inode.attr.has_capability |= op.name.as_ref() == CAPABILITY;
     inode.attr.bare = false;
@@ -166,6 +174,7 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
     let space = space_of(&op.name)?;
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
+
     if op.name.as_ref() == CAPABILITY && !inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
         // The right to write or to chown suffices, since either would clear the capability too.
         let capable = |capability| by.cred.is_capable(capability, &inode.attr);
@@ -175,9 +184,11 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
     } else {
         may_write(&s.tx, by.cred, &inode, space, &op.name)?;
     }
+
     if let Some(policy) = Policy::named(&op.name)? {
         return policy.remove(s, by, inode.ino());
     }
+
     let found = s.tx.delete_xattr(inode.ino(), &op.name)?;
     match space {
         // Linux returns no error, since the mode counts as an ACL. Nothing changes.
@@ -187,6 +198,7 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
         Space::User | Space::Trusted | Space::Security if !found => return Err(ErrorCode::ErrorNoData.into()),
         Space::User | Space::Trusted | Space::Security => {}
     }
+
     inode.attr.has_capability &= op.name.as_ref() != CAPABILITY;
     inode.changed(s.now);
     s.tx.put_inode(&inode);

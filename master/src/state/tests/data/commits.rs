@@ -9,10 +9,12 @@ fn commits_are_refused_whole_when_a_chunk_is_fenced() {
     let mut good = w.writer();
     let mut fenced = w.writer();
     w.system(system::Op::FenceChunk(v1::FenceChunk { chunk: fenced.chunk.chunk })).unwrap();
+
     let slices = vec![good.slice(0, 10), fenced.slice(10, 10)];
     assert_eq!(code(w.commit(ino, slices.clone())), ErrorCode::ErrorStaleEpoch);
     assert_eq!(w.attr(ino).unwrap().size, 0);
     assert_eq!(chunk_state(&w.kv, ChunkId(good.chunk.chunk)).unwrap().unwrap().live, 0);
+
     w.check();
     assert_eq!(w.commit(ino, slices[..1].to_vec()).unwrap().size, 10);
     let state = w.seal(good.chunk.chunk);
@@ -32,15 +34,18 @@ fn append_only_files_accept_commits_past_their_end_and_immutable_ones_none() {
         let commit = v1::Commit { ino, slices, ..v1::Commit::default() };
         w.mutate(&root(), mutation::Op::Commit(commit)).map(drop).map_err(|error| error.code)
     };
+
     let flags = |flags| {
         w.set_attr(&root(), v1::SetAttr { ino, flags: Some(flags), ..v1::SetAttr::default() }).unwrap();
     };
     assert_eq!(commit(&[(0, 10)]), Ok(()));
+
     flags(dfs_proto::attr::FLAG_APPEND);
     assert_eq!(commit(&[(5, 10)]), Err(ErrorCode::ErrorNotPermitted));
     assert_eq!(commit(&[(15, 5), (10, 5)]), Ok(()));
     flags(dfs_proto::attr::FLAG_IMMUTABLE);
     assert_eq!(commit(&[(20, 5)]), Err(ErrorCode::ErrorNotPermitted));
+
     flags(0);
     assert_eq!(commit(&[(0, 5)]), Ok(()));
     w.check();
@@ -63,11 +68,13 @@ fn commits_name_bytes_that_can_be_there_and_are_nobody_elses() {
     assert_eq!(with(&|slice| slice.chunk = 99), ErrorCode::ErrorNoChunk);
     assert_eq!(with(&|slice| slice.epoch = 2), ErrorCode::ErrorStaleEpoch);
     assert_eq!(with(&|slice| slice.file_offset = i64::MAX as u64 - 99), ErrorCode::ErrorFileTooBig);
+
     w.commit(ino, vec![slice]).unwrap();
     let across = |slice: &mut v1::CommitSlice| {
         (slice.file_offset, slice.chunk_offset, slice.record_end) = (200, 50, 150);
     };
     assert_eq!(with(&across), ErrorCode::ErrorInvalid);
+
     let mut other = World::over(w.kv, 2_000_000);
     other.session = other.open_session();
     assert_eq!(code(other.commit(ino, vec![writer.slice(0, 10)])), ErrorCode::ErrorStaleEpoch);
@@ -121,10 +128,12 @@ fn small_appends_make_one_slice_longer() {
         )
         .unwrap()
     };
+
     for at in 0..50 {
         w.commit(ino, vec![writer.slice(at * 100, 100)]).unwrap();
     }
     assert_eq!(rows(ino).len(), 1);
+
     // A cloned extent does not grow: later appends get their own extent.
     let copy = w.file("copy");
     let op = v1::CopyRange { from: ino, to: copy, length: 5000, ..Default::default() };
@@ -158,6 +167,7 @@ fn preallocation_counts_holes_once_and_reads_a_bounded_number_of_slices() {
     for slices in slices.chunks(dfs_proto::limits::COMMIT_SLICES_MAX) {
         w.commit(ino, slices.to_vec()).unwrap();
     }
+
     // Nine slices are not read, and neither are the holes before them counted. Their bytes make one more
     // block.
     assert_eq!(allocate(512, (limit + 19) * 512), limit + 10 + 1);

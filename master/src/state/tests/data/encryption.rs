@@ -27,6 +27,7 @@ fn rewrite(w: &World, ino: u64, data_key: u32, to_offset: u64) -> FsResult<u64> 
         data_key,
         ..v1::NewChunk::default()
     });
+
     w.system(system::Op::Relocate(v1::Relocate {
         to,
         new,
@@ -41,12 +42,14 @@ fn a_keyring_follows_its_predecessor_keeps_the_current_key_and_excludes_old_clie
     let w = World::new();
     assert_eq!(code(set_keys(&w, 1, &[])), ErrorCode::ErrorInvalid);
     set_keys(&w, 1, &[1]).unwrap();
+
     let command = w.log.borrow().last().cloned().unwrap();
     assert_eq!(code(feature_level::check(FeatureLevel::V2, &command)), ErrorCode::ErrorNotSupported);
     assert_eq!(code(set_keys(&w, 1, &[1])), ErrorCode::ErrorConflict);
     for ids in [&[2][..], &[2, 1], &[0, 1]] {
         assert_eq!(code(set_keys(&w, 2, ids)), ErrorCode::ErrorInvalid);
     }
+
     let cluster = cluster_row(&w.kv).unwrap().unwrap();
     assert_eq!(code(feature_level::check_client(&cluster, FeatureLevel::V2)), ErrorCode::ErrorVersion);
     assert_eq!(w.alloc(1)[0].key, Some(v1::DataKey { id: 1, ..Default::default() }), "no secret is stored");
@@ -81,13 +84,16 @@ fn compaction_keeps_the_origin_of_an_envelope_and_reencryption_replaces_it() {
     w.commit(ino, vec![slice]).unwrap();
     w.punch(ino, 0, 30);
     w.seal(slice.chunk);
+
     let place = || (first_slice(&w, ino).chunk_offset, first_slice(&w, ino).envelope.unwrap());
     set_keys(&w, 1, &[1]).unwrap();
     assert_eq!(code(rewrite(&w, ino, 0, 0)), ErrorCode::ErrorConflict, "no new plain chunk");
+
     let origin = rewrite(&w, ino, 1, 200).unwrap();
     assert_eq!(place(), (230, Envelope::at(origin, 200, 100)));
     rewrite(&w, ino, 1, 400).unwrap();
     assert_eq!(place(), (430, Envelope { start: 400, ..Envelope::at(origin, 200, 100) }));
+
     set_keys(&w, 2, &[1, 2]).unwrap();
     let origin = rewrite(&w, ino, 2, 0).unwrap();
     assert_eq!(place(), (30, Envelope::at(origin, 0, 100)));

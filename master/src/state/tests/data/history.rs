@@ -83,6 +83,7 @@ impl World {
             }
             next += 1;
         }
+
         found
     }
 
@@ -139,6 +140,7 @@ impl Run {
                 .nth(at)
                 .map_or(ROOT, |(.., attr)| attr.ino)
         };
+
         let dir = pick(Kind::Dir, b);
         let file = pick(Kind::File, a);
         let (parent, path, any) = &all[a % all.len()];
@@ -198,6 +200,7 @@ impl Run {
             }
             _ => w.step(Step::CountUsage(v1::CountUsage {})),
         }
+
         Ok(())
     }
 
@@ -276,10 +279,12 @@ fn a_snapshot_keeps_nothing_of_other_trees_or_of_temporary_files() {
     let outside = w.file("outside");
     let mut writer = w.writer();
     w.commit(outside, vec![writer.slice(0, 10)]).unwrap();
+
     let top = w.snapshot(dir, "s").unwrap();
     w.rename(&root(), (ROOT, "outside"), (dir, "moved in"), "").unwrap();
     let forged = v1::Open { ino: top - dir + outside, read: true, ..Default::default() };
     assert_eq!(code(check_open(&w.kv, &root(), &forged).unwrap()), ErrorCode::ErrorAccess);
+
     w.unlink(&root(), dir, "moved in", false).unwrap();
     w.settle();
     assert_eq!(
@@ -316,15 +321,18 @@ fn fsck_finds_each_lost_row_and_rebuilds_the_derived_ones() {
         w.change_tree(ROOT, Change::SetTrash(v1::SetTrash { seconds: Some(9) })).unwrap();
         w.snapshot(ROOT, "s").unwrap();
         w.unlink(&root(), ROOT, "file", false).unwrap();
+
         let lost =
             kv::Tx::new(&w.kv).collect(&keys::table(table), 1, |key, _| Ok((key.to_vec(), None))).unwrap();
         w.kv.apply(&write_set(lost)).unwrap();
+
         let mut check = Check::default();
         let note = |key: &[u8], value: &[u8]| {
             check.row(key, value);
             Ok(())
         };
         kv::Tx::new(&w.kv).collect(&keys::everything(), usize::MAX, note).unwrap();
+
         let Findings { problems, faults, mended } = check.findings();
         assert!(!problems.is_empty(), "table {table:x}");
         w.system(system::Op::Mend(v1::Mend { mended, faults })).unwrap();
@@ -341,6 +349,7 @@ fn a_view_can_be_copied_onto_the_file_that_it_shows() {
         w.settle();
         let file = w.file("file");
         w.commit(file, vec![w.writer().slice(0, 10)]).unwrap();
+
         let from = if class == 0 {
             w.snapshot(ROOT, "s").unwrap() - ROOT + file
         } else if class == 1 {
@@ -352,6 +361,7 @@ fn a_view_can_be_copied_onto_the_file_that_it_shows() {
             w.unlink(&root(), ROOT, "link", false).unwrap();
             w.pages(ROOT, Topic::Trash, "")[0].trash[0].attr.unwrap().ino
         };
+
         let before = w.bytes(file);
         w.mutate(
             &root(),
@@ -368,6 +378,7 @@ fn a_prepared_commit_uses_its_quota_at_once() {
     let w = World::new();
     w.settle();
     w.change_tree(ROOT, Change::SetQuota(v1::Quota { bytes: Some(100), files: None })).unwrap();
+
     let mut writer = w.writer();
     let mut prepare = |name| {
         w.mutate(
@@ -382,6 +393,7 @@ fn a_prepared_commit_uses_its_quota_at_once() {
     };
     prepare("a").unwrap();
     assert_eq!(code(prepare("b")), ErrorCode::ErrorQuota);
+
     w.seal(writer.chunk.chunk);
     w.check();
 }

@@ -35,6 +35,7 @@ impl World {
             else {
                 panic!("a layout was asked for")
             };
+
             for slice in &layout.slices {
                 assert!(layout.chunks.iter().any(|chunk| chunk.chunk == slice.chunk));
                 for at in 0..slice.length {
@@ -42,9 +43,11 @@ impl World {
                         place(slice.chunk, slice.chunk_offset + at);
                 }
             }
+
             assert!(layout.complete_to > offset);
             offset = layout.complete_to;
         }
+
         bytes
     }
 }

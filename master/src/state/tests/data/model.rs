@@ -178,6 +178,7 @@ impl Files {
             .into_iter()
             .map(|(ino, _)| ino.get())
             .collect();
+
         let mut most: BTreeMap<u64, u32> = BTreeMap::new();
         for file in 0..3 {
             for chunk in self.chunks_of(file) {
@@ -187,6 +188,7 @@ impl Files {
                 *most = self.factors[file].max(*most);
             }
         }
+
         for (chunk, most) in most.iter().filter(|_| exactly) {
             let state = chunk_state(&self.w.kv, ChunkId(*chunk)).unwrap().unwrap();
             assert_eq!(state.wanted_replicas, *most, "{state:?}");
@@ -219,6 +221,7 @@ impl Files {
                 }
             }
         }
+
         let name =
             |slice: v1::CommitSlice| v1::Confirmed { chunk: slice.chunk, record_end: slice.record_end };
         let prepare = prepare.is_some();
@@ -254,11 +257,13 @@ impl Files {
         if !keep_size && model.len() < end {
             model.resize(end, 0);
         }
+
         if punch_hole || zero_range {
             let from = usize::try_from(offset).unwrap().min(model.len());
             let to = end.min(model.len());
             model[from..to].fill(0);
         }
+
         let range = offset..offset + length;
         if punch_hole {
             self.preallocated[file].retain(|at| !range.contains(at));
@@ -276,6 +281,7 @@ impl Files {
             length,
             kill_priv: false,
         };
+
         let size = self.models[from].len() as u64;
         let expected = length.min(size.saturating_sub(from_offset));
         let overlaps = from == to && from_offset < to_offset + expected && to_offset < from_offset + expected;
@@ -303,6 +309,7 @@ impl Files {
         let used =
             |chunk: &&v1::ChunkState| chunk.phase() == v1::chunk_state::Phase::Sealed && chunk.live > 0;
         let Some(chunk) = all.iter().filter(used).nth(which) else { return };
+
         self.forget();
         let rows = extents(&self.w.kv, ChunkId(chunk.chunk), dfs_proto::ByteOffset(0), 1000).unwrap();
         let mut moves = Vec::new();
@@ -316,6 +323,7 @@ impl Files {
             });
             length += row.length;
         }
+
         assert_eq!(length, chunk.live);
         let reserved = self.w.system(system::Op::ReserveChunk(v1::ReserveChunk::default())).unwrap();
         let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
@@ -332,6 +340,7 @@ impl Files {
                 self.moved.insert(place(plan.to, extent.to_offset + at), origin);
             }
         }
+
         let replicas = 3;
         let new = (!plan.exists).then(|| v1::NewChunk {
             length: plan.length,
@@ -340,10 +349,12 @@ impl Files {
             data_key: 0,
             ..v1::NewChunk::default()
         });
+
         let before: Vec<_> = self.inos.iter().map(|ino| self.w.attr(*ino).unwrap()).collect();
         self.w.system(system::Op::Relocate(v1::Relocate { to: plan.to, new, moves })).unwrap();
         let after: Vec<_> = self.inos.iter().map(|ino| self.w.attr(*ino).unwrap()).collect();
         assert_eq!(before, after, "not even the version");
+
         plan.exists = true;
         self.compaction = (!plan.moves.is_empty()).then_some(plan);
     }
@@ -354,6 +365,7 @@ impl Files {
         let all = slices(&self.w.kv, InodeNo(ino), dfs_proto::ByteOffset(from), 1000).unwrap();
         let mut at = None;
         let mut run = v1::Run { ino, ..Default::default() };
+
         for (place, slice) in all {
             let place = place.get();
             if place + slice.length > end || at.is_some_and(|at| at != place) {
@@ -365,6 +377,7 @@ impl Files {
             at = Some(place + slice.length);
             run.slices.push(slice);
         }
+
         let reserved = self.w.system(system::Op::ReserveChunk(v1::ReserveChunk::default())).unwrap();
         let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
         let length = at.map_or(0, |at| at - run.file_offset);
@@ -392,6 +405,7 @@ impl Files {
             }
             to_offset += slice.length;
         }
+
         let now = |w: &World| {
             let from = dfs_proto::ByteOffset(run.file_offset);
             slices(&w.kv, InodeNo(run.ino), from, run.slices.len()).unwrap()
@@ -399,6 +413,7 @@ impl Files {
         let attr = |w: &World| w.attr(run.ino).ok();
         let unchanged = now(&self.w) == copied;
         let before = attr(&self.w);
+
         self.w.system(system::Op::Defragment(op.clone())).unwrap();
         assert_eq!(before, attr(&self.w), "not even the version");
         let after = now(&self.w);
@@ -412,6 +427,7 @@ impl Files {
         let released = self.w.system(system::Op::ReleaseChunks(release)).unwrap();
         let expected = if plan.exists { vec![] } else { vec![plan.to] };
         assert_eq!(released, system_answer::Body::Chunks(v1::ChunkList { chunks: expected }));
+
         if !plan.exists {
             let new = Some(v1::NewChunk {
                 length: plan.length,
@@ -435,6 +451,7 @@ impl Files {
                 | Step::NewChunk
                 | Step::Seal
         );
+
         if !leaves_files {
             self.settle();
         }
@@ -509,10 +526,12 @@ impl Files {
             let origin = |at: u64| self.moved.get(&at).copied().unwrap_or(at);
             let bytes: Vec<u64> = self.w.bytes(*ino).into_iter().map(origin).collect();
             assert_eq!(&bytes, model);
+
             let mapped = model.iter().filter(|byte| **byte != 0).count() as u64;
             let inode = kv::Tx::new(&self.w.kv).inode(InodeNo(*ino)).unwrap();
             let is_hole = |at: &&u64| model.get(usize::try_from(**at).unwrap()).is_none_or(|byte| *byte == 0);
             let holes = preallocated.iter().filter(is_hole).count() as u64;
+
             // Only a copy of a hole over written bytes releases them without a punch or a truncation.
             let unwritten = inode.preallocation.unwritten();
             assert!(unwritten == holes || (self.copied && unwritten < holes), "{unwritten} of {holes}");
@@ -568,9 +587,11 @@ fn what_is_compacted_moves_with_all_its_users_and_the_old_chunk_becomes_idle() {
     files.run(&Step::Write(1, 0, 50));
     files.run(&Step::Copy(0, 0, 2, 10, 50));
     files.run(&Step::Punch(0, 10, 10));
+
     let old = files.writer.chunk.chunk;
     files.run(&Step::Seal);
     files.run(&Step::Compact(0));
+
     let to = files.compaction.as_ref().unwrap().to;
     assert!(is_reserved(&files.w.kv, ChunkId(to)).unwrap());
     // After the copy, one extent loses a user and the other loses all.
@@ -578,11 +599,13 @@ fn what_is_compacted_moves_with_all_its_users_and_the_old_chunk_becomes_idle() {
     files.run(&Step::Truncate(0, 30));
     files.run(&Step::Move(5));
     files.check();
+
     let state = |chunk| chunk_state(&files.w.kv, ChunkId(chunk)).unwrap().unwrap();
     assert_eq!((state(old).live, state(to).live, state(to).committed), (0, 50, 100));
     assert_eq!((state(to).nodes, state(to).wanted_replicas), (vec![1, 2, 3], 3));
     assert_eq!(reserved(&files.w.kv).unwrap(), vec![]);
     assert_eq!(idle_chunks(&files.w.kv, ChunkId(0), 9).unwrap().len(), 1);
+
     // An extent moves only from a sealed chunk, only to a range where it fits, and only once.
     let relocate = |to, moved: v1::Move| {
         code(files.w.system(system::Op::Relocate(v1::Relocate { to, new: None, moves: vec![moved] })))
