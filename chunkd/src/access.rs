@@ -10,7 +10,7 @@ use dfs_proto::token::{ClusterKey, Rights, TokenError};
 use dfs_proto::v1::Locator;
 use dfs_proto::v1::{ErrorCode, Role, TokenPolicy};
 use dfs_proto::{ChunkId, FsError, FsResult};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tonic::Status;
 
 /// The peer of a stream.
@@ -85,14 +85,14 @@ impl Access {
     }
 
     fn policy(&self) -> RwLockReadGuard<'_, Policy> {
-        self.policy.read().unwrap_or_else(PoisonError::into_inner)
+        self.policy.read()
     }
 
     /// Takes the policy from a frame of the leader, if it has one.
     pub fn update(&self, policy: Option<TokenPolicy>) {
         let Some(TokenPolicy { keys, barred }) = policy else { return };
         let token_keys = keys.iter().filter_map(|key| ClusterKey::new(key).ok()).collect();
-        *self.policy.write().unwrap_or_else(PoisonError::into_inner) = Policy { token_keys, barred };
+        *self.policy.write() = Policy { token_keys, barred };
     }
 
     /// Authenticates the peer of a new stream.

@@ -23,9 +23,10 @@ use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
 };
 use dfs_proto::{ChunkId, Epoch, FeatureLevel, FsError, FsResult, Versions, v1};
+use parking_lot::Mutex;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -141,7 +142,7 @@ impl ControlStream {
 
     /// The addresses to try: the learned ones, then those of the settings.
     fn known(&self) -> Vec<String> {
-        let mut known = self.learned_masters.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = self.learned_masters.lock().clone();
         for address in &self.masters {
             if !known.contains(address) {
                 known.push(address.clone());
@@ -156,7 +157,7 @@ impl ControlStream {
         if masters.is_empty() {
             return;
         }
-        let mut learned = self.learned_masters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned_masters.lock();
         if leader {
             *learned = masters;
         } else {

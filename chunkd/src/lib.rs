@@ -33,8 +33,8 @@ use futures::future::{BoxFuture, join};
 use replication::copy::Copier;
 use server::{ChunkService, Context};
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use store::Store;
 use store::dirs::{DataDir, Dirs};
@@ -45,11 +45,6 @@ use tokio::task::JoinHandle;
 /// How long a clean stop waits for connections to end, and for the disk.
 const STOP_CONNECTIONS: Duration = Duration::from_secs(2);
 const STOP_SYNC: Duration = Duration::from_secs(15);
-
-/// Locks a mutex. One whose holder panicked is used on: what it guards is changed in single steps.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A running chunk daemon. Dropping it stops it without a last sync.
 pub struct Daemon {

@@ -5,9 +5,9 @@
 //! neither the disk nor a thread that waits for it.
 
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::hash::Hash;
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Up to this length the request costs more than its data.
@@ -46,8 +46,7 @@ impl<K: Hash + Eq> Default for HotChunks<K> {
 
 impl<K: Hash + Eq> HotChunks<K> {
     fn lock(&self) -> MutexGuard<'_, LruCache<K, Heat>> {
-        // Every update is a single step, so a poisoned map is consistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to

@@ -2,8 +2,9 @@
 
 use crate::format::Entry;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The record index of each cached chunk file. Evicts the least recently used first.
 pub struct Indexes<K: Hash + Eq> {
@@ -29,7 +30,7 @@ impl<K: Hash + Eq> Indexes<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept<K>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     #[must_use]

@@ -5,11 +5,12 @@
 //! costs only the second wake-up. It costs none if it never waits, or if it waits for a blocking call: the
 //! blocking thread then continues it.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::runtime::Handle;
 
@@ -98,8 +99,7 @@ struct EagerTask {
 
 impl EagerTask {
     fn lock(&self) -> MutexGuard<'_, TaskState> {
-        // Every change is a single step: a poisoned state is whole.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Log rate limit: keeps unauthenticated peers from flooding the log with the messages that they can trigger.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// The minimum interval between two lines of the same message.
@@ -28,7 +28,7 @@ impl LogRateLimit {
     }
 
     fn at(&self, now: Instant) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if state.last.is_some_and(|last| now.saturating_duration_since(last) < PAUSE) {
             state.suppressed += 1;
             return None;

@@ -28,7 +28,7 @@ use dfs_telemetry::Program;
 use dfs_telemetry::logging::{self, Destination, Filter};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The WebDAV library recurses into directories.
@@ -130,11 +130,6 @@ async fn serve(config: Config) -> std::io::Result<()> {
     server.stop().await;
     gateway.tenants.close().await;
     Ok(())
-}
-
-/// Every change under these locks is a single step, so a poisoned one is consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn now_ms() -> u64 {

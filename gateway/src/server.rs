@@ -3,7 +3,7 @@
 use crate::config::OFF;
 use crate::http::{Failure, Request, Response};
 use crate::tenants::Caller;
-use crate::{Gateway, console, lock, request_body, s3, webdav};
+use crate::{Gateway, console, request_body, s3, webdav};
 use dfs_telemetry::trace::Operation;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -12,11 +12,12 @@ use hyper::server::conn::http1;
 use hyper::{Method, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use s3s::Body;
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -55,7 +56,7 @@ struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut connections = lock(&self.server.connections);
+        let mut connections = self.server.connections.lock();
         if let Some(count @ 2..) = connections.remove(&self.address) {
             connections.insert(self.address, count - 1);
         }
@@ -127,7 +128,7 @@ impl Server {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address => address,
         };
-        let mut open = lock(&self.connections);
+        let mut open = self.connections.lock();
         let config = &self.gateway.config;
         if open.values().sum::<usize>() >= config.connections
             || open.get(&address) >= Some(&config.connections_per_address)

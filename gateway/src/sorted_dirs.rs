@@ -2,12 +2,12 @@
 //! until the directory changes.
 
 use crate::files::found;
-use crate::lock;
 use dfs_client::v1::Kind;
 use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode, TEMPORARY_PREFIX};
 use futures::{StreamExt, TryStreamExt};
 use lru::LruCache;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// The most memory for one tenant's listings, and so for one listing. A name and a listing each cost
 /// `OVERHEAD` more than their bytes.
@@ -38,7 +38,9 @@ impl SortedDirs {
     pub async fn names(&self, dir: &Inode) -> FsResult<Names> {
         let attr = Attr { atime: None, ..*dir.attr() };
         // The attributes of `.snapshots` do not show its changes.
-        if let Some(cached) = lock(&self.0)
+        if let Some(cached) = self
+            .0
+            .lock()
             .0
             .get(&attr.ino)
             .filter(|cached| cached.attr == attr && dfs_client::InodeNo(attr.ino).is_live())
@@ -74,7 +76,7 @@ impl SortedDirs {
         names.sort_unstable();
         names.dedup();
         let names = Names::from(names);
-        let mut guard = lock(&self.0);
+        let mut guard = self.0.lock();
         let (cache, total) = &mut *guard;
         *total = *total + bytes
             - cache

@@ -1,20 +1,21 @@
 //! Tenants: the identities that the gateway acts as. Each has its own session, so that no cache is shared
 //! between two of them.
 
+use crate::Gateway;
 use crate::config::Config;
 use crate::s3::key_walk::listed_etags::ListedEtags;
 use crate::sorted_dirs::SortedDirs;
 use crate::throttle::Throttle;
 use crate::webdav::LockTable;
-use crate::{Gateway, lock};
 use dfs_client::v1::AccessKey;
 use dfs_client::{Admin, Cred, Delegation, ErrorCode, FileSystem, FsError, FsResult};
 use dfs_env::LogRateLimit;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
@@ -71,7 +72,7 @@ impl Tenants {
     }
 
     pub fn count(&self) -> usize {
-        lock(&self.by_identity).len()
+        self.by_identity.lock().len()
     }
 
     pub fn reaches_leader(&self) -> bool {
@@ -80,12 +81,12 @@ impl Tenants {
 
     /// `ErrorNotFound`: the identity is not valid, or is new and may not be looked up.
     async fn get(&self, identity: u64, may_look_up: bool) -> FsResult<Arc<Tenant>> {
-        let known = lock(&self.by_identity).get(&identity).cloned();
+        let known = self.by_identity.lock().get(&identity).cloned();
         let began = Instant::now();
         if let Some(tenant) = known {
-            if lock(&tenant.confirmed).elapsed() > CONFIRMED {
+            if tenant.confirmed.lock().elapsed() > CONFIRMED {
                 self.refresh(&tenant).await?;
-                *lock(&tenant.confirmed) = began;
+                *tenant.confirmed.lock() = began;
             }
             return Ok(tenant);
         }
@@ -99,7 +100,7 @@ impl Tenants {
             self.evict(CONFIRMED);
         }
 
-        let mut all = lock(&self.by_identity);
+        let mut all = self.by_identity.lock();
         if all.len() >= TENANTS_MAX {
             return Err(FsError::new(
                 ErrorCode::ErrorBusy,
@@ -125,7 +126,7 @@ impl Tenants {
             .as_ref()
             .is_err_and(|error| matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess))
         {
-            lock(&self.by_identity).remove(&tenant.delegation.identity.id);
+            self.by_identity.lock().remove(&tenant.delegation.identity.id);
             tokio::spawn(Arc::clone(tenant).close());
         }
         result
@@ -133,8 +134,8 @@ impl Tenants {
 
     /// Requests and WebDAV locks hold references, and so keep their tenant.
     fn evict(&self, idle: Duration) {
-        for (_, tenant) in lock(&self.by_identity).extract_if(|_, tenant| {
-            Arc::strong_count(tenant) == 1 && lock(&tenant.confirmed).elapsed() > idle
+        for (_, tenant) in self.by_identity.lock().extract_if(|_, tenant| {
+            Arc::strong_count(tenant) == 1 && tenant.confirmed.lock().elapsed() > idle
         }) {
             tokio::spawn(tenant.close());
         }
@@ -149,14 +150,14 @@ impl Tenants {
             self.reaches_leader.store(probe.is_none(), Ordering::Relaxed);
             probe.inspect(|error| tracing::warn!(%error, "cannot reach the cluster"));
             self.evict(IDLE);
-            let tenants: Vec<_> = lock(&self.by_identity).values().cloned().collect();
+            let tenants: Vec<_> = self.by_identity.lock().values().cloned().collect();
             join_all(tenants.into_iter().map(|tenant| async move { self.refresh(&tenant).await })).await;
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
         }
     }
 
     pub async fn close(&self) {
-        let tenants = std::mem::take(&mut *lock(&self.by_identity));
+        let tenants = std::mem::take(&mut *self.by_identity.lock());
         join_all(tenants.into_values().map(Tenant::close)).await;
     }
 }

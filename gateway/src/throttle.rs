@@ -1,11 +1,10 @@
 //! The rate limit on failed authentications. It never refuses a valid key that is in use, because many users
 //! may share an address.
 
-use crate::lock;
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A token bucket: this many failures at once, and then one in each interval.
@@ -22,11 +21,11 @@ impl Throttle {
     }
 
     pub fn is_exhausted(&self, address: IpAddr) -> bool {
-        lock(&self.0).peek(&address).is_some_and(|full| *full > Instant::now() + INTERVAL * (BURST - 1))
+        self.0.lock().peek(&address).is_some_and(|full| *full > Instant::now() + INTERVAL * (BURST - 1))
     }
 
     pub fn record_failure(&self, address: IpAddr) {
-        let mut buckets = lock(&self.0);
+        let mut buckets = self.0.lock();
         let now = Instant::now();
         let full = buckets.get_or_insert_mut(address, || now);
         *full = now.max(*full) + INTERVAL;

@@ -14,7 +14,7 @@ pub mod trace;
 pub use metrics::{Counter, Lookups, Scrape};
 pub use settings::Settings;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// A running program, as its endpoint shows it.
@@ -79,8 +79,4 @@ pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<
     if let Err(error) = thread {
         tracing::error!(%error, "cannot start the telemetry thread");
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

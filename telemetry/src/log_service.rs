@@ -1,14 +1,15 @@
 //! The Logs service of a server, and the buffer of recent lines that it reads.
 
-use crate::{lock, logging};
+use crate::logging;
 use dfs_env::clock::{Clock, SystemClock};
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::PROOF_MS;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::logs_server::{Logs, LogsServer};
 use dfs_proto::v1::{LogLine, ReadLogReply, ReadLogRequest, Timestamp};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use tonic::{Request, Response, Status};
 use tracing::Level;
 
@@ -23,7 +24,7 @@ static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
 
 pub(crate) fn keep(level: Level, line: &str) {
     let text = line[..line.floor_char_boundary(LINE_BYTES_MAX)].trim_start().to_owned();
-    let (lines, first) = &mut *lock(&BUFFER);
+    let (lines, first) = &mut *BUFFER.lock();
     if lines.len() == LINES_MAX {
         lines.pop_front();
         *first += 1;
@@ -83,7 +84,7 @@ impl Logs for LogService {
         }
 
         let filter = logging::filter();
-        let (lines, first) = &*lock(&BUFFER);
+        let (lines, first) = &*BUFFER.lock();
         let from = if process == *PROCESS { from } else { *first };
         Ok(Response::new(ReadLogReply {
             process: *PROCESS,

@@ -2,9 +2,10 @@
 //! runs.
 
 use crate::settings::LogFormat;
-use crate::{Program, Settings, lock, log_service};
+use crate::{Program, Settings, log_service};
+use parking_lot::Mutex;
 use std::io::{self, Write};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use tokio::signal::unix::Signal;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::{self, MakeWriter};
@@ -114,7 +115,7 @@ pub fn start(program: Program, settings: &Settings, filter: Filter, destination:
 
 /// The filter in force.
 pub(crate) fn filter() -> String {
-    CONTROL.get().map(|control| lock(&control.current).clone()).unwrap_or_default()
+    CONTROL.get().map(|control| control.current.lock().clone()).unwrap_or_default()
 }
 
 /// Replaces the filter. `default` stands for the one that the process started with.
@@ -122,7 +123,7 @@ pub(crate) fn set_filter(text: &str, by: &str) -> Result<(), String> {
     let control = CONTROL.get().ok_or("this process has no log")?;
     let filter = Filter::parse(if text == "default" { &control.initial } else { text })?;
     tracing::warn!(filter = filter.text, by, "changing the log level");
-    let mut current = lock(&control.current);
+    let mut current = control.current.lock();
     control.handle.reload(filter.parsed).map_err(|error| error.to_string())?;
     *current = filter.text;
     Ok(())

@@ -6,14 +6,15 @@
 
 use crate::otlp::{Ended, Queue};
 use crate::settings::Share;
-use crate::{Counter, Program, Scrape, Settings, lock};
+use crate::{Counter, Program, Scrape, Settings};
 use dfs_proto::v1::{ErrorCode, TraceContext};
+use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::{counter, histogram::Histogram};
 use std::cell::RefCell;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -108,13 +109,13 @@ impl Timing {
 
     fn log_slow(&self, took: Duration) {
         self.recorder.slow.add(1);
-        let mut lines = lock(&self.recorder.slow_lines);
+        let mut lines = self.recorder.slow_lines.lock();
         *lines = if lines.0.elapsed().as_secs() > 0 { (Instant::now(), 1) } else { (lines.0, lines.1 + 1) };
 
         if lines.1 <= SLOW_LINES_PER_SECOND {
             drop(lines);
             let waited: Vec<_> =
-                lock(&self.phases).iter().map(|(phase, time)| format!("{phase} {time:.1?}")).collect();
+                self.phases.lock().iter().map(|(phase, time)| format!("{phase} {time:.1?}")).collect();
             let trace =
                 self.context.map(|context| format!("{:016x}{:016x}", context.trace_high, context.trace_low));
 
@@ -284,7 +285,7 @@ impl Drop for Phase {
         let Some((timing, began)) = &self.began else { return };
         let name = self.name;
         let took = began.elapsed();
-        let mut phases = lock(&timing.phases);
+        let mut phases = timing.phases.lock();
         match phases.iter_mut().find(|(known, _)| *known == name) {
             Some((_, sum)) => *sum += took,
             None => phases.push((name, took)),

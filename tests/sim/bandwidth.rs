@@ -3,9 +3,10 @@
 use async_trait::async_trait;
 use dfs_env::bucket::ObjectStore;
 use dfs_env::{Env, Listener, Net, Stream};
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -38,21 +39,21 @@ impl Downlink {
     }
 
     pub fn limit(&self, rate: Option<u64>) {
-        self.0.lock().expect("one thread").rate = rate;
+        self.0.lock().rate = rate;
     }
 
     /// Bytes that the machine has received.
     pub fn received(&self) -> u64 {
-        self.0.lock().expect("one thread").received
+        self.0.lock().received
     }
 
     fn is_limited(&self) -> bool {
-        self.0.lock().expect("one thread").rate.is_some()
+        self.0.lock().rate.is_some()
     }
 
     /// Accounts for received bytes; how long their connection must pause.
     fn charge(&self, bytes: usize) -> Option<Duration> {
-        let mut usage = self.0.lock().expect("one thread");
+        let mut usage = self.0.lock();
         usage.received += bytes as u64;
         let takes = Duration::from_nanos(bytes as u64 * 1_000_000_000 / usage.rate?);
         let now = turmoil::sim_elapsed()?;

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use dfs_env::bucket::ObjectStore;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult};
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{LazyLock, Mutex, MutexGuard};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 const OUTAGE: &str = "the bucket had an outage";
@@ -40,7 +41,7 @@ pub fn state() -> MutexGuard<'static, State> {
             down_until: Duration::ZERO,
         })
     });
-    STATE.lock().expect("one thread")
+    STATE.lock()
 }
 
 fn now() -> Duration {

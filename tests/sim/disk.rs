@@ -14,11 +14,12 @@ use crate::pages::Pages;
 use dfs_chunkd::store::format::{FILE_HEADER, FileHeader, Record, RecordKind};
 use dfs_env::disk::{Disk, DiskFile, OpenMode, Space};
 use dfs_proto::{ChunkId, Epoch};
+use parking_lot::Mutex;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 const CAPACITY: u64 = 4 << 30;
@@ -115,10 +116,6 @@ impl Medium {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("the simulation runs on one thread and stops at the first panic")
-}
-
 type Corrupts = Box<dyn FnMut(ChunkId) -> bool + Send>;
 
 impl SimDisk {
@@ -127,15 +124,15 @@ impl SimDisk {
     pub fn crash(&self, seed: u64) -> Losses {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut losses = Losses::default();
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         losses.names_lost +=
             names.live.keys().filter(|name| !names.durable.contains_key(*name)).count() as u64;
         names.live = names.durable.clone();
 
         // An epoch that was not synced may be lost.
-        lock(&self.medium).epochs.clear();
+        self.medium.lock().epochs.clear();
         for content in names.live.values() {
-            let mut content = lock(content);
+            let mut content = content.lock();
             let pending = std::mem::take(&mut content.pending);
             let kept = random.random_range(0..=pending.len());
             let mut survivor = std::mem::take(&mut content.durable);
@@ -162,20 +159,20 @@ impl SimDisk {
 
     /// Everything below a directory is gone, as with a new disk.
     pub fn wipe(&self, below: &Path) {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         names.live.retain(|name, _| !name.starts_with(below));
         names.durable.retain(|name, _| !name.starts_with(below));
-        lock(&self.medium).epochs.clear();
+        self.medium.lock().epochs.clear();
     }
 
     /// Flips one bit of one of the files that `may` be changed; of which.
     pub fn rot(&self, seed: u64, may: impl Fn(&Path, &Pages) -> bool) -> Option<PathBuf> {
         let mut random = SmallRng::seed_from_u64(seed);
-        let names = lock(&self.names);
+        let names = self.names.lock();
         let files: Vec<_> =
-            names.live.iter().filter(|(path, content)| may(path, &lock(content).live)).collect();
+            names.live.iter().filter(|(path, content)| may(path, &content.lock().live)).collect();
         let (path, content) = files.get(random.random_range(0..files.len().max(1)))?;
-        let mut content = lock(content);
+        let mut content = content.lock();
         let bit = random.random_range(0..content.live.len() * 8);
         content.live.flip(bit);
         content.durable.flip(bit);
@@ -185,17 +182,17 @@ impl SimDisk {
 
     /// Whether a crash now could lose bytes of a file that outlives it.
     pub fn is_dirty(&self) -> bool {
-        lock(&self.names).durable.values().any(|content| !lock(content).pending.is_empty())
+        self.names.lock().durable.values().any(|content| !content.lock().pending.is_empty())
     }
 
     /// From now on every call takes this long.
     pub fn slow_down(&self, lag: Duration) {
-        lock(&self.medium).lag = lag;
+        self.medium.lock().lag = lag;
     }
 
     /// From now on nothing may grow; or it may again. Answers how many writes were refused.
     pub fn fill(&self, full: bool) -> u64 {
-        let mut medium = lock(&self.medium);
+        let mut medium = self.medium.lock();
         medium.full = full;
         std::mem::take(&mut medium.refused)
     }
@@ -203,36 +200,36 @@ impl SimDisk {
     /// From now on, an appended record is stored wrong, without an error, if `corrupts` says so for its
     /// chunk.
     pub fn corrupt_fragments(&self, corrupts: Corrupts) {
-        lock(&self.medium).corruption = Some((corrupts, 0));
+        self.medium.lock().corruption = Some((corrupts, 0));
     }
 
     pub fn corrupted_fragments(&self) -> u64 {
-        lock(&self.medium).corruption.as_ref().map_or(0, |(_, count)| *count)
+        self.medium.lock().corruption.as_ref().map_or(0, |(_, count)| *count)
     }
 
     /// What was written although it must not be, since the last call.
     pub fn violations(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.medium).violations)
+        std::mem::take(&mut self.medium.lock().violations)
     }
 
     /// Whether some file as its machine sees it is like this.
     pub fn any(&self, like: impl Fn(&Path, &Pages) -> bool) -> bool {
-        lock(&self.names).live.iter().any(|(path, content)| like(path, &lock(content).live))
+        self.names.lock().live.iter().any(|(path, content)| like(path, &content.lock().live))
     }
 
     /// The bytes of the files of this name in any directory.
     pub fn named(&self, name: &str) -> Vec<Vec<u8>> {
-        let names = lock(&self.names);
+        let names = self.names.lock();
         let named = names.live.iter().filter(|(path, _)| path.ends_with(name));
-        named.map(|(_, content)| lock(content).live.to_vec()).collect()
+        named.map(|(_, content)| content.lock().live.to_vec()).collect()
     }
 
     /// Every chunk file as its machine sees it. One that has not changed is not read again.
     pub fn replicas(&self) -> Vec<(ChunkId, Arc<Replica>)> {
-        let names = lock(&self.names);
+        let names = self.names.lock();
         let chunks = names.live.iter().filter_map(|(path, content)| Some((chunk_of(path)?, content)));
         let read = |(chunk, content): (ChunkId, &Shared)| {
-            let mut content = lock(content);
+            let mut content = content.lock();
             let Content { live, replica, .. } = &mut *content;
             (chunk, Arc::clone(replica.get_or_insert_with(|| Arc::new(parse(chunk, live)))))
         };
@@ -246,7 +243,7 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let content = match (names.live.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(content), _) => Arc::clone(content),
@@ -263,7 +260,7 @@ impl Disk for SimDisk {
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         // Directories are the prefixes of file names.
-        let names = lock(&self.names);
+        let names = self.names.lock();
         let depth = path.components().count();
         let mut found: Vec<PathBuf> = names
             .live
@@ -276,24 +273,24 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let content = names.live.remove(from).ok_or(io::ErrorKind::NotFound)?;
         names.live.insert(to.to_owned(), content);
         if let Some(chunk) = chunk_of(to) {
-            lock(&self.medium).epochs.remove(&chunk);
+            self.medium.lock().epochs.remove(&chunk);
         }
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         if let Some(chunk) = chunk_of(path) {
-            lock(&self.medium).epochs.remove(&chunk);
+            self.medium.lock().epochs.remove(&chunk);
         }
-        lock(&self.names).live.remove(path).map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.names.lock().live.remove(path).map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let below = |name: &Path| name.parent() == Some(path);
         let Names { live, durable } = &mut *names;
         durable.retain(|name, _| !below(name));
@@ -306,13 +303,13 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, _path: &Path) -> io::Result<Space> {
-        let used: u64 = lock(&self.names).live.values().map(|content| lock(content).live.len() as u64).sum();
-        let free = if lock(&self.medium).full { 0 } else { CAPACITY.saturating_sub(used) };
+        let used: u64 = self.names.lock().live.values().map(|content| content.lock().live.len() as u64).sum();
+        let free = if self.medium.lock().full { 0 } else { CAPACITY.saturating_sub(used) };
         Ok(Space { total_bytes: CAPACITY, free_bytes: free })
     }
 
     fn lag(&self) -> Duration {
-        lock(&self.medium).lag
+        self.medium.lock().lag
     }
 }
 
@@ -324,8 +321,8 @@ struct SimFile {
 
 impl SimFile {
     fn change(&self, mut change: Change) -> io::Result<()> {
-        let mut content = lock(&self.content);
-        let mut medium = lock(&self.medium);
+        let mut content = self.content.lock();
+        let mut medium = self.medium.lock();
         let end = match &change {
             Change::Write { offset, bytes } => offset + bytes.len(),
             Change::SetLen(length) => *length,
@@ -361,7 +358,7 @@ fn position(offset: u64) -> io::Result<usize> {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        Ok(lock(&self.content).live.read_at(buffer, position(offset)?))
+        Ok(self.content.lock().live.read_at(buffer, position(offset)?))
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -375,7 +372,7 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.content).live.len() as u64)
+        Ok(self.content.lock().live.len() as u64)
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
@@ -383,7 +380,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let Content { live, durable, pending, .. } = &mut *content;
         if !pending.is_empty() {
             pending.clear();

@@ -5,11 +5,12 @@ use crate::disk::SimDisk;
 use crate::vm;
 use async_trait::async_trait;
 use dfs_env::{Clock, Env, Listener, Net, Stream};
+use parking_lot::Mutex;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -35,11 +36,11 @@ impl Clocks {
 
     /// Both clocks miss this much of the world's time.
     pub fn stop_for(&self, time: Duration) {
-        *self.stopped.lock().expect("one thread") += time;
+        *self.stopped.lock() += time;
     }
 
     pub fn stopped(&self) -> Duration {
-        *self.stopped.lock().expect("one thread")
+        *self.stopped.lock()
     }
 
     /// Somebody sets the wall clock: it jumps, back too.
@@ -58,7 +59,7 @@ pub fn env(disk: &SimDisk, clocks: &Arc<Clocks>, seed: u64) -> Env {
         clock: Arc::new(SimClock(Arc::clone(clocks))),
         disk: Arc::new(disk.clone()),
         net: Arc::new(SimNet),
-        random: Arc::new(move || random.lock().expect("one thread").next_u64()),
+        random: Arc::new(move || random.lock().next_u64()),
         threads: false,
     }
 }

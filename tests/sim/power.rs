@@ -16,9 +16,10 @@ use dfs_master::storage::SimStorage;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{Create, Cred, Kind, SetAttr};
 use dfs_proto::{FsResult, InodeNo};
+use parking_lot::Mutex;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a power cut waits for something to lose.
@@ -233,7 +234,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     let (damage, cuts) = drive(&mut sim, &cluster, &mut watch, &state, seed)?;
     watch.at_end(&BTreeMap::new())?;
 
-    let state = state.lock().expect("one thread");
+    let state = state.lock();
     let sum = |what: fn(&Dir) -> u64| state.dirs.iter().map(what).sum::<u64>();
     let operations = sum(|dir| dir.operations);
     let syncs = sum(|dir| dir.syncs);
@@ -279,10 +280,10 @@ fn drive(
             hosts.iter().for_each(|host| sim.bounce(*host));
         }
 
-        let verified = state.lock().expect("one thread").dirs.iter().all(|dir| dir.verified);
+        let verified = state.lock().dirs.iter().all(|dir| dir.verified);
         if verified && next_cut.is_none() {
             if cuts == CUTS {
-                state.lock().expect("one thread").over = true;
+                state.lock().over = true;
             }
             next_cut =
                 Some(now + Duration::from_micros(random.random_range(UP_MS.start * 1000..UP_MS.end * 1000)));
@@ -298,7 +299,7 @@ fn drive(
             strikes::cut_power(sim, cluster, &mut random, &mut damage)?;
             watch.observe()?;
             cuts += 1;
-            state.lock().expect("one thread").dirs.iter_mut().for_each(|dir| dir.verified = false);
+            state.lock().dirs.iter_mut().for_each(|dir| dir.verified = false);
             up_again = Some(now + Duration::from_millis(random.random_range(DARK_MS)));
         }
 
@@ -337,7 +338,7 @@ fn start_client(
 
             let mut sent_again = 0;
             let mut noted = 0;
-            while !worker.state.lock().expect("one thread").over {
+            while !worker.state.lock().over {
                 worker.step().await.map_err(|what| format!("{name}: {what}"))?;
                 let all = (worker.client.sent_again(), worker.client.noted());
                 worker.with(|dir| {
@@ -366,7 +367,7 @@ fn start_auditor(sim: &mut turmoil::Sim<'_>, seed: u64, state: State, cluster: &
     let masters = cluster.storages();
     let disks = cluster.disks().collect::<Vec<_>>();
     sim.client("auditor", async move {
-        while !state.lock().expect("one thread").dirs.iter().all(|dir| dir.left) {
+        while !state.lock().dirs.iter().all(|dir| dir.left) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
 
@@ -455,7 +456,7 @@ impl Worker {
     }
 
     fn with<T>(&self, what: impl FnOnce(&mut Dir) -> T) -> T {
-        what(&mut self.state.lock().expect("one thread").dirs[self.index])
+        what(&mut self.state.lock().dirs[self.index])
     }
 
     /// Compares everything with what must be there, and goes on from what is.

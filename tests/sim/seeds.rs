@@ -3,12 +3,13 @@
 
 use crate::{Scenario, number, random};
 use dfs_env::defect::{self, Defect};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// What one seed did: what, and how often. `trace` is a digest of all that happened.
@@ -106,19 +107,19 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let worker = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end || failed.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
+            if seed >= seeds.end || failed.lock().is_some() {
                 return;
             }
 
             match once(scenario, seed) {
                 Ok(report) => {
                     println!("seed {seed}: {} operations", report["operations"]);
-                    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut sum = sum.lock();
                     *sum.entry(SEEDS.to_owned()).or_default() += 1;
                     add(&mut sum, report);
                 }
                 Err(why) => {
-                    failed.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((seed, why));
+                    failed.lock().get_or_insert((seed, why));
                 }
             }
         }
@@ -129,11 +130,11 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let workers = if seeds.end - seeds.start >= MANY_SEEDS { cores } else { cores.div_ceil(2) };
     std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(worker))));
-    if let Some((seed, why)) = failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    if let Some((seed, why)) = failed.into_inner() {
         panic!("{why}\nrepeat: DFS_SIM_SEED={seed} cargo test -p dfs-tests --test sim {}", scenario.test());
     }
 
-    let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let sum = sum.into_inner();
     assert_eq!(sum.get(SEEDS), Some(&(seeds.end - seeds.start)), "{scenario:?}: not every seed ran");
     sum
 }
@@ -145,8 +146,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
 pub fn once(scenario: Scenario, seed: u64) -> Result<Report, String> {
     type Run = Arc<OnceLock<Result<Report, String>>>;
     static RUNS: Mutex<BTreeMap<(Scenario, u64), Run>> = Mutex::new(BTreeMap::new());
-    let run =
-        Arc::clone(RUNS.lock().unwrap_or_else(PoisonError::into_inner).entry((scenario, seed)).or_default());
+    let run = Arc::clone(RUNS.lock().entry((scenario, seed)).or_default());
     run.get_or_init(|| one(scenario, None, seed)).clone()
 }
 

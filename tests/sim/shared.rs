@@ -15,10 +15,10 @@ use dfs_client::{Client, ClientConfig, OpenFile, OpenFlags, Privileges};
 use dfs_master::storage::SimStorage;
 use dfs_proto::v1::{Attr, Create, Cred, ErrorCode, Kind, Lock, SetAttr, lock};
 use dfs_proto::{FsResult, InodeNo};
+use parking_lot::Mutex as StdMutex;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::Mutex as StdMutex;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
@@ -319,7 +319,7 @@ fn seen<T>(result: Result<FsResult<T>, tokio::time::error::Elapsed>) -> Option<R
 
 impl Worker {
     fn fresh(&self) -> u64 {
-        let mut histories = self.histories.lock().expect("one thread");
+        let mut histories = self.histories.lock();
         histories.next += 1;
         histories.next
     }
@@ -364,7 +364,7 @@ impl Worker {
         let result = seen(ended).map(|result| result.unwrap_or(DirResult::Refused));
         tracing::trace!(?op, ?called, ?result, "ended");
 
-        let mut histories = self.histories.lock().expect("one thread");
+        let mut histories = self.histories.lock();
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
         if returned.is_some() || !reads {
@@ -438,14 +438,14 @@ impl Worker {
         };
 
         let called = now();
-        self.histories.lock().expect("one thread").observe_sessions(called);
+        self.histories.lock().observe_sessions(called);
         let reads = op.reads();
         let patience = if reads { READ_PATIENCE } else { PATIENCE };
         let ended = tokio::time::timeout(patience, self.file_op(which, &op)).await;
         let result = seen(ended).and_then(Result::ok);
         tracing::trace!(which, ?op, ?called, ?result, "ended");
 
-        let mut histories = self.histories.lock().expect("one thread");
+        let mut histories = self.histories.lock();
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
         let event = Event { client: self.number, called, returned, op };
@@ -479,7 +479,7 @@ impl Worker {
                 self.session.1 = called;
             }
 
-            let mut histories = self.histories.lock().expect("one thread");
+            let mut histories = self.histories.lock();
             histories.done += u64::from(result.is_ok());
             let returned = result.ok().map(|result| (now(), result)).filter(|_| next == session);
             let event = |op, returned| Event { client: self.number, called, returned, op };
@@ -498,7 +498,7 @@ impl Worker {
         let (before, seen) = self.session;
         if before != session {
             self.session = (session, now());
-            for locks in &mut self.histories.lock().expect("one thread").locks {
+            for locks in &mut self.histories.lock().locks {
                 let client = self.number;
                 let op = LockOp::End(before);
                 locks.push(Event { client, called: seen, returned: None, op });
@@ -545,7 +545,7 @@ impl Worker {
 
         let result = self.file_op_now(which, op).await?;
         if !op.reads() {
-            let unsynced = &mut self.histories.lock().expect("one thread").unsynced[which];
+            let unsynced = &mut self.histories.lock().unsynced[which];
             unsynced.buffered(self.number, self.client.session(), op.clone(), now());
         }
         self.fsync(which).await?;
@@ -555,7 +555,7 @@ impl Worker {
 
     async fn fsync(&self, which: usize) -> FsResult<()> {
         self.client.fsync(self.files[which].ino).await?;
-        self.histories.lock().expect("one thread").unsynced[which].synced(self.client.session());
+        self.histories.lock().unsynced[which].synced(self.client.session());
         Ok(())
     }
 
@@ -627,7 +627,7 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
 
-    let mut histories = histories.lock().expect("one thread");
+    let mut histories = histories.lock();
     histories.observe_sessions(sim.elapsed());
     linear::check(histories.dir.clone()).map_err(|why| format!("the directory's history: {why}"))?;
     for (which, history) in histories.files.iter().enumerate() {
@@ -704,7 +704,7 @@ fn start_client(
         tokio::join!(work(worker(false)), work(worker(true)));
 
         {
-            let mut histories = histories.lock().expect("one thread");
+            let mut histories = histories.lock();
             histories.finished += 1;
             histories.told_early += client.told_early();
             histories.noted += client.noted();
@@ -712,7 +712,7 @@ fn start_client(
         }
 
         // Nobody leaves while others work: a session that ends says nothing about leases.
-        while histories.lock().expect("one thread").finished < clients {
+        while histories.lock().finished < clients {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         tokio::time::sleep(Duration::from_secs(3)).await;

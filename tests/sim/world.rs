@@ -17,11 +17,12 @@ use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::ByteSize;
 use dfs_proto::{ByteOffset, InodeNo};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 const MASTERS: u64 = 3;
@@ -107,7 +108,7 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     let mut plan = faults(seed, &masters(), &cluster.chunkds(), &clients);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     let damage = strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
-    let progress = progress.lock().expect("one thread");
+    let progress = progress.lock();
     watch.at_end(&progress.acknowledged)?;
 
     if progress.operations < 50 {
@@ -360,7 +361,7 @@ fn start_client(
         let client = Client::connect(env.clone(), config.clone()).await?;
         let name = format!("dir-{id}");
         let mut workload = Workload::new(client.clone(), &masters[0], &name, seed ^ id).await?;
-        let shared = Arc::clone(&progress.lock().expect("one thread").history);
+        let shared = Arc::clone(&progress.lock().history);
         let dir = workload.name_changes().0;
 
         let mut historian = history::Historian::start(&client, id, seed, shared, dir).await?;
@@ -376,7 +377,7 @@ fn start_client(
 
         let scattered = workload.scattered();
         {
-            let mut progress = progress.lock().expect("one thread");
+            let mut progress = progress.lock();
             progress.operations += workload.done;
             progress.told_early += client.told_early();
             progress.noted += client.noted();
@@ -389,11 +390,11 @@ fn start_client(
         }
 
         // Both clients are done: each must see what the other did.
-        while progress.lock().expect("one thread").finished < CLIENTS {
+        while progress.lock().finished < CLIENTS {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
 
-        let models = progress.lock().expect("one thread").models.clone();
+        let models = progress.lock().models.clone();
         for (name, model) in &models {
             verify_dir(&client, name, model)
                 .await
@@ -405,7 +406,7 @@ fn start_client(
         rest(&masters).await?;
         for ino in scattered {
             let pieces = dfs_master::state::slices(masters[0].kv(), ino, ByteOffset(0), 2)?;
-            progress.lock().expect("one thread").defragmented += u64::from(pieces.len() == 1);
+            progress.lock().defragmented += u64::from(pieces.len() == 1);
         }
 
         if let Some(historian) = historian {

@@ -4,7 +4,6 @@
 //! The file stands beside `IDENTITY`, which older programs would refuse with a new key in it.
 
 use super::identity::StartError;
-use crate::lock;
 use crate::store::dirs::{DataDir, PATIENCE_MS};
 use crate::store::durable;
 use dfs_env::Env;
@@ -12,10 +11,11 @@ use dfs_env::defect::{self, Defect};
 use dfs_env::disk::Disk;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FeatureLevel, FsError, FsResult, history};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -87,7 +87,7 @@ impl History {
 
     /// The identity of the recorded history; empty before the first adoption.
     pub fn identity(&self) -> String {
-        lock(&self.current).as_ref().map(|record| record.history.clone()).unwrap_or_default()
+        self.current.lock().as_ref().map(|record| record.history.clone()).unwrap_or_default()
     }
 
     /// Checks the history in a master's welcome, and adopts it if there is none yet. A master that supports
@@ -100,7 +100,7 @@ impl History {
             return Ok(());
         }
 
-        let mut current = lock(&self.current);
+        let mut current = self.current.lock();
         let refuse = |text| Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
         match current.as_ref() {
             Some(ours) if theirs.is_empty() && ours.level > FeatureLevel::V1.get() => refuse(format!(
@@ -125,7 +125,7 @@ impl History {
 
     /// Notes the feature level that the accepted master reports; 0: it reports none.
     pub fn observe_level(&self, level: u32) {
-        if let Some(record) = lock(&self.current).as_mut() {
+        if let Some(record) = self.current.lock().as_mut() {
             record.level = record.level.max(level);
         }
     }
@@ -148,10 +148,10 @@ impl History {
     }
 
     fn begin_writes(&self) -> Vec<tokio::task::JoinHandle<()>> {
-        let Some(record) = lock(&self.current).clone() else { return Vec::new() };
+        let Some(record) = self.current.lock().clone() else { return Vec::new() };
         let now = self.env.clock.boot();
         let begin = |file: &Arc<HistoryFile>| {
-            let (stored, not_before) = lock(&file.stored).clone();
+            let (stored, not_before) = file.stored.lock().clone();
             if stored.as_ref() == Some(&record) || now < not_before || file.dir.failure().is_some() {
                 return None;
             }
@@ -168,10 +168,10 @@ impl History {
                     durable::replace(&*disk, &dir.path.join(FILE), text.map_err(io::Error::other)?.as_bytes())
                 };
                 match env.blocking(write).await {
-                    Ok(()) => lock(&file.stored).0 = Some(record),
+                    Ok(()) => file.stored.lock().0 = Some(record),
                     Err(error) => {
                         tracing::warn!(dir = %file.dir.path.display(), %error, "cannot record the cluster history");
-                        lock(&file.stored).1 = now + RETRY;
+                        file.stored.lock().1 = now + RETRY;
                     }
                 }
                 drop(writing);

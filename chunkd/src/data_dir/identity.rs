@@ -270,7 +270,6 @@ fn begin(disk: &dyn Disk, path: &Path, cluster: &str, node: u64) -> io::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock;
     use crate::store::tests::disk::TestDisk;
 
     fn dirs(root: &Path, names: &[&str]) -> Vec<PathBuf> {
@@ -362,7 +361,7 @@ mod tests {
         let disk = TestDisk::default();
         let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
         let paths = dirs(Path::new("/"), &["a", "b"]);
-        *lock(&disk.faults.hung) = Some(paths[0].clone());
+        *disk.faults.hung.lock() = Some(paths[0].clone());
         let found = answering(&env, &paths, Duration::from_secs(2)).await;
         disk.faults.go_on();
         let good = vec![paths[1].clone()];

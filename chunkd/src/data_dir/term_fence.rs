@@ -14,7 +14,6 @@
 //!   │ magic  │ term, u64 LE │ CRC  │ zeros       │ the other slot       │
 //! ```
 
-use crate::lock;
 use crate::store::dirs::{DataDir, PATIENCE_MS};
 use crate::store::disk_watchdog::slot;
 use crate::store::durable;
@@ -24,10 +23,11 @@ use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, FsResult};
+use parking_lot::Mutex;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -78,7 +78,7 @@ impl TermFence {
     /// Whether this daemon has ever followed a leader.
     #[must_use]
     pub fn has_followed(&self) -> bool {
-        *lock(&self.highest) > 0
+        *self.highest.lock() > 0
     }
 
     /// Follows the leader of this term: lower ones are refused from here on, until a restart at least.
@@ -86,7 +86,7 @@ impl TermFence {
     /// # Errors
     /// ERROR_NOT_LEADER for a term that is over.
     pub fn observe(&self, term: u64) -> FsResult<()> {
-        let mut highest = lock(&self.highest);
+        let mut highest = self.highest.lock();
         if term < *highest && !defect::has(Defect::TermUnchecked) {
             let text = format!("term {term} is stale: term {highest} was seen");
             return Err(FsError::new(ErrorCode::ErrorNotLeader, text));
@@ -290,7 +290,7 @@ mod tests {
         }
         std::fs::remove_file(&path).expect("removed");
         terms.keep(6).await.expect("higher");
-        assert_eq!(*lock(&open(root.path()).highest), 6);
+        assert_eq!(*open(root.path()).highest.lock(), 6);
     }
 
     #[tokio::test]
@@ -314,8 +314,8 @@ mod tests {
         let root = tempfile::tempdir().expect("temporary directory");
         for (text, term) in [("term = 41\n", 41), ("term = \n", 0), ("\0\0\0", 0)] {
             std::fs::write(root.path().join("TERM"), text).expect("written");
-            assert_eq!(*lock(&open(root.path()).highest), term);
-            assert_eq!(*lock(&open(root.path()).highest), term, "recreated");
+            assert_eq!(*open(root.path()).highest.lock(), term);
+            assert_eq!(*open(root.path()).highest.lock(), term, "recreated");
         }
     }
 

@@ -5,7 +5,6 @@
 //! the last source.
 
 use super::read_stream;
-use crate::lock;
 use crate::replication::forms::Forms;
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
@@ -16,7 +15,8 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FETCH_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, PROTOCOL_VERSION, v1};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -65,7 +65,7 @@ pub(crate) struct StagedHandle(Arc<Mutex<StagedReplica>>);
 
 impl StagedHandle {
     pub(crate) fn length(&self) -> u64 {
-        lock(&self.0).length()
+        self.0.lock().length()
     }
 }
 
@@ -81,7 +81,7 @@ impl Throttle {
         }
         let takes = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
         let begin = {
-            let mut free = lock(&self.0);
+            let mut free = self.0.lock();
             let begin = free.unwrap_or_else(Instant::now).max(Instant::now());
             *free = Some(begin + takes);
             begin
@@ -144,8 +144,8 @@ impl Copier {
     /// Closes a replica that has every record, makes it durable and puts it in its place.
     pub(crate) async fn install(&self, chunk: ChunkId, draft: StagedHandle) -> FsResult<CommandOutcome> {
         let finishing = draft.clone();
-        self.env.blocking(move || Ok(lock(&finishing.0).finish())).await??;
-        let Some(draft) = Arc::into_inner(draft.0).and_then(|draft| draft.into_inner().ok()) else {
+        self.env.blocking(move || Ok(finishing.0.lock().finish())).await??;
+        let Some(draft) = Arc::into_inner(draft.0).map(Mutex::into_inner) else {
             return Err(FsError::new(ErrorCode::ErrorIo, format!("chunk {chunk}: the copy is still in use")));
         };
         let settled = self.store.order(chunk, ChunkCommand::Install(Box::new(draft))).await?;
@@ -273,7 +273,7 @@ impl Copier {
         records: Vec<v1::FetchedRecord>,
     ) -> Result<(), Failed> {
         let draft = draft.clone();
-        let added = self.env.blocking(move || Ok(lock(&draft.0).add(&records))).await;
+        let added = self.env.blocking(move || Ok(draft.0.lock().add(&records))).await;
         match added.map_err(FsError::from).and_then(std::convert::identity) {
             Ok(()) => Ok(()),
             Err(error) if error.code == ErrorCode::ErrorCorrupt => Err(Failed::There(error)),

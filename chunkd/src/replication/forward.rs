@@ -9,7 +9,6 @@
 //!
 //! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.
 
-use crate::lock;
 use dfs_env::Env;
 use dfs_env::chunk_stream::{self, Incoming, Sender};
 use dfs_proto::error::ErrorCode;
@@ -17,8 +16,9 @@ use dfs_proto::limits::{APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRES
 use dfs_proto::{FsError, FsResult, v1};
 use futures::future::FusedFuture;
 use futures::{FutureExt, TryStreamExt};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ impl Forwarder {
         let mut call = Call { request, answer };
         loop {
             let link = {
-                let mut links = lock(&self.links);
+                let mut links = self.links.lock();
                 links.retain(|_, link| !link.is_closed());
                 links.entry(address.to_owned()).or_insert_with(|| self.start(address)).clone()
             };

@@ -8,7 +8,6 @@ mod read;
 mod read_backpressure;
 
 use crate::access::{Access, Caller};
-use crate::lock;
 use crate::replication::forms::Forms;
 use crate::replication::forward::Forwarder;
 use crate::store::Store;
@@ -23,10 +22,11 @@ use dfs_proto::storage::locator;
 use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsError, FsResult, Versions, v1};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -190,7 +190,7 @@ impl RequestValidator {
         }
 
         let now_ms = self.context.env.clock.system_ms();
-        if let Some((good, checked_ms, grant)) = lock(&self.good).get(&chunk)
+        if let Some((good, checked_ms, grant)) = self.good.lock().get(&chunk)
             && good == token
             && (*checked_ms..checked_ms.saturating_add(TOKEN_CHECK_MS)).contains(&now_ms)
         {
@@ -205,7 +205,7 @@ impl RequestValidator {
             grant,
             signed.map(|signed| access.locator(signed, chunk).map(Arc::new)).transpose().map_err(refused)?,
         );
-        lock(&self.good).put(chunk, (token.clone(), now_ms, verified.clone()));
+        self.good.lock().put(chunk, (token.clone(), now_ms, verified.clone()));
         Ok(verified)
     }
 }

@@ -4,7 +4,6 @@ use super::chunk::{Chunk, ChunkState, Phase};
 use super::dirs::DataDir;
 use super::durable::{self, failed};
 use super::format::{Entry, FILE_HEADER, FileHeader, RECORD_HEADER_MAX, Record, RecordKind, digest};
-use crate::lock;
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::checksum::units_match;
@@ -162,7 +161,7 @@ impl Chunk {
         let conflict =
             || self.error(ErrorCode::ErrorConflict, format_args!("other bytes are at offset {at}"));
         let entry = {
-            let index = lock(&self.index);
+            let index = self.index.lock();
             let found = index.binary_search_by_key(&at, |entry| entry.offset).map_err(|_| conflict())?;
             index[found]
         };
@@ -209,8 +208,8 @@ impl Chunk {
 
         match self.write(&parts, at, true) {
             Ok(()) => {
-                let mut state = lock(&self.state);
-                let mut index = lock(&self.index);
+                let mut state = self.state.lock();
+                let mut index = self.index.lock();
                 for record in plan.drain(..) {
                     let Entry { offset, length, .. } = record.entry;
                     state.digest = digest(state.digest, ByteOffset(offset), length, &record.checksums);
@@ -255,7 +254,7 @@ impl Chunk {
                 let stream = if bytes > SMALL { at..at + bytes } else { 0..0 };
                 durable::stream_through_cache(&*file, path, &stream);
 
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 state.file_bytes = end;
                 if !stream.is_empty() {
                     let before = &state.streamed;
@@ -275,14 +274,14 @@ impl Chunk {
                 match file.set_len(at) {
                     Ok(()) => {
                         dir.account(0, state.file_bytes.saturating_sub(at));
-                        lock(&self.state).file_bytes = at;
+                        self.state.lock().file_bytes = at;
                         if full && !zeroes.is_empty() {
                             return self.write(parts, at, false);
                         }
                     }
                     Err(cut) => {
                         tracing::warn!(chunk = %self.id, error = %cut, "a failed write could not be undone");
-                        lock(&self.state).broken = Some(error.clone());
+                        self.state.lock().broken = Some(error.clone());
                     }
                 }
 
@@ -337,7 +336,7 @@ impl Chunk {
             match made {
                 Ok(file) => {
                     dir.account(FILE_HEADER as u64, 0);
-                    let mut here = lock(&self.state);
+                    let mut here = self.state.lock();
                     here.phase = Phase::Open;
                     here.place = Some((dir, path));
                     here.file = Some(file);

@@ -1,14 +1,14 @@
 //! Bounded LRU caches for sealed chunks: open files and record indexes.
 
 use super::format::Entry;
-use crate::lock;
 use dfs_chunkfile::Indexes;
 use dfs_env::DiskFile;
 use dfs_proto::ChunkId;
 use dfs_proto::limits::{INDEX_ENTRIES, OPEN_FILES};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Identifies a chunk file: the chunk, and a generation that changes when the file is replaced.
 pub type FileId = (ChunkId, u64);
@@ -29,11 +29,11 @@ impl Default for Cache {
 impl Cache {
     #[must_use]
     pub fn file(&self, id: FileId) -> Option<Arc<dyn DiskFile>> {
-        lock(&self.files).get(&id).cloned()
+        self.files.lock().get(&id).cloned()
     }
 
     pub fn keep_file(&self, id: FileId, file: Arc<dyn DiskFile>) {
-        lock(&self.files).put(id, file);
+        self.files.lock().put(id, file);
     }
 
     #[must_use]
@@ -46,7 +46,7 @@ impl Cache {
     }
 
     pub fn forget(&self, id: FileId) {
-        lock(&self.files).pop(&id);
+        self.files.lock().pop(&id);
         self.indexes.forget(&id);
     }
 }

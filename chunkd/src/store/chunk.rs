@@ -23,7 +23,6 @@ use super::durable::{self, WriteProgress, failed};
 use super::format::{Entry, chunk_length};
 use super::queue::Jobs;
 use super::recovery::{self, Condition, Found};
-use crate::lock;
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Piece};
 use dfs_env::DiskFile;
@@ -31,10 +30,11 @@ use dfs_env::disk::OpenMode;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::STORED_READ_MAX;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 /// The lifecycle state of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,13 +136,13 @@ impl Chunk {
         dir.account(found.file_bytes, 0);
         let chunk = Self::absent(id, shared);
         {
-            let mut state = lock(&chunk.state);
+            let mut state = chunk.state.lock();
             state.place = Some((Arc::clone(dir), dir.chunk_path(id)));
             (state.epoch, state.capacity) = (found.epoch, found.capacity);
             (state.length, state.position, state.file_bytes) =
                 (found.length, found.position, found.file_bytes);
             state.digest = found.digest;
-            *lock(&chunk.index) = found.index;
+            *chunk.index.lock() = found.index;
             state.phase = match found.condition {
                 Condition::Open => Phase::Open,
                 Condition::Damaged { proven } => Phase::Damaged { proven },
@@ -160,25 +160,25 @@ impl Chunk {
     /// Where the chunk is in its life.
     #[must_use]
     pub fn phase(&self) -> Phase {
-        lock(&self.state).phase
+        self.state.lock().phase
     }
 
     /// Where its file is.
     pub(super) fn dir(&self) -> Option<Arc<DataDir>> {
-        lock(&self.state).place.as_ref().map(|(dir, _)| Arc::clone(dir))
+        self.state.lock().place.as_ref().map(|(dir, _)| Arc::clone(dir))
     }
 
     /// How far the chunk's bytes have come.
     #[must_use]
     pub fn held(&self) -> WriteProgress {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         WriteProgress { length: state.length, synced: state.synced }
     }
 
     /// The chunk as a report to the master names it; nothing when there is no file.
     #[must_use]
     pub fn report(&self) -> Option<v1::ChunkFound> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let dir = state.place.as_ref().map(|(dir, _)| dir);
         let hangs = dir.is_some_and(|dir| dir.hangs());
         let damaged = state.phase == Phase::Damaged { proven: true }
@@ -201,7 +201,7 @@ impl Chunk {
     }
 
     pub(super) fn snapshot(&self) -> ChunkState {
-        lock(&self.state).clone()
+        self.state.lock().clone()
     }
 
     /// The chunk's file, for reads and writes.
@@ -234,7 +234,7 @@ impl Chunk {
                 self.shared.cache.forget((self.id, state.generation));
             }
         } else {
-            let mut now = lock(&self.state);
+            let mut now = self.state.lock();
             // A copy may have been installed meanwhile.
             if now.generation == state.generation && now.phase != Phase::Sealed {
                 now.file = Some(Arc::clone(&file));
@@ -257,7 +257,7 @@ impl Chunk {
     ) -> FsResult<std::io::Result<Arc<dyn DiskFile>>> {
         let opened = self.shared.env.disk.open(path, mode);
         // If the open saw the effect of an unlink or a rename, the state shows it once this lock is free.
-        drop(lock(&self.unlinking));
+        drop(self.unlinking.lock());
         if !self.is_current(state) {
             return Err(self.error(ErrorCode::ErrorNoChunk, "it was deleted or replaced meanwhile"));
         }
@@ -265,7 +265,7 @@ impl Chunk {
     }
 
     fn is_current(&self, state: &ChunkState) -> bool {
-        lock(&self.state).generation == state.generation
+        self.state.lock().generation == state.generation
     }
 
     /// Refuses, with its cause, what follows a sync that failed.
@@ -281,7 +281,7 @@ impl Chunk {
     /// # Errors
     /// When the disk fails now, or failed an earlier sync of this chunk.
     pub fn sync(&self) -> FsResult<WriteProgress> {
-        let _sync_guard = lock(&self.syncing);
+        let _sync_guard = self.syncing.lock();
         let state = self.snapshot();
         self.check_synced(&state)?;
 
@@ -294,7 +294,7 @@ impl Chunk {
         match durable::sync_file(&*self.shared.env.disk, &*file, path, state.name_synced) {
             Ok(()) => {
                 durable::stream_through_cache(&*file, path, &state.streamed);
-                let mut now = lock(&self.state);
+                let mut now = self.state.lock();
                 if now.generation != state.generation {
                     return Err(self.error(ErrorCode::ErrorNoChunk, "it was deleted meanwhile"));
                 }
@@ -307,7 +307,7 @@ impl Chunk {
             Err(error) => {
                 let error = failed("syncing", path, error);
                 dir.fail(&error);
-                let mut now = lock(&self.state);
+                let mut now = self.state.lock();
                 (now.broken, now.sync_failed) = (Some(error.clone()), true);
                 Err(error)
             }
@@ -324,13 +324,13 @@ impl Chunk {
     pub(super) fn checked_read<T>(&self, read: impl Fn() -> FsResult<T>) -> FsResult<T> {
         loop {
             let (generation, length) = {
-                let state = lock(&self.state);
+                let state = self.state.lock();
                 (state.generation, state.length)
             };
             let result = read();
             let Err(error) = &result else { return result };
 
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.generation != generation || state.length < length {
                 continue;
             }
@@ -376,8 +376,8 @@ impl Chunk {
     pub(super) fn locate(&self, offset: u64, end: u64) -> FsResult<(Arc<dyn DiskFile>, Vec<Entry>)> {
         // One look at both: a seal that cuts the chunk changes both.
         let (state, entries) = {
-            let state = lock(&self.state);
-            let entries = covering(&lock(&self.index), offset, end).to_vec();
+            let state = self.state.lock();
+            let entries = covering(&self.index.lock(), offset, end).to_vec();
             (state.clone(), entries)
         };
         if state.phase == Phase::Absent {

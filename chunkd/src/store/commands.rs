@@ -6,7 +6,6 @@ use super::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, chunk_length, digest, encode_footer,
 };
 use super::recovery;
-use crate::lock;
 use dfs_env::DiskFile;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
@@ -45,12 +44,12 @@ impl Chunk {
         if state.phase == Phase::Absent {
             self.refuse_if_elsewhere()?;
             self.create(&mut state, epoch, ByteLen(0), None)?;
-        } else if epoch > state.epoch || lock(&self.shared.spares).contains_key(&self.id) {
+        } else if epoch > state.epoch || self.shared.spares.lock().contains_key(&self.id) {
             // An existing fence may be recorded only in another file, whose disk may be missing at the next
             // start.
             let record = self.mark(&state, RecordKind::Epoch, epoch).encode();
             self.write(&[IoSlice::new(&record)], state.position, false)?;
-            let mut now = lock(&self.state);
+            let mut now = self.state.lock();
             now.position = state.position + record.len() as u64;
             now.epoch = epoch;
         }
@@ -75,7 +74,7 @@ impl Chunk {
     }
 
     pub(super) fn settled(&self) -> CommandOutcome {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let sealed = state.phase == Phase::Sealed;
         CommandOutcome { epoch: state.epoch, length: state.length, digest: state.digest, sealed }
     }
@@ -148,7 +147,7 @@ impl Chunk {
     /// Cuts whole records beyond `length`, durably. The epoch goes into the file header before, because an
     /// Epoch record after the cut is cut too.
     fn cut(&self, state: &mut ChunkState, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
-        let mut index = lock(&self.index).clone();
+        let mut index = self.index.lock().clone();
         index.truncate(index.partition_point(|entry| entry.end() <= length));
         if chunk_length(&index) != length {
             let text = format_args!("{length} is inside a record");
@@ -177,13 +176,13 @@ impl Chunk {
         };
         file.write_all_at(&header.encode(), CHUNK_HEADER_AT)
             .map_err(|error| failed("writing", &path, error))?;
-        lock(&self.state).epoch = epoch;
+        self.state.lock().epoch = epoch;
         self.sync()?;
 
         {
             // Readers find the shorter length before the bytes are gone.
-            let mut now = lock(&self.state);
-            *lock(&self.index) = index;
+            let mut now = self.state.lock();
+            *self.index.lock() = index;
             (now.length, now.synced, now.digest) = (length, now.synced.min(length), sum);
             now.position = position;
         }
@@ -191,12 +190,12 @@ impl Chunk {
         if let Err(error) = durable::cut(file, position) {
             let error = failed("cutting", &path, error);
             // A later sync might say that all is well.
-            let mut now = lock(&self.state);
+            let mut now = self.state.lock();
             (now.broken, now.sync_failed) = (Some(error.clone()), true);
             return Err(error);
         }
 
-        let mut now = lock(&self.state);
+        let mut now = self.state.lock();
         dir.account(0, now.file_bytes.saturating_sub(position));
         now.file_bytes = position;
         *state = now.clone();
@@ -206,7 +205,7 @@ impl Chunk {
     /// Writes the Seal record and the footer after everything that is there.
     fn write_seal(&self, state: &ChunkState, file: &Arc<dyn DiskFile>, epoch: Epoch) -> FsResult<()> {
         let record = self.mark(state, RecordKind::Seal, epoch);
-        let index = Arc::new(lock(&self.index).clone());
+        let index = Arc::new(self.index.lock().clone());
         let at = record.end_position();
         let sum = state.digest;
         // Include the footer, although it is written again below, so that a full disk fails here, where the
@@ -226,7 +225,7 @@ impl Chunk {
             sealed: true,
         };
 
-        let _sync_guard = lock(&self.syncing);
+        let _sync_guard = self.syncing.lock();
         let _call = dir.changes.begin();
         self.check_synced(&self.snapshot())?;
 
@@ -235,7 +234,7 @@ impl Chunk {
             Err(error) => {
                 let error = failed("sealing", path, error);
                 dir.fail(&error);
-                let mut now = lock(&self.state);
+                let mut now = self.state.lock();
                 (now.broken, now.sync_failed) = (Some(error.clone()), true);
                 return Err(error);
             }
@@ -243,9 +242,9 @@ impl Chunk {
 
         self.shared.cache.keep_file((self.id, state.generation), Arc::clone(file));
         self.shared.cache.keep_index((self.id, state.generation), index);
-        let mut now = lock(&self.state);
+        let mut now = self.state.lock();
         dir.account(end.saturating_sub(now.file_bytes), now.file_bytes.saturating_sub(end));
-        *lock(&self.index) = Vec::new();
+        *self.index.lock() = Vec::new();
         (now.phase, now.epoch, now.file) = (Phase::Sealed, epoch, None);
         (now.position, now.file_bytes, now.synced) = (end, end, now.length);
         now.broken = None;
@@ -266,14 +265,14 @@ impl Chunk {
         let state = self.snapshot();
         let Some((dir, path)) = &state.place else { return Ok(()) };
         let _call = dir.changes.begin();
-        let _unlinking = lock(&self.unlinking);
+        let _unlinking = self.unlinking.lock();
         durable::remove(&*self.shared.env.disk, path).map_err(|error| failed("removing", path, error))?;
         dir.account(0, state.file_bytes);
 
         let gone = Self::absent(self.id, Arc::clone(&self.shared)).snapshot();
         {
-            let mut now = lock(&self.state);
-            *lock(&self.index) = Vec::new();
+            let mut now = self.state.lock();
+            *self.index.lock() = Vec::new();
             *now = gone;
         }
 

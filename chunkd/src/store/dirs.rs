@@ -1,14 +1,14 @@
 //! Data directories: chunk file placement, free space accounting and failed disks.
 
 use super::disk_watchdog::{DiskWatchdog, HUNG};
-use crate::lock;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
+use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -86,13 +86,13 @@ impl DataDir {
     /// Its disk answered with an error, or not at all when the daemon started.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        lock(&self.estimate).failed.is_some()
+        self.estimate.lock().failed.is_some()
     }
 
     /// Why this directory is out of use, if it is. One whose disk hangs is used again when that goes on.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        let failed = lock(&self.estimate).failed.clone();
+        let failed = self.estimate.lock().failed.clone();
         failed.or_else(|| self.hangs().then(|| format!("its disk has made no progress for {HUNG:?}")))
     }
 
@@ -124,7 +124,7 @@ impl DataDir {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
             return;
         }
-        let mut estimate = lock(&self.estimate);
+        let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
             tracing::error!(dir = %self.path.display(), %error, "this data directory has failed and takes no new chunks");
             estimate.failed = Some(error.to_string());
@@ -135,7 +135,7 @@ impl DataDir {
     pub fn account(&self, grown: u64, shrunk: u64) {
         self.used_bytes.fetch_add(grown, Ordering::Relaxed);
         self.used_bytes.fetch_sub(shrunk, Ordering::Relaxed);
-        let mut estimate = lock(&self.estimate);
+        let mut estimate = self.estimate.lock();
         estimate.free_bytes = estimate.free_bytes.saturating_sub(grown).saturating_add(shrunk);
     }
 
@@ -171,7 +171,7 @@ impl Dirs {
     pub fn refresh_space(&self, dir: &DataDir) {
         match self.env.disk.space(&dir.path) {
             Ok(space) => {
-                let mut estimate = lock(&dir.estimate);
+                let mut estimate = dir.estimate.lock();
                 (estimate.total_bytes, estimate.free_bytes) = (space.total_bytes, space.free_bytes);
             }
             Err(error) => dir.fail(&FsError::from(error).during("space")),
@@ -212,7 +212,7 @@ impl Dirs {
         self.all
             .iter()
             .filter(|dir| dir.failure().is_none() && !dir.is_unread())
-            .max_by_key(|dir| (dir.stalled_for() < self.patience, lock(&dir.estimate).free_bytes))
+            .max_by_key(|dir| (dir.stalled_for() < self.patience, dir.estimate.lock().free_bytes))
             .cloned()
             .ok_or_else(|| FsError::new(ErrorCode::ErrorIo, "every data directory has failed"))
     }
@@ -228,7 +228,7 @@ impl Dirs {
             let text = format!("the daemon's capacity of {capacity} bytes is used up");
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
-        if lock(&dir.estimate).free_bytes < self.reserve_bytes.saturating_add(bytes) {
+        if dir.estimate.lock().free_bytes < self.reserve_bytes.saturating_add(bytes) {
             let text = format!("{} has less than its reserve free", dir.path.display());
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
@@ -244,7 +244,7 @@ impl Dirs {
     pub fn totals(&self) -> Totals {
         let mut totals = Totals { used_bytes: self.used_bytes(), ..Totals::default() };
         for dir in &self.all {
-            let estimate = lock(&dir.estimate);
+            let estimate = dir.estimate.lock();
             if estimate.failed.is_none() && !dir.hangs() && !dir.is_unread() {
                 totals.total_bytes += estimate.total_bytes;
                 totals.free_bytes += estimate.free_bytes.saturating_sub(self.reserve_bytes);
@@ -263,7 +263,7 @@ impl Dirs {
         self.all
             .iter()
             .map(|dir| {
-                let estimate = lock(&dir.estimate);
+                let estimate = dir.estimate.lock();
                 v1::DirState {
                     path: dir.path.display().to_string(),
                     total_bytes: estimate.total_bytes,
@@ -282,7 +282,7 @@ mod tests {
     fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
-            *lock(&dir.estimate) = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
+            *dir.estimate.lock() = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
         }
         Dirs::new(Env::real(), all, capacity, 100)
     }

@@ -4,8 +4,8 @@
 //! replicas. So only a few threads may block on one disk, and requests that wait for them fail when the disk
 //! makes no progress.
 
-use crate::lock;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ impl DiskWatchdog {
 
     /// A call begins; it ends when the answer is dropped.
     pub fn begin(&self) -> Call<'_> {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         let now = calls.sum_up();
         if calls.under_way == 0 {
             calls.since = Some(now);
@@ -78,24 +78,24 @@ impl DiskWatchdog {
 
     /// Records progress of a call that is still running.
     pub fn record_progress(&self) {
-        lock(&self.calls).since = Some(Instant::now());
+        self.calls.lock().since = Some(Instant::now());
     }
 
     /// The totals since the start.
     pub fn usage(&self) -> Usage {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         calls.sum_up();
         calls.usage
     }
 
     /// Nothing is under way.
     pub fn is_idle(&self) -> bool {
-        lock(&self.calls).under_way == 0
+        self.calls.lock().under_way == 0
     }
 
     /// For how long nothing has ended although something is under way.
     pub fn stalled_for(&self) -> Duration {
-        let calls = lock(&self.calls);
+        let calls = self.calls.lock();
         let since = calls.since.filter(|_| calls.under_way > 0);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -103,7 +103,7 @@ impl DiskWatchdog {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        let mut calls = lock(&self.0.calls);
+        let mut calls = self.0.calls.lock();
         calls.since = Some(calls.sum_up());
         calls.under_way -= 1;
         calls.usage.calls += 1;

@@ -9,7 +9,6 @@ use super::chunk::{Chunk, ChunkState, Phase};
 use super::commands::CommandOutcome;
 use super::dirs::DataDir;
 use super::queue::ChunkCommand;
-use crate::lock;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, Epoch, FsResult};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 impl Chunk {
     /// Which of two files of a chunk is used: the greater one.
     pub(super) fn rank(&self) -> (bool, Epoch, u64) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let sealed = state.phase == Phase::Sealed;
         // As long as it is not sealed, bytes count that perhaps nobody else has. The epoch is that of all
         // files together.
@@ -32,8 +31,8 @@ impl Chunk {
 
     /// What another file of this chunk was fenced against is refused here, too.
     pub(super) fn follow_epoch(&self, other: &Self) {
-        let epoch = lock(&other.state).epoch;
-        let mut state = lock(&self.state);
+        let epoch = other.state.lock().epoch;
+        let mut state = self.state.lock();
         if state.phase != Phase::Sealed {
             state.epoch = state.epoch.max(epoch);
         }
@@ -43,15 +42,15 @@ impl Chunk {
     pub(super) fn take_in(&self, other: Arc<Self>) -> CommandOutcome {
         if self.phase() == Phase::Absent || other.rank() > self.rank() {
             // A sync of one file must not be credited to the other.
-            let _sync_guard = lock(&self.syncing);
-            let mut here = lock(&self.state);
-            let mut there = lock(&other.state);
+            let _sync_guard = self.syncing.lock();
+            let mut here = self.state.lock();
+            let mut there = other.state.lock();
             std::mem::swap(&mut *here, &mut *there);
-            std::mem::swap(&mut *lock(&self.index), &mut *lock(&other.index));
+            std::mem::swap(&mut *self.index.lock(), &mut *other.index.lock());
         }
         if other.phase() != Phase::Absent {
             self.follow_epoch(&other);
-            lock(&self.shared.spares).entry(self.id).or_default().push(other);
+            self.shared.spares.lock().entry(self.id).or_default().push(other);
         }
         self.settled()
     }
@@ -63,10 +62,10 @@ impl Chunk {
     /// ERROR_CORRUPT when the file that is used is damaged and no other one can replace it; what the disk
     /// says.
     pub(super) fn drop_spares(&self) -> FsResult<CommandOutcome> {
-        let Some(mut spares) = lock(&self.shared.spares).remove(&self.id) else { return Ok(self.settled()) };
+        let Some(mut spares) = self.shared.spares.lock().remove(&self.id) else { return Ok(self.settled()) };
         let result = self.drop_these(&mut spares);
         if !spares.is_empty() {
-            lock(&self.shared.spares).insert(self.id, spares);
+            self.shared.spares.lock().insert(self.id, spares);
         }
         result
     }
@@ -106,8 +105,8 @@ impl Chunk {
 
                 tracing::warn!(chunk = %self.id, %error, "switching to a duplicate file of this chunk");
                 // A sync of one file must not be credited to the other.
-                let _sync_guard = lock(&self.syncing);
-                std::mem::swap(&mut *lock(&self.state), &mut *lock(&good.state));
+                let _sync_guard = self.syncing.lock();
+                std::mem::swap(&mut *self.state.lock(), &mut *good.state.lock());
                 self.shared.note(self.id);
                 return Ok(self.settled());
             }
@@ -134,7 +133,7 @@ impl Store {
     /// Removes what is left of chunks in directories where they are not used, slowly, until nothing is.
     pub async fn drop_spares(&self) {
         loop {
-            let chunks: Vec<ChunkId> = lock(&self.0.spares).keys().copied().collect();
+            let chunks: Vec<ChunkId> = self.0.spares.lock().keys().copied().collect();
             if chunks.is_empty() && !self.0.dirs.all.iter().any(|dir| dir.is_unread() && !dir.has_failed()) {
                 return;
             }
@@ -248,7 +247,7 @@ mod tests {
             store.order(ID, ChunkCommand::TakeIn(late)).await.expect("taken in");
             assert!(is_whole(&store).await);
             assert_eq!(store.report()[0].epoch, if is_fenced { 2 } else { 1 });
-            assert_eq!(lock(&store.0.spares).len(), usize::from(is_fenced));
+            assert_eq!(store.0.spares.lock().len(), usize::from(is_fenced));
         }
     }
 

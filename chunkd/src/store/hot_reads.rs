@@ -2,7 +2,6 @@
 //! prefetched whole.
 
 use super::chunk::{Chunk, Phase};
-use crate::lock;
 use dfs_chunkfile::Piece;
 use dfs_chunkfile::hot_chunks::HotChunks;
 use dfs_chunkfile::read::covering;
@@ -22,14 +21,14 @@ impl Chunk {
     /// As [`Chunk::read`], without blocking. None: that call is needed, and it also reports any error.
     pub(super) fn read_cached(&self, offset: u64, length: usize) -> Option<Piece> {
         let end = offset.checked_add(length as u64).filter(|end| *end > offset)?;
-        let state = Some(lock(&self.state)).filter(|state| end <= state.length)?;
+        let state = Some(self.state.lock()).filter(|state| end <= state.length)?;
         let cache = &self.shared.cache;
         let id = (self.id, state.generation);
         let (file, entries) = if state.phase == Phase::Sealed {
             drop(state);
             (cache.file(id)?, covering(&cache.index(id)?, offset, end).to_vec())
         } else {
-            let open = (state.file.clone()?, covering(&lock(&self.index), offset, end).to_vec());
+            let open = (state.file.clone()?, covering(&self.index.lock(), offset, end).to_vec());
             drop(state);
             open
         };

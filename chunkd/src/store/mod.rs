@@ -17,7 +17,6 @@ pub mod staged_replica;
 
 pub use dfs_chunkfile::format;
 
-use crate::lock;
 use append::NewRecord;
 use chunk::{Chunk, Phase};
 use commands::CommandOutcome;
@@ -29,14 +28,15 @@ use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use dirs::{DataDir, Dirs, chunk_of};
 use disk_watchdog::DiskWatchdog;
 use durable::WriteProgress;
+use parking_lot::Mutex;
 use queue::{ChunkCommand, Job};
 use recovery::{Found, Opened};
 use staged_replica::{STAGED_SUFFIX, StagedReplica};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -110,7 +110,7 @@ impl Store {
 
         let store = Self(shared);
         store.read_dirs().await;
-        let spares = lock(&store.0.spares).len();
+        let spares = store.0.spares.lock().len();
         if spares > 0 {
             tracing::warn!(
                 chunks = spares,
@@ -242,7 +242,7 @@ impl Store {
     }
 
     fn known(&self, id: ChunkId) -> Option<Arc<Chunk>> {
-        lock(&self.0.chunks).get(&id).cloned()
+        self.0.chunks.lock().get(&id).cloned()
     }
 
     fn existing(&self, id: ChunkId) -> FsResult<Arc<Chunk>> {
@@ -351,7 +351,7 @@ impl Store {
     /// Waits for queued replica reports and returns them.
     pub async fn next_reports(&self) -> Vec<v1::ChunkFound> {
         loop {
-            let chunks = std::mem::take(&mut *lock(&self.0.unreported));
+            let chunks = std::mem::take(&mut *self.0.unreported.lock());
             if !chunks.is_empty() {
                 return chunks.into_iter().filter_map(|id| self.found(id)).collect();
             }
@@ -392,7 +392,7 @@ impl Store {
 
     /// A client is being served.
     pub fn serves_client(&self) {
-        *lock(&self.0.served) = Some(Instant::now());
+        *self.0.served.lock() = Some(Instant::now());
     }
 
     /// Whether background work should be throttled: clients were served recently, and there is enough free
@@ -401,14 +401,14 @@ impl Store {
     pub fn should_throttle(&self) -> bool {
         let lately = Duration::from_millis(SERVED_LATELY_MS);
         let space = self.0.dirs.totals();
-        lock(&self.0.served).is_some_and(|served| served.elapsed() < lately)
+        self.0.served.lock().is_some_and(|served| served.elapsed() < lately)
             && space.free_bytes >= space.total_bytes / 10
     }
 
     /// Every chunk that has a file, by number.
     #[must_use]
     pub fn report(&self) -> Vec<v1::ChunkFound> {
-        let chunks: Vec<_> = lock(&self.0.chunks).values().cloned().collect();
+        let chunks: Vec<_> = self.0.chunks.lock().values().cloned().collect();
         let mut found: Vec<_> = chunks.iter().filter_map(|chunk| chunk.report()).collect();
         found.sort_by_key(|found| found.chunk);
         found
@@ -417,12 +417,12 @@ impl Store {
     /// How many chunks are known.
     #[must_use]
     pub fn count(&self) -> u64 {
-        lock(&self.0.chunks).len() as u64
+        self.0.chunks.lock().len() as u64
     }
 
     /// Makes everything durable that was written: a clean stop.
     pub async fn sync_all(&self) {
-        let chunks: Vec<_> = lock(&self.0.chunks).values().cloned().collect();
+        let chunks: Vec<_> = self.0.chunks.lock().values().cloned().collect();
         for chunk in chunks {
             let held = chunk.held();
             if held.synced < held.length {
@@ -446,7 +446,7 @@ impl StoreContext {
     }
 
     fn note(&self, id: ChunkId) {
-        lock(&self.unreported).insert(id);
+        self.unreported.lock().insert(id);
         self.found.notify_one();
     }
 
@@ -522,7 +522,7 @@ impl StoreContext {
         }
 
         let new = Arc::new(Chunk::found(id, Arc::clone(self), dir, found));
-        let mut chunks = lock(&self.chunks);
+        let mut chunks = self.chunks.lock();
         if self.serves.load(Ordering::Relaxed) {
             drop(chunks);
             let (done, taken) = oneshot::channel();
@@ -543,7 +543,7 @@ impl StoreContext {
             Entry::Occupied(mut there) => {
                 let other = if new.rank() > there.get().rank() { there.insert(new) } else { new };
                 there.get().follow_epoch(&other);
-                lock(&self.spares).entry(id).or_default().push(other);
+                self.spares.lock().entry(id).or_default().push(other);
             }
         }
     }

@@ -12,14 +12,14 @@ use super::dirs::DataDir;
 use super::disk_watchdog;
 use super::durable::WriteProgress;
 use super::staged_replica::StagedReplica;
-use crate::lock;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{UNSYNCED_BYTES, WRITE_BATCH_BYTES, WRITE_BATCH_RECORDS, WRITE_INLINE_BYTES};
 use dfs_proto::{Epoch, FsError, FsResult};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 /// Receives the result of an append.
@@ -79,7 +79,7 @@ struct RunnerGuard<'a>(&'a Mutex<Jobs>);
 impl Drop for RunnerGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let mut jobs = lock(self.0);
+            let mut jobs = self.0.lock();
             jobs.running = false;
             jobs.waiting.clear();
         }
@@ -89,7 +89,7 @@ impl Drop for RunnerGuard<'_> {
 impl Chunk {
     /// Adds a job. Gives it back when the chunk has left the store.
     pub(super) fn add(self: &Arc<Self>, job: Job) -> Result<(), Job> {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         if jobs.gone {
             return Err(job);
         }
@@ -149,8 +149,8 @@ impl Chunk {
 
     fn next_work(&self) -> Option<Work> {
         // The map's lock first, as everywhere: see the lock order at `Chunk::jobs`.
-        let mut map = (self.phase() == Phase::Absent).then(|| lock(&self.shared.chunks));
-        let mut jobs = lock(&self.jobs);
+        let mut map = (self.phase() == Phase::Absent).then(|| self.shared.chunks.lock());
+        let mut jobs = self.jobs.lock();
         let mut records = Vec::new();
         let mut answers = Vec::new();
         let mut bytes = 0;
@@ -205,7 +205,7 @@ impl Chunk {
             match result {
                 Ok(length) if sync && defect::has(Defect::AckBeforeSync) => {
                     let _ = done.send(Ok(WriteProgress { length, synced: length }));
-                    if lock(&self.syncs).start() {
+                    if self.syncs.lock().start() {
                         tokio::spawn(Arc::clone(self).run_syncs());
                     }
                 }
@@ -217,14 +217,14 @@ impl Chunk {
         }
 
         let held = self.held();
-        if held.length.saturating_sub(held.synced) >= UNSYNCED_BYTES && lock(&self.syncs).start() {
+        if held.length.saturating_sub(held.synced) >= UNSYNCED_BYTES && self.syncs.lock().start() {
             tokio::spawn(Arc::clone(self).run_syncs());
         }
     }
 
     /// Answers `done` when everything below `upto` is on disk.
     fn request_sync(self: &Arc<Self>, upto: u64, done: ProgressSender) {
-        if lock(&self.syncs).ask(upto, done) {
+        if self.syncs.lock().ask(upto, done) {
             dfs_env::spawn_eager(Arc::clone(self).run_syncs());
         }
     }
@@ -245,7 +245,7 @@ impl Chunk {
 
             let result = self.shared.env.blocking(call).await.unwrap_or_else(|error| Err(error.into()));
             self.progress.fetch_add(1, Ordering::Relaxed);
-            let mut syncs = lock(&self.syncs);
+            let mut syncs = self.syncs.lock();
             if !syncs.ended(&result, self.held().length) {
                 return;
             }
@@ -269,7 +269,7 @@ impl StoreContext {
     pub(super) fn submit(self: &Arc<Self>, id: dfs_proto::ChunkId, mut job: Job) {
         loop {
             let chunk = Arc::clone(
-                lock(&self.chunks).entry(id).or_insert_with(|| Arc::new(Chunk::absent(id, Arc::clone(self)))),
+                self.chunks.lock().entry(id).or_insert_with(|| Arc::new(Chunk::absent(id, Arc::clone(self)))),
             );
             match chunk.add(job) {
                 Ok(()) => return,

@@ -16,7 +16,6 @@ use super::dirs::DataDir;
 use super::durable::{self, failed};
 use super::format::{Entry, FILE_HEADER, FileHeader, Record, RecordKind, digest};
 use super::recovery;
-use crate::lock;
 use dfs_env::DiskFile;
 use dfs_env::disk::OpenMode;
 use dfs_proto::checksum::units_match;
@@ -62,7 +61,7 @@ impl StoreContext {
     ) -> FsResult<StagedReplica> {
         // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if
         // they do not fit, another directory may have space.
-        let here = lock(&self.chunks).get(&id).and_then(|chunk| chunk.snapshot().place);
+        let here = self.chunks.lock().get(&id).and_then(|chunk| chunk.snapshot().place);
         let may = |dir: &DataDir| dir.failure().is_none() && self.dirs.admit(dir, length).is_ok();
         let dir = match here.filter(|(dir, _)| may(dir)) {
             Some((dir, _)) => dir,
@@ -70,7 +69,7 @@ impl StoreContext {
         };
         self.dirs.admit(&dir, length)?;
 
-        if !lock(&self.drafts).insert(id) {
+        if !self.drafts.lock().insert(id) {
             return Err(FsError::new(ErrorCode::ErrorBusy, format!("chunk {id}: it is being copied here")));
         }
 
@@ -104,7 +103,7 @@ impl StoreContext {
                 })
             }
             Err(error) => {
-                lock(&self.drafts).remove(&id);
+                self.drafts.lock().remove(&id);
                 Err(failed("creating", &path, error))
             }
         }
@@ -270,7 +269,7 @@ impl Drop for StagedReplica {
             }
             self.dir.account(0, self.file_bytes);
         }
-        lock(&self.shared.drafts).remove(&self.header.chunk);
+        self.shared.drafts.lock().remove(&self.header.chunk);
     }
 }
 
@@ -300,18 +299,18 @@ impl Chunk {
         let _call = dir.changes.begin();
 
         // A sync of the old file must not be credited to the new one.
-        let _sync_guard = lock(&self.syncing);
+        let _sync_guard = self.syncing.lock();
         // No reader may open the new file with the old state. Readers of a file on another disk do not wait
         // for this one.
         let replaces = old.place.as_ref().is_some_and(|(_, there)| *there == path);
-        let unlinking = replaces.then(|| lock(&self.unlinking));
+        let unlinking = replaces.then(|| self.unlinking.lock());
         let disk = &*self.shared.env.disk;
         disk.rename(&draft.path, &path).map_err(|error| draft.disk_failed("renaming", error))?;
         draft.installed = true;
 
         {
-            let mut now = lock(&self.state);
-            *lock(&self.index) = Vec::new();
+            let mut now = self.state.lock();
+            *self.index.lock() = Vec::new();
             *now = ChunkState {
                 phase: Phase::Sealed,
                 place: Some((Arc::clone(&draft.dir), path.clone())),
@@ -340,7 +339,7 @@ impl Chunk {
         if let Err(error) = durable::sync_name(disk, &path) {
             let error = failed("syncing the name of", &path, error);
             draft.dir.fail(&error);
-            let mut now = lock(&self.state);
+            let mut now = self.state.lock();
             (now.broken, now.sync_failed) = (Some(error.clone()), true);
             return Err(error);
         }
@@ -355,7 +354,7 @@ impl Chunk {
             tracing::warn!(path = %there.display(), %error, "cannot remove the replica that a copy replaced");
         }
 
-        let mut now = lock(&self.state);
+        let mut now = self.state.lock();
         now.name_synced = true;
         Ok(CommandOutcome { epoch: now.epoch, length: now.length, digest: now.digest, sealed: true })
     }
@@ -386,7 +385,7 @@ impl Chunk {
     /// ERROR_NO_CHUNK; ERROR_RANGE beyond the length or inside a record; ERROR_CORRUPT; what the disk says.
     pub fn records(&self, offset: u64, end: u64) -> FsResult<Vec<v1::FetchedRecord>> {
         // One that lacks the end, as it is damaged there, still gives what comes before.
-        let here = lock(&self.state).length.max(offset.saturating_add(1));
+        let here = self.state.lock().length.max(offset.saturating_add(1));
         let upto = end.min(offset.saturating_add(FETCH_BYTES)).min(here);
         let (file, entries) = self.locate(offset, upto)?;
         if entries.first().is_none_or(|first| first.offset != offset) {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, mutation};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, PoisonError};
 
 /// The least recently changed are evicted.
 const INODES: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
@@ -41,7 +41,7 @@ impl KnownXattrs {
         submit: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
         let ino = InodeNo(attr.ino);
-        let mut inodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inodes = self.0.lock();
         if attr.bare {
             inodes.put(ino, (term, BTreeSet::new()));
         }
@@ -68,7 +68,7 @@ impl KnownXattrs {
 
     /// Invalidates an inode's names, because its xattrs were changed another way.
     pub fn forget(&self, ino: InodeNo) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop(&ino);
+        self.0.lock().pop(&ino);
     }
 }
 

@@ -2,8 +2,8 @@
 //! here, so the cache is bypassed for what it touches until then, and for a while longer if no answer comes.
 
 use dfs_proto::InodeNo;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long an abandoned mutation may still take effect. It exceeds both the master's processing time and the
@@ -62,9 +62,8 @@ pub struct InFlightMutations {
 }
 
 impl InFlightMutations {
-    // Every update is a single step, so a poisoned list is consistent.
     fn lock(&self) -> MutexGuard<'_, MutationList> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     /// Registers a mutation.

@@ -28,10 +28,11 @@ pub use dir_entries::ENTRIES_LEARNED_MAX;
 use in_flight_mutations::InFlightMutations;
 pub use in_flight_mutations::Touched;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -141,9 +142,8 @@ impl PendingNameChanges {
         self.inodes.store(of.len(), Ordering::SeqCst);
     }
 
-    // Every update is a single step, so a poisoned map is consistent.
     fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, u64>> {
-        self.of.lock().unwrap_or_else(PoisonError::into_inner)
+        self.of.lock()
     }
 }
 
@@ -234,7 +234,7 @@ impl Cache {
     }
 
     fn entries(&self) -> MutexGuard<'_, DirEntries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Caches attributes, unless a later version is cached.
@@ -264,13 +264,12 @@ impl Cache {
     }
 
     fn attr_shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<u64, CachedAttr>> {
-        // Nothing can panic in the middle of a shard update, so a poisoned shard is consistent.
-        self.attrs[spread(ino.get()) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.attrs[spread(ino.get()) % SHARDS].lock()
     }
 
     fn name_shard(&self, parent: InodeNo, name: &[u8]) -> MutexGuard<'_, LruCache<(u64, Bytes), CachedName>> {
         let hash = name.iter().fold(parent.get(), |hash, byte| hash.wrapping_mul(31) ^ u64::from(*byte));
-        self.names[spread(hash) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.names[spread(hash) % SHARDS].lock()
     }
 }
 

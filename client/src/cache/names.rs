@@ -4,7 +4,6 @@ use super::{Cache, CachedName, Edition, Ticket, stamp_of};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, DirPage};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -114,7 +113,7 @@ impl Cache {
     pub(crate) fn last_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
         let search = |depth: usize| {
             self.names.iter().find_map(|shard| {
-                let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut shard = shard.lock();
                 let key = shard.iter().take(depth).find(|(_, named)| named.ino == Some(ino))?.0.clone();
                 // The next search is likely to need the same directories.
                 shard.promote(&key);

@@ -260,7 +260,7 @@ fn invalidated_attributes_miss_and_the_number_of_entries_is_bounded() {
         cache.learn(&fresh(&cache), &attr(ino, 1));
         cache.set_name(&fresh(&cache), InodeNo(ino), b"x", None);
     }
-    let cached_count: usize = cache.attrs.iter().map(|shard| shard.lock().expect("shard").len()).sum();
+    let cached_count: usize = cache.attrs.iter().map(|shard| shard.lock().len()).sum();
     assert!(cached_count <= 64, "{cached_count}");
 }
 

@@ -9,9 +9,10 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};
 use dfs_proto::{FsError, FsResult};
 use futures::TryStreamExt;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, mpsc, oneshot};
 
@@ -138,7 +139,7 @@ struct RequestGuard<'a> {
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         if let Some(pending) = &mut *pending {
             pending.remove(&self.id);
         }
@@ -159,7 +160,7 @@ impl ReadLink {
                 if let Err(error) = run_reads(&env, &address, &connected, &pending).await {
                     tracing::debug!(%error, "read stream ended");
                 }
-                pending.lock().unwrap_or_else(PoisonError::into_inner).take();
+                pending.lock().take();
             })
         };
         Self { requests, pending, _task: task }
@@ -167,7 +168,7 @@ impl ReadLink {
 
     /// Whether the stream has ended: a new one is needed.
     pub(crate) fn is_down(&self) -> bool {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.pending.lock().is_none()
     }
 
     /// Sends a request and waits for the reply. The caller bounds the wait.
@@ -176,7 +177,7 @@ impl ReadLink {
         let (sender, answer) = oneshot::channel();
         let id = request.id;
         {
-            let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pending = self.pending.lock();
             pending.as_mut().ok_or_else(gone)?.insert(id, sender);
         }
 
@@ -200,11 +201,7 @@ async fn run_reads(
     let sender = Arc::new(sender);
     let _only_call = connected.set(Arc::downgrade(&sender));
     while let Some(reply) = replies.try_next().await.map_err(|status| status_error(address, &status))? {
-        let waiting = pending
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_mut()
-            .and_then(|pending| pending.remove(&reply.id));
+        let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&reply.id));
         let Some(waiting) = waiting else { continue };
 
         let is_short = reply.data.len() <= SHORT;

@@ -2,9 +2,9 @@
 
 use super::{HeldLease, Kind, LeaseTerm, Leases};
 use dfs_proto::InodeNo;
+use parking_lot::MutexGuard;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 
 impl HeldLease {
     /// Whether the client keeps other clients out until its buffered data is committed.
@@ -53,7 +53,7 @@ impl Leases {
     }
 
     pub(super) fn lost_with_lock(&self) -> MutexGuard<'_, HashSet<InodeNo>> {
-        self.lost_with_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lost_with_lock.lock()
     }
 
     /// The term of a write lease that is not revoked. It may be recalled.

@@ -23,9 +23,10 @@ use dfs_env::Clock;
 use dfs_proto::v1::LeaseKind;
 use dfs_proto::{InodeNo, limits};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use time_slice::TimeSlice;
 use tokio::sync::Notify;
@@ -202,10 +203,7 @@ impl Leases {
     }
 
     fn shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<InodeNo, HeldLease>> {
-        // Every update is a single step, so a poisoned shard is consistent.
-        self.shards[usize::try_from(ino.get() % SHARDS as u64).expect("below SHARDS")]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shards[usize::try_from(ino.get() % SHARDS as u64).expect("below SHARDS")].lock()
     }
 
     /// The master has confirmed a message that was sent at `sent` (since boot). Leases are valid for `ttl`
@@ -334,7 +332,7 @@ impl Leases {
     }
 
     fn lost(&self) -> MutexGuard<'_, HashMap<InodeNo, u64>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lost.lock()
     }
 
     /// Whether data cached in a term is valid.
@@ -454,7 +452,7 @@ impl Leases {
         }
 
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             let idle = shard.iter().rev().filter(|(_, held)| held.returning_to.is_none() && !held.reserved);
             let idle: Vec<InodeNo> = idle.map(|(ino, _)| *ino).take(count.div_ceil(SHARDS)).collect();
             for ino in idle {
@@ -636,7 +634,7 @@ impl Leases {
     pub fn assert(&self, begins: Seen) -> Asserted {
         let mut asserted = Asserted::default();
         for shard in &self.shards {
-            for (ino, held) in shard.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+            for (ino, held) in shard.lock().iter_mut() {
                 (held.grant, held.since) = (0, begins);
                 match held.kind {
                     Kind::Read => asserted.read.push(ino.get()),
@@ -652,7 +650,7 @@ impl Leases {
         self.deadline.store(0, Ordering::SeqCst);
         let mut held = Vec::new();
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             held.extend(shard.iter().map(|(ino, lease)| (*ino, lease.kind)));
             let writes =
                 shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.has_kernel_writes);
@@ -675,7 +673,7 @@ impl Leases {
     pub fn all(&self) -> Vec<InodeNo> {
         let mut inos = Vec::new();
         for shard in &self.shards {
-            let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.lock();
             inos.extend(shard.iter().map(|(ino, _)| *ino));
         }
         inos
@@ -684,7 +682,7 @@ impl Leases {
     /// How many are held.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::{HeldLease, Kind, LeaseTerm, Leases, Seen};
 use dfs_proto::{InodeNo, takeover};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 impl Leases {
@@ -11,7 +10,7 @@ impl Leases {
         let deadline_ms = self.deadline.load(Ordering::SeqCst);
         let mut saved = takeover::Leases { deadline_ms, ..takeover::Leases::default() };
         for shard in &self.shards {
-            for (ino, held) in shard.lock().unwrap_or_else(PoisonError::into_inner).iter().rev() {
+            for (ino, held) in shard.lock().iter().rev() {
                 if held.returning_to.is_some() || held.wanted.is_some() {
                     return None;
                 }

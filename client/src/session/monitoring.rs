@@ -4,9 +4,9 @@ use super::Session;
 use dfs_proto::monitor::REPORTED_FILES_MAX;
 use dfs_proto::v1::{self, Activity, Cred, Directives, FileActivity, hold};
 use dfs_proto::{InodeNo, limits};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 #[derive(Default)]
@@ -18,19 +18,15 @@ pub struct Monitoring {
     activity: Mutex<BTreeMap<(u64, u32), Activity>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Monitoring {
     pub fn follow(&self, directives: Directives) {
         self.reports_activity.store(directives.report_activity, Ordering::Relaxed);
         self.reports_opens.store(directives.report_opens, Ordering::Relaxed);
-        *lock(&self.slow_nodes) = directives.slow_nodes;
+        *self.slow_nodes.lock() = directives.slow_nodes;
     }
 
     pub fn is_slow(&self, node: u64) -> bool {
-        lock(&self.slow_nodes).contains(&node)
+        self.slow_nodes.lock().contains(&node)
     }
 
     /// The start of a read or write, if the leader wants them reported.
@@ -39,18 +35,18 @@ impl Monitoring {
     }
 
     pub fn record(&self, ino: InodeNo, uid: u32, done: Activity) {
-        let mut activity = lock(&self.activity);
+        let mut activity = self.activity.lock();
         let key = (ino.get(), uid);
         let fits = activity.len() + 1 < REPORTED_FILES_MAX || activity.contains_key(&key);
         activity.entry(if fits { key } else { (0, 0) }).or_default().add(done);
     }
 
     pub fn has_report(&self) -> bool {
-        !lock(&self.activity).is_empty()
+        !self.activity.lock().is_empty()
     }
 
     pub fn take_report(&self) -> Vec<FileActivity> {
-        let taken = std::mem::take(&mut *lock(&self.activity));
+        let taken = std::mem::take(&mut *self.activity.lock());
         taken
             .into_iter()
             .map(|((ino, uid), activity)| FileActivity { ino, uid, activity: Some(activity) })

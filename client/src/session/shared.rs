@@ -11,9 +11,10 @@ use crate::{ClientConfig, settings};
 use dfs_env::Env;
 use dfs_proto::v1::{Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
+use parking_lot::{Mutex, MutexGuard};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::time::Instant;
@@ -120,7 +121,7 @@ impl Shared {
     }
 
     pub fn state(&self) -> MutexGuard<'_, SessionState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn broken(&self) -> Option<FsError> {
@@ -420,14 +421,14 @@ impl Shared {
     /// The master's time, extrapolated with the boot clock: setting this machine's clock must not move file
     /// times.
     pub fn now(&self) -> Timestamp {
-        lock(&self.time).now(self.env.clock.boot())
+        self.time.lock().now(self.env.clock.boot())
     }
 
     /// Takes the master's time. The estimate never goes back before a time that it has already returned.
     pub fn set_time(&self, now: Timestamp) {
         let connected = self.session.borrow().get() != 0;
         let boot = self.env.clock.boot();
-        let mut time = lock(&self.time);
+        let mut time = self.time.lock();
         if connected {
             time.observe(now, boot);
         } else {
@@ -573,9 +574,4 @@ pub async fn sweep(shared: Weak<Shared>) {
         shared.settle(outcome);
         shared.wake();
     }
-}
-
-/// Ignores poisoning: every update under these locks completes before anything that could panic.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,5 @@
 //! The session against scripted masters, over streams in memory and with a clock that jumps.
 
-use super::shared::lock;
 use super::*;
 use dfs_env::rpc::{self, Tuning};
 use dfs_env::{Listener, Net, Stream};
@@ -9,11 +8,11 @@ use dfs_proto::v1::session_server::{Session as Service, SessionServer};
 use dfs_proto::v1::{
     Answer, ClientFrame, Hello, MasterFrame, Mutation, Reply, Request, Welcome, mutation, query,
 };
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 /// A network in memory: no sockets, so that the clock may be paused.
@@ -30,7 +29,7 @@ struct MemListener {
 #[async_trait]
 impl Net for MemNet {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let listener = lock(&self.listening).get(address).cloned();
+        let listener = self.listening.lock().get(address).cloned();
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, "Connection refused");
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         listener.ok_or_else(refused)?.send(Box::new(theirs)).await.map_err(|_| refused())?;
@@ -39,7 +38,7 @@ impl Net for MemNet {
 
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let (sender, receiver) = mpsc::channel(16);
-        lock(&self.listening).insert(address.to_owned(), sender);
+        self.listening.lock().insert(address.to_owned(), sender);
         Ok(Box::new(MemListener { address: address.to_owned(), incoming: tokio::sync::Mutex::new(receiver) }))
     }
 }
@@ -133,7 +132,7 @@ impl Service for Scripted {
                 loop {
                     let frame = inbound.message().await.ok()??;
                     let act = {
-                        let mut world = lock(&this.world);
+                        let mut world = this.world.lock();
                         world.frames += 1;
                         world.hellos.extend(frame.hello.clone());
                         world.goodbyes += usize::from(frame.goodbye.is_some());
@@ -182,7 +181,7 @@ impl Test {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        lock(&self.world)
+        self.world.lock()
     }
 }
 

@@ -5,9 +5,9 @@ use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::FLAG_NOATIME;
 use dfs_proto::v1::{self, Attr, Kind, Timestamp, TouchItem, mutation};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A read moves the access time at least this often, in seconds.
 const DAY: i64 = 86_400;
@@ -58,8 +58,7 @@ impl Atimes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InodeNo, TouchItem>> {
-        // Every update is a single step, so a poisoned map is consistent.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -4,9 +4,10 @@ use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Cred;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 /// How a file is opened; as in open(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -255,8 +256,7 @@ impl OpenFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, (Arc<FileState>, usize)>> {
-        // Every update is a single step, so a poisoned table is consistent.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

@@ -8,8 +8,8 @@ use crate::data::write::attrs::AttrSet;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Cred, Kind, SetAttr, Timestamp};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The least recently used are evicted; a call on one of them then gets ESTALE.
 const INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
@@ -25,7 +25,7 @@ impl Default for RemovedInodes {
 
 impl RemovedInodes {
     fn lock(&self) -> MutexGuard<'_, LruCache<InodeNo, Attr>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// An inode may have lost its last name.

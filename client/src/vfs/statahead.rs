@@ -7,9 +7,9 @@
 
 use dfs_proto::InodeNo;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -56,8 +56,7 @@ impl Default for Statahead {
 
 impl Statahead {
     fn lock(&self) -> MutexGuard<'_, Steps> {
-        // Poisoning is harmless: anything lost here is fetched on demand.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False:

@@ -2,13 +2,14 @@
 
 use super::{Result, json_response};
 use crate::http::{self, Failure, Parameters, Response};
+use crate::now_ms;
 use crate::tenants::{Caller, Tenant};
-use crate::{lock, now_ms};
 use dfs_proto::access::access_key::{Grant, SIGN_IN_LIFETIME_MS, Ticket};
 use hyper::{HeaderMap, StatusCode, header};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const SESSION_LIFETIME_MS: u64 = 12 * 3_600_000;
 const SPENT_MAX: usize = 65_536;
@@ -28,7 +29,7 @@ impl SignIns {
 
     /// False: it was spent before, or cannot be recorded.
     fn spend(&self, ticket: &Ticket<'_>) -> bool {
-        let mut spent = lock(&self.spent);
+        let mut spent = self.spent.lock();
         let now_ms = now_ms();
         spent.retain(|_, expires_ms| *expires_ms > now_ms);
         spent.len() < SPENT_MAX
@@ -43,7 +44,7 @@ pub async fn redeem<'t>(
     grant: Grant<'_>,
 ) -> Result<(Arc<Tenant>, Ticket<'t>)> {
     let ticket = Ticket::parse(text)
-        .filter(|ticket| !lock(&caller.gateway.sign_ins.spent).contains_key(&ticket.mac))
+        .filter(|ticket| !caller.gateway.sign_ins.spent.lock().contains_key(&ticket.mac))
         .ok_or_else(|| caller.fail())?;
     Ok((caller.authenticate(ticket.access_key, |key| ticket.grants(grant, key, now_ms())).await?, ticket))
 }

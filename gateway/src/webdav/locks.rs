@@ -3,14 +3,13 @@
 
 use super::{Share, bytes};
 use crate::files::{self, is_within};
-use crate::lock;
 use crate::sorted_dirs::children;
 use dav_server::davpath::DavPath;
 use dav_server::ls::{DavLock, DavLockSystem, LsFuture};
 use dfs_client::{ErrorCode, FileLock, FsResult, Inode, OpenOptions};
 use futures::FutureExt;
 use futures::future::{join_all, ready};
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::{Duration, SystemTime};
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -55,16 +54,16 @@ fn new_lock(path: &DavPath, timeout: Option<Duration>) -> DavLock {
 
 impl LockTable {
     pub(super) fn holds(&self, inode: &Inode) -> bool {
-        lock(&self.0).iter().flat_map(|held| &held.files).any(|file| file.holds(inode))
+        self.0.lock().iter().flat_map(|held| &held.files).any(|file| file.holds(inode))
     }
 
     fn matching(&self, wanted: impl Fn(&DavLock) -> bool) -> Vec<DavLock> {
-        lock(&self.0).iter().map(|held| &held.lock).filter(|lock| wanted(lock)).cloned().collect()
+        self.0.lock().iter().map(|held| &held.lock).filter(|lock| wanted(lock)).cloned().collect()
     }
 
     /// Fails if no lock was selected.
     async fn release(&self, selects: impl Fn(&DavLock) -> bool) -> Result<(), ()> {
-        let released: Vec<_> = lock(&self.0).extract_if(.., |held| selects(&held.lock)).collect();
+        let released: Vec<_> = self.0.lock().extract_if(.., |held| selects(&held.lock)).collect();
         released.first().ok_or(())?;
         // The master releases a lock with its session, if this fails.
         let files: Vec<_> = released.into_iter().flat_map(|held| held.files).collect();
@@ -113,10 +112,10 @@ impl Share {
         let admits = |table: &[Held]| {
             (table.len() < LOCKS_MAX && !table.iter().any(|held| conflicts(&held.lock))).then_some(())
         };
-        admits(&lock(&self.tenant.locks.0))?;
+        admits(&self.tenant.locks.0.lock())?;
 
         let files = self.lock_files(wanted).await.ok()?;
-        let mut table = lock(&self.tenant.locks.0);
+        let mut table = self.tenant.locks.0.lock();
         admits(&table)?;
         table.push(Held { lock: wanted.clone(), files });
         tokio::spawn(self.clone().expire(wanted.token.clone()));
@@ -176,7 +175,7 @@ impl DavLockSystem for Share {
         token: &str,
         timeout: Option<Duration>,
     ) -> LsFuture<'_, Result<DavLock, ()>> {
-        let mut table = lock(&self.tenant.locks.0);
+        let mut table = self.tenant.locks.0.lock();
         let new = new_lock(path, timeout);
         let refreshed = table
             .iter_mut()

@@ -16,9 +16,10 @@ use crate::leader::state::LeaderState;
 use crate::leader::store_failed;
 use crate::state;
 use dfs_proto::{ChunkId, InodeNo, SessionId, v1};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 
@@ -157,7 +158,7 @@ impl ChunkManager {
 
     /// Files that looked fragmented.
     pub fn fragmented(&self) -> MutexGuard<'_, Fragmented> {
-        self.fragmented.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fragmented.lock()
     }
 
     /// Queues a file for defragmentation if the layout sent to a client looks fragmented.

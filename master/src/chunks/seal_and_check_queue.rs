@@ -5,8 +5,8 @@
 
 use dfs_env::Seldom;
 use dfs_proto::{ChunkId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// What follows a job.
@@ -71,7 +71,7 @@ struct JobQueues {
 
 impl Jobs {
     fn inner(&self) -> MutexGuard<'_, JobQueues> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Queues a seal. `urgent`: a client waits for it, so it goes first.

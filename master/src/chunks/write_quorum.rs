@@ -8,8 +8,8 @@ use dfs_proto::limits::LAYOUT_SLICES_MAX;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// How often the commit of one file is refused before its writer gets an error, and for how long refusals
@@ -107,7 +107,7 @@ impl Retries {
         if !write_quorum::is_commit_refusal(failure) {
             return;
         }
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.0.lock();
         files.retain(|_, (_, last)| now < *last + REMEMBERED);
         let count = files.get(&ino).map_or(1, |(count, _)| count + 1);
         if count < RETRIES && files.len() < FILES_MAX {

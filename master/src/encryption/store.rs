@@ -5,8 +5,8 @@ use crate::state::{Kv, keyring};
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::v1::{DataKey, KeyringRow};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// The keys of one master. The master context owns it.
@@ -40,7 +40,7 @@ impl KeyStore {
     }
 
     fn keys(&self) -> MutexGuard<'_, Keys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     /// Loads the wrapping keys again. Returns those that the source has now.

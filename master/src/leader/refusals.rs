@@ -5,8 +5,9 @@ use dfs_env::Env;
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1::{Actor, AuditRecord};
 use dfs_telemetry::Counter;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// The `error` of their records.
@@ -64,7 +65,7 @@ impl Refusals {
 
     /// Queues any record that a follower may have to pass on.
     pub fn queue(&self, mut record: AuditRecord) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let find = |new: &AuditRecord| {
             waiting.iter().position(|old| {
                 (&old.actor, &old.error, &old.detail) == (&new.actor, &new.error, &new.detail)
@@ -84,7 +85,7 @@ impl Refusals {
     /// Waits for records, and takes them.
     pub async fn take(&self) -> Vec<AuditRecord> {
         self.added.notified().await;
-        std::mem::take(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.waiting.lock())
     }
 }
 

@@ -8,7 +8,8 @@ use crate::state;
 use bytes::Bytes;
 use dfs_proto::v1::{self, ErrorCode, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult, history};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 

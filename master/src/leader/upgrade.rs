@@ -11,8 +11,9 @@ use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, UpgradeReply, system};
 use dfs_proto::{FeatureLevel, FsError, limits};
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -47,7 +48,7 @@ pub struct Upgrades {
 
 impl Upgrades {
     fn survey(&self) -> MutexGuard<'_, Survey> {
-        self.survey.lock().unwrap_or_else(PoisonError::into_inner)
+        self.survey.lock()
     }
 
     /// Adds the supported level and the clock offset from the last survey.

@@ -14,9 +14,10 @@ use dfs_proto::monitor::chain;
 use dfs_proto::v1::{AuditRecord, AuditRecords, audit_step};
 use dfs_telemetry::Counter;
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::io;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -96,8 +97,7 @@ impl BackgroundJob for Recorder {
         static REFUSED: LogRateLimit = LogRateLimit::new();
 
         let Self(monitor) = self;
-        let Some(mut queue) = monitor.queue.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
-        else {
+        let Some(mut queue) = monitor.queue.receiver.lock().take() else {
             return;
         };
 

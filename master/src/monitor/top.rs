@@ -5,9 +5,10 @@ use crate::chunks::nodes::millis;
 use crate::state::audit::paths;
 use dfs_proto::v1::{Activity, TopReply, TopRow};
 use dfs_proto::{InodeNo, SessionId};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -57,19 +58,15 @@ pub struct Watchers {
     until: Mutex<Duration>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Watchers {
     pub fn is_recent(&self, now: Duration) -> bool {
-        now < *lock(&self.until)
+        now < *self.until.lock()
     }
 
     /// Counts activity. `client`: the session's row, without activity.
     pub fn add(&self, client: &TopRow, uid: u32, ino: InodeNo, activity: Activity) {
-        for measurement in lock(&self.running).iter().filter_map(Weak::upgrade) {
-            let mut measurement = lock(&measurement);
+        for measurement in self.running.lock().iter().filter_map(Weak::upgrade) {
+            let mut measurement = measurement.lock();
             measurement.total.add(activity);
             measurement.sessions.add(client.id, activity);
             measurement.users.add(uid.into(), activity);
@@ -79,7 +76,7 @@ impl Watchers {
     }
 
     fn begin(&self) -> io::Result<Arc<Mutex<Measurement>>> {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         let measurement = Arc::default();
         running.retain(|other| other.strong_count() > 0);
         if running.len() == MEASUREMENTS_MAX {
@@ -90,7 +87,7 @@ impl Watchers {
     }
 
     fn extend(&self, until: Duration) {
-        let mut current = lock(&self.until);
+        let mut current = self.until.lock();
         *current = until.max(*current);
     }
 }
@@ -120,7 +117,7 @@ impl Monitor {
         sleep(interval).await;
 
         let Measurement { total, sessions, users, inodes, mut clients } =
-            std::mem::take(&mut *lock(&running));
+            std::mem::take(&mut *running.lock());
         let kv = self.namespace.kv();
         let elapsed_ms = millis(self.namespace.now() - began);
 

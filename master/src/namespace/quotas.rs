@@ -17,9 +17,10 @@ use crate::state::{self, usage};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode, FsStats, mutation};
 use dfs_proto::{FsError, InodeNo, SessionId};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
@@ -81,7 +82,7 @@ impl Sampler {
             // The operation that creates the inode may still be in flight. The next one is sampled then.
             if state::attr(&*namespace.kv(), InodeNo(ino)).is_ok_and(|attr| attr.is_some()) {
                 self.0.store(0, Ordering::Relaxed);
-                let credits = || namespace.quotas.credits.lock().unwrap_or_else(PoisonError::into_inner);
+                let credits = || namespace.quotas.credits.lock();
                 let lacks_credit =
                     matches!(op, mutation::Op::Commit(_)) && !credits().contains_key(&InodeNo(ino));
                 check(namespace, InodeNo(ino), is_async || lacks_credit);
@@ -118,7 +119,7 @@ fn check(namespace: &Arc<Namespace>, ino: InodeNo, has_leases: bool) -> bool {
             || limit.free_files().is_some_and(|free| free < writers * BUFFERED_FILES);
         any |= is_near;
 
-        let mut near = namespace.quotas.near.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut near = namespace.quotas.near.lock();
         if !is_near {
             near.remove(&limit.dir);
         } else if near.get(&limit.dir).is_none_or(|recall| has_leases && recall.is_finished()) {
@@ -149,7 +150,7 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
     let namespace = &link.namespace;
     let kv = link.namespace.kv();
     let committed = |ino| state::attr(&*kv, ino).ok().flatten().map_or(0, |attr| attr.size);
-    let mut credits = namespace.quotas.credits.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut credits = namespace.quotas.credits.lock();
     credits.retain(|ino, credit| namespace.tables().leases.held(credit.session, *ino) == Some(Kind::Write));
 
     // Sizes before usage: a commit in between counts twice, never not at all.

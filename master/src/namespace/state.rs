@@ -13,8 +13,9 @@ use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::v1::{self, ErrorCode, SessionRow, system, system_answer};
 use dfs_proto::{ChunkId, FsError, FsResult, SessionId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -54,7 +55,7 @@ impl SessionState {
     }
 
     fn tables(&self) -> MutexGuard<'_, SessionTables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 }
 

@@ -21,8 +21,9 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{ErrorCode, tree_change};
 use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
@@ -58,7 +59,7 @@ pub struct Barriers {
 
 impl Barriers {
     fn passes(&self) -> MutexGuard<'_, BTreeMap<InodeNo, usize>> {
-        self.passes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.passes.lock()
     }
 
     /// Holds back a mutation that has claimed its inodes, while a barrier's command is on its way.

@@ -10,7 +10,7 @@
 //! its request: see [`outlast`].
 
 use dfs_env::defect::{self, Defect};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Half of the shortest `raft_election_ms` that any release accepts, so it does not depend on the followers'
@@ -39,7 +39,7 @@ pub struct LeaderLease(Mutex<State>);
 
 impl LeaderLease {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a successful round of heartbeats, or an entry that was proposed at `began` and is applied.

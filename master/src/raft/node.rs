@@ -33,11 +33,12 @@ use dfs_proto::v1::raft_server::RaftServer;
 use futures::FutureExt;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -407,7 +408,7 @@ impl Node {
     /// Stops serving, syncs everything and releases the data directory, in bounded time.
     pub async fn shutdown(&self) {
         self.network.close();
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in &tasks {
             task.abort();
         }
@@ -436,7 +437,7 @@ impl Node {
             Ok(Err(error)) => tracing::warn!(%error, "the state store was not closed cleanly"),
             Err(_) => tracing::warn!("the files were not closed within {CLOSE_TIME:?}"),
         }
-        drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.lock.lock().take());
     }
 }
 

@@ -20,10 +20,11 @@ use crate::storage::state_store::{StateStore, applied_key};
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use prost::Message;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// The local replica, and the state that the Raft tasks of one master share.
@@ -133,7 +134,7 @@ impl ReplicaState {
 
     /// The last applied entry, and the membership as of it.
     pub fn applied(&self) -> (Option<LogId>, StoredMembership) {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.applied.lock().clone()
     }
 
     /// Watches the index up to which the log may be purged.
@@ -147,7 +148,7 @@ impl ReplicaState {
     }
 
     fn check_whether_a_snapshot_is_due(&self, applied: u64) {
-        let mut last = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_snapshot.lock();
         let every = self.snapshot_every.max(last.1 / SNAPSHOT_BYTES_PER_ENTRY);
         if applied.saturating_sub(last.0) >= every {
             last.0 = applied;
@@ -157,7 +158,7 @@ impl ReplicaState {
 
     pub(crate) fn note_snapshot(&self, (meta, data): &Kept) -> io::Result<()> {
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let mut last = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_snapshot.lock();
         *last = (last.0.max(index), data.length()?);
         Ok(())
     }
@@ -181,14 +182,14 @@ impl ReplicaState {
         let row = raft_meta::applied_row(Some(&entry.log_id), &members);
         writes.insert(applied_key().into(), Some(row.encode_to_vec()));
         self.exports.apply(&*self.store, writes)?;
-        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = (Some(entry.log_id), members);
+        *self.applied.lock() = (Some(entry.log_id), members);
         self.check_whether_a_snapshot_is_due(entry.log_id.index);
         Ok(Answers(answers))
     }
 
     /// Whether the disk has space for another checkpoint of the last one's size.
     pub fn has_space_for_checkpoint(&self) -> bool {
-        let length = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner).1;
+        let length = self.last_snapshot.lock().1;
         self.disk_reserve.has(length + length / 4 + (1 << 20))
     }
 
@@ -265,9 +266,8 @@ impl ReplicaState {
 
         self.store.replace(Some(data))?;
         let applied = self.store.applied()?;
-        *self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner) =
-            (applied.0.map_or(0, |id| id.index), data.length()?);
-        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = applied;
+        *self.last_snapshot.lock() = (applied.0.map_or(0, |id| id.index), data.length()?);
+        *self.applied.lock() = applied;
         Ok(())
     }
 }

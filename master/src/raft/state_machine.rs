@@ -185,7 +185,7 @@ mod tests {
         let (go_on, resumed) = mpsc::channel::<()>();
         let holder = Arc::clone(&shared);
         let holder = thread::spawn(move || {
-            let _held = holder.applied.lock().unwrap();
+            let _held = holder.applied.lock();
             holds.send(()).unwrap();
             resumed.recv_timeout(Duration::from_secs(10)).is_ok()
         });

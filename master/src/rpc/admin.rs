@@ -20,7 +20,7 @@ use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change;
 use dfs_proto::v1::{self, ChangeMasterReply, ChangeMasterRequest, StatusReply, StatusRequest, system};
 use dfs_proto::{FeatureLevel, NodeId, SessionId};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -343,8 +343,7 @@ impl AdminService {
             return Err(Status::unauthenticated("the request signature is invalid: check the cluster key"));
         }
         let now_ms = self.master.env.clock.system_ms();
-        let taken =
-            leader.signatures.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, at_ms, proof);
+        let taken = leader.signatures.lock().take(now_ms, at_ms, proof);
         taken.map_err(|bad| match bad {
             Bad::OtherTime => {
                 Status::unauthenticated("the request signature is outside its time window: check the clocks")

@@ -14,7 +14,6 @@ use dfs_proto::v1::{
 };
 use dfs_proto::{FeatureLevel, InodeNo, NodeId};
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use tonic::Status;
 
 /// The limit for counting orphans.
@@ -38,7 +37,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
 
     let raft = master.node.status();
     let cache = master.node.cache_hits();
-    let scan_summary = term.chunks.scan_summary.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let scan_summary = term.chunks.scan_summary.lock().clone();
     let storage = super::storage::status(&term.chunks, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;
     let flawed = term.chunks.repairs.faults_by_node();

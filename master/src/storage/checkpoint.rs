@@ -29,7 +29,6 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 #[cfg(any(test, feature = "sim"))]
-use std::sync::PoisonError;
 
 const MAGIC: &[u8; 8] = b"dfsSNAP1";
 /// The target size of a block, and its maximum size (a row is never split).
@@ -413,7 +412,7 @@ impl Checkpoints {
         match self {
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(storage) => {
-                let kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+                let kept = storage.snapshots.lock();
                 Ok(kept
                     .iter()
                     .map(|(row, bytes)| (row.snapshot_meta(), CheckpointData(Source::Memory(bytes.clone()))))
@@ -474,7 +473,7 @@ impl Checkpoints {
             }
             #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Source::Memory(bytes)) => {
-                let mut kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut kept = storage.snapshots.lock();
                 kept.retain(|(_, other)| other.as_ptr() != bytes.as_ptr());
                 Ok(())
             }
@@ -529,7 +528,7 @@ impl Checkpoints {
                 let bytes = Bytes::from(std::mem::take(bytes));
                 let data = CheckpointData(Source::Memory(bytes.clone()));
                 let row = checked(&data, cluster)?;
-                let mut kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut kept = storage.snapshots.lock();
                 kept.retain(|(other, _)| other.snapshot != row.snapshot);
                 kept.push((row.clone(), bytes));
                 kept.sort_by_key(|(row, _)| std::cmp::Reverse(row.last().map(|id| id.index)));
@@ -553,7 +552,7 @@ impl Checkpoints {
             }
             #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Source::Memory(bytes)) => {
-                let kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+                let kept = storage.snapshots.lock();
                 kept.iter().any(|(_, other)| other.as_ptr() == bytes.as_ptr() && !bytes.is_empty())
             }
             _ => false,

@@ -21,11 +21,12 @@
 //! the ends of their files ([`DiskReserve::hold`]).
 
 use dfs_env::Env;
+use parking_lot::Mutex;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 use tokio::sync::watch;
@@ -232,7 +233,7 @@ impl DiskReserve {
 impl Place {
     /// Returns the space level and the free bytes.
     fn look(&self) -> io::Result<(SpaceLevel, u64)> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         loop {
             let free = (self.free)()?;
             match judge(self.reserve, free, *held) {

@@ -8,10 +8,10 @@ use super::files::replace_file;
 use super::join_marker;
 use crate::start_error::StartError;
 use dfs_proto::FeatureLevel;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +125,7 @@ fn read(dir: &Path) -> io::Result<Identity> {
 fn update(dir: &Path, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
     // Different tasks set the group and the level. This is a leaf lock.
     static UPDATING: Mutex<()> = Mutex::new(());
-    let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _updating = UPDATING.lock();
     let mut identity = read(dir)?;
     change(&mut identity);
     replace_file(&dir.join("IDENTITY"), toml::to_string(&identity).map_err(io::Error::other)?.as_bytes())

@@ -388,7 +388,7 @@ async fn synced_bytes_that_one_of_two_replicas_has_outlive_their_writer() {
     }
     let at_once =
         |order: &Order| matches!(&order.op, Some(order::Op::Copy(copy)) if copy.bytes_per_second == 0);
-    assert!(daemons[1].memory.lock().unwrap().orders.iter().any(at_once), "repair's limit is not for it");
+    assert!(daemons[1].memory.lock().orders.iter().any(at_once), "repair's limit is not for it");
     has_synced(&master, &file, &access, &[1, 2]).await;
     master.shutdown().await;
 }

@@ -7,8 +7,9 @@ use dfs_proto::v1::{
     OrderFrame, control_client::ControlClient, order,
 };
 use dfs_proto::{FeatureLevel, FsError, PROTOCOL_VERSION};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -93,11 +94,11 @@ pub async fn start(address: &str, node: u64, memory: Memory) -> Daemon {
         }
     };
 
-    let chunks = report(&memory.lock().unwrap());
+    let chunks = report(&memory.lock());
     let report = ChunkReport { chunks, last: true };
     out.send(NodeFrame { report: Some(report), ..NodeFrame::default() }).await.expect("open");
 
-    let taken = memory.lock().unwrap().taken;
+    let taken = memory.lock().taken;
     beat(&out, 1, taken).await;
     let task = tokio::spawn(run(Arc::clone(&memory), out, inbound));
     Daemon { memory, task }
@@ -137,12 +138,12 @@ async fn run(memory: Arc<Mutex<Memory>>, out: mpsc::Sender<NodeFrame>, mut inbou
         tokio::select! {
             _ = ticks.tick() => {
                 seq += 1;
-                let taken = memory.lock().unwrap().taken;
+                let taken = memory.lock().taken;
                 beat(&out, seq, taken).await;
             }
             frame = inbound.message() => match frame {
                 Ok(Some(OrderFrame { order: Some(order), .. })) => {
-                    let done = carry_out(&mut memory.lock().unwrap(), order);
+                    let done = carry_out(&mut memory.lock(), order);
                     drop(out.send(NodeFrame { done: Some(done), ..NodeFrame::default() }).await);
                 }
                 Ok(Some(_)) => {}
@@ -203,28 +204,28 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
 
 impl Daemon {
     pub fn hold(&self, chunk: u64, length: u64) {
-        self.memory.lock().unwrap().lengths.insert(chunk, length);
+        self.memory.lock().lengths.insert(chunk, length);
     }
 
     /// Somebody removes its file.
     pub fn lose(&self, chunk: u64) {
-        let mut memory = self.memory.lock().unwrap();
+        let mut memory = self.memory.lock();
         memory.lengths.remove(&chunk);
         memory.sealed.remove(&chunk);
     }
 
     /// Sets the free space that other programs leave it.
     pub fn leave(&self, free: u64) {
-        self.memory.lock().unwrap().taken = CAPACITY - free;
+        self.memory.lock().taken = CAPACITY - free;
     }
 
     pub fn sealed(&self, chunk: u64) -> Option<u64> {
-        self.memory.lock().unwrap().sealed.get(&chunk).copied()
+        self.memory.lock().sealed.get(&chunk).copied()
     }
 
     /// Whether it received a command to make a replica of a chunk.
     pub fn copied(&self, chunk: u64) -> bool {
-        let memory = self.memory.lock().unwrap();
+        let memory = self.memory.lock();
         memory
             .orders
             .iter()
@@ -232,6 +233,6 @@ impl Daemon {
     }
 
     pub fn has(&self, chunk: u64) -> bool {
-        self.memory.lock().unwrap().lengths.contains_key(&chunk)
+        self.memory.lock().lengths.contains_key(&chunk)
     }
 }

@@ -7,8 +7,8 @@ use super::state::MountState;
 use crate::procfs::{self, MountFlags};
 use dfs_client::OpenFile;
 use fuser::FileHandle;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What the mount table does not show about access times.
 #[derive(Default)]
@@ -28,8 +28,7 @@ impl AtimePolicy {
     }
 
     fn noatime_dirs(&self) -> MutexGuard<'_, HashSet<u64>> {
-        // Every change is a single step, so a poisoned set is consistent.
-        self.noatime_dirs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noatime_dirs.lock()
     }
 
     pub fn dir_opened(&self, handle: FileHandle, flags: i32) {

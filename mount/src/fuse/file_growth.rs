@@ -12,8 +12,9 @@ use crate::kernel_cache::inflight_io::page_size;
 use crate::procfs::{self, ThreadActivity};
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -80,8 +81,7 @@ pub struct SizeRecipients {
 
 impl SizeRecipients {
     fn lock(&self) -> MutexGuard<'_, VecDeque<SizeRecipient>> {
-        // Every change is a single step: a poisoned list is whole.
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         while all.back().is_some_and(|recipient| recipient.replied_at.elapsed() > RECIPIENT_WAIT) {
             all.pop_back();
         }

@@ -1,8 +1,9 @@
 //! Handle table: maps the kernel's file handle numbers to open files and directories.
 
 use crate::id_map::IdMap;
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 /// Open objects by handle number. Bounded by the kernel's limits on open files.
 pub struct Handles<T> {
@@ -16,39 +17,33 @@ impl<T> Default for Handles<T> {
     }
 }
 
-// A poisoned map is whole: every change is a single step.
 impl<T> Handles<T> {
     pub fn insert(&self, thing: T) -> fuser::FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.write().unwrap_or_else(PoisonError::into_inner).insert(number, Arc::new(thing));
+        self.open.write().insert(number, Arc::new(thing));
         fuser::FileHandle(number)
     }
 
     pub fn get(&self, handle: fuser::FileHandle) -> Option<Arc<T>> {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).get(&handle.0).cloned()
+        self.open.read().get(&handle.0).cloned()
     }
 
     /// The latest moment that any of them names.
     pub fn latest(&self, moment: impl Fn(&T) -> Option<std::time::Instant>) -> Option<std::time::Instant> {
-        self.open
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .filter_map(|thing| moment(thing))
-            .max()
+        self.open.read().values().filter_map(|thing| moment(thing)).max()
     }
 
     pub fn any(&self, wanted: impl Fn(&T) -> bool) -> bool {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).values().any(|thing| wanted(thing))
+        self.open.read().values().any(|thing| wanted(thing))
     }
 
     pub fn each(&self, what: impl Fn(&T)) {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).values().for_each(|thing| what(thing));
+        self.open.read().values().for_each(|thing| what(thing));
     }
 
     /// Converts every open object, given its number. Also returns the next number.
     pub fn save<S>(&self, save: impl Fn(u64, &T) -> S) -> (Vec<S>, u64) {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         (open.iter().map(|(number, thing)| save(*number, thing)).collect(), self.next.load(Ordering::Relaxed))
     }
 
@@ -56,11 +51,11 @@ impl<T> Handles<T> {
     pub fn restore(&self, saved: impl Iterator<Item = (u64, T)>, next: u64) {
         self.next.store(next, Ordering::Relaxed);
         let saved = saved.map(|(number, thing)| (number, Arc::new(thing)));
-        self.open.write().unwrap_or_else(PoisonError::into_inner).extend(saved);
+        self.open.write().extend(saved);
     }
 
     pub fn remove(&self, handle: fuser::FileHandle) -> Option<Arc<T>> {
-        self.open.write().unwrap_or_else(PoisonError::into_inner).remove(&handle.0)
+        self.open.write().remove(&handle.0)
     }
 }
 

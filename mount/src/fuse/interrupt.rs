@@ -19,8 +19,9 @@
 use crate::id_map::IdMap;
 use crate::procfs;
 use fuser::Errno;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -101,7 +102,7 @@ impl<R: ErrorReply> ReplySlot<R> {
 
     /// Takes the reply. Only the first caller gets it.
     pub fn take(&self) -> Option<R> {
-        self.reply.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.reply.lock().take()
     }
 
     /// Whether the request was answered ETIMEDOUT.
@@ -245,11 +246,8 @@ impl PendingRequests {
 
     /// False: stopped.
     fn wait_for_some(&self) -> bool {
-        let table = self.lock();
-        let table = self
-            .changed
-            .wait_while(table, |table| table.waiting.is_empty() && !table.stopped)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.lock();
+        self.changed.wait_while(&mut table, |table| table.waiting.is_empty() && !table.stopped);
         !table.stopped
     }
 
@@ -295,8 +293,7 @@ impl PendingRequests {
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingTable> {
-        // Every change is a single step: a poisoned table is whole.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

@@ -22,8 +22,9 @@ use dfs_client::Client;
 use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
 /// The longest write and read of one request, in bytes.

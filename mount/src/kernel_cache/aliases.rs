@@ -7,11 +7,12 @@ use super::names::DELIVERY_MAX;
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
+use parking_lot::{Mutex, MutexGuard};
 use std::ffi::OsStr;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// The most aliases of one inode. The oldest gives way.
@@ -109,7 +110,7 @@ pub struct AliasTable(Mutex<State>);
 impl AliasTable {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No method panics between two changes.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a name that a thread is about to receive, and that the kernel may cache for `ttl`.

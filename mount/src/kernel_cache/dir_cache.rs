@@ -19,8 +19,8 @@
 use crate::id_map::IdMap;
 use dfs_client::Edition;
 use dfs_proto::InodeNo;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The most directories that are tracked. Beyond that, those without unsettled handles are evicted.
 const MOST: usize = 65_536;
@@ -84,8 +84,7 @@ impl DirReader {
 
 impl DirCache {
     fn lock(&self) -> MutexGuard<'_, IdMap<InodeNo, CachedListing>> {
-        // Every change is a single step: a poisoned map is whole.
-        self.dirs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dirs.lock()
     }
 
     /// A directory is opened while this is its edition; `now` in seconds since the mount.

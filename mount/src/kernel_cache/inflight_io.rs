@@ -6,9 +6,10 @@
 
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -158,8 +159,7 @@ impl InflightTable {
 
 impl InflightIo {
     fn lock(&self) -> MutexGuard<'_, InflightTable> {
-        // Every change is a single step: a poisoned map is whole.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The kernel is about to drop pages of a file to which a program may be writing.
@@ -225,8 +225,7 @@ impl InflightIo {
     }
 
     fn outgrown(&self) -> MutexGuard<'_, Vec<InodeNo>> {
-        // Every change is a single step: a poisoned list is whole.
-        self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outgrown.lock()
     }
 
     /// Marks a file as being extended, until [`InflightIo::has_dropped`].

@@ -11,7 +11,7 @@ use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// The kernel's number for the root of a mount.
@@ -379,7 +379,7 @@ impl InodeTable {
         let mut saved = Vec::new();
         let now = self.now();
         for shard in &self.shards {
-            let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.lock();
             saved.extend(shard.iter().map(|(ino, known)| {
                 let InodeEntry { lookups, is_dir, has_pages, gives_rights, size, .. } = *known;
                 let names = self.names_to_save(*ino, is_dir);
@@ -435,8 +435,7 @@ impl InodeTable {
 
     fn shard(&self, ino: InodeNo) -> MutexGuard<'_, IdMap<InodeNo, InodeEntry>> {
         let index = usize::try_from(ino.get() % SHARDS as u64).expect("below 16");
-        // Every change is a single step: a poisoned map is whole.
-        self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[index].lock()
     }
 }
 

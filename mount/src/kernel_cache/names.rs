@@ -13,9 +13,10 @@
 use crate::id_map::IdMap;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
@@ -213,7 +214,7 @@ impl State {
 impl NameTable {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No method panics between two changes.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records a name that a reply is about to make cacheable for `ttl`. False: it must not be cached.

@@ -14,7 +14,7 @@ use super::aliases::{Alias, NameKey};
 use super::names::DELIVERY_MAX;
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A thread is remembered until at least this many others have sent requests.
@@ -122,7 +122,7 @@ pub struct Walks(Mutex<State>);
 impl Walks {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No method panics between two changes.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the arrival of a LOOKUP.

@@ -9,10 +9,10 @@ pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Threads whose files are kept open, at most.
@@ -40,8 +40,8 @@ impl ThreadFiles {
 
     /// The file's current text; `None` if the thread is gone or cannot be inspected.
     fn read(&self, thread: u32) -> Option<String> {
-        // Every change is a single step: a poisoned slot is whole. A read can block, so it holds no lock.
-        let slot = || self.open[thread as usize % OPEN_MAX].lock().unwrap_or_else(PoisonError::into_inner);
+        // A read can block, so it holds no lock.
+        let slot = || self.open[thread as usize % OPEN_MAX].lock();
         let with_text = |file: File| Some((read(&file).ok()?, file));
         let kept = slot().take().filter(|(of, _)| *of == thread);
         // The kept file fails if its thread is gone, but another thread may have that id now.

@@ -4,11 +4,12 @@
 //! the calling thread and its open descriptors narrow that down.
 
 use super::{field, instance, text};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long the table of another mount namespace is cached. An open file would report changes, but would also
@@ -45,7 +46,6 @@ pub struct MountTable {
     threads: Mutex<Vec<(u32, Instant, Option<PathBuf>)>>,
 }
 
-// Every change under a lock is a single step, so a poisoned cache is consistent.
 impl MountTable {
     /// Sets the device number of the file system. Until then the table is empty.
     pub fn set_device(&self, major: u32, minor: u32) {
@@ -78,7 +78,7 @@ impl MountTable {
     /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in
     /// `/proc`.
     fn recent_namespace(&self, thread: u32) -> Option<PathBuf> {
-        let mut cached = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.threads.lock();
         let now = Instant::now();
         cached.retain(|(_, until, _)| now < *until);
         if let Some((_, _, namespace)) = cached.iter().find(|(of, _, _)| *of == thread) {
@@ -92,7 +92,7 @@ impl MountTable {
     }
 
     fn own(&self) -> Option<Mounts> {
-        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.own.lock();
         let mut file = match own.take() {
             Some((file, mounts)) if !has_changed(&file) => {
                 return Some(Arc::clone(&own.insert((file, mounts)).1));
@@ -106,7 +106,7 @@ impl MountTable {
     }
 
     fn foreign(&self, thread: u32, namespace: PathBuf) -> Option<Mounts> {
-        let mut cached = self.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.foreign.lock();
         cached.retain(|(_, read_at, _)| read_at.elapsed() < FOREIGN_TTL);
         if let Some((_, _, mounts)) = cached.iter().find(|(of, _, _)| *of == namespace) {
             return Some(Arc::clone(mounts));

@@ -1,8 +1,9 @@
 //! Resource accounting: the CPU time of each simulated host, and the heap of the simulation's thread.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
@@ -28,7 +29,7 @@ struct Accounts {
 impl CpuMeter {
     /// A host's usage since the last call for any host.
     pub fn take(&self, host: &str) -> CpuUsage {
-        let hosts = std::mem::take(&mut self.0.lock().expect("one thread").hosts);
+        let hosts = std::mem::take(&mut self.0.lock().hosts);
         *hosts.get(&format!("{host:?}")).expect("turmoil opens a span for each step of a host")
     }
 }
@@ -39,15 +40,15 @@ impl Subscriber for CpuMeter {
     }
     fn new_span(&self, span: &Attributes<'_>) -> Id {
         span.record(&mut |_: &Field, name: &dyn std::fmt::Debug| {
-            self.0.lock().expect("one thread").running = format!("{name:?}");
+            self.0.lock().running = format!("{name:?}");
         });
         Id::from_u64(1)
     }
     fn enter(&self, _: &Id) {
-        self.0.lock().expect("one thread").since = cpu_time();
+        self.0.lock().since = cpu_time();
     }
     fn exit(&self, _: &Id) {
-        let Accounts { running, since, hosts } = &mut *self.0.lock().expect("one thread");
+        let Accounts { running, since, hosts } = &mut *self.0.lock();
         let step = cpu_time() - *since;
         let usage = hosts.entry(std::mem::take(running)).or_default();
         *usage = CpuUsage { total: usage.total + step, longest_step: usage.longest_step.max(step) };

@@ -15,12 +15,13 @@ use dfs_master::state::{self, Kv, keys};
 use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::{ChunkId, NodeId};
 use meter::{CpuMeter, heap_bytes};
+use parking_lot::RwLock;
 use peers::{Client, Daemon, Fleet};
 use prost::Message;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, RwLock};
 use std::time::{Duration, SystemTime};
 use store::{Overlay, Preloaded};
 

@@ -6,11 +6,12 @@ use dfs_master::state::kv::{Each, Over, Skip};
 use dfs_master::state::{Kv, WriteSet};
 use dfs_proto::v1::{ChunkState, chunk_state::Phase};
 use dfs_proto::{ChunkId, NodeId};
+use parking_lot::RwLock;
 use prost::Message;
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, RwLock};
 
 pub const CHUNK_BYTES: u64 = 64 << 20;
 pub const SEALED_EPOCH: u32 = 2;
@@ -127,7 +128,7 @@ pub struct Overlay {
 
 impl Overlay {
     fn read<T>(&self, read: impl FnOnce(Over<'_>) -> T) -> T {
-        read(Over { layers: &[&self.writes.read().expect("one thread")], base: &*self.base })
+        read(Over { layers: &[&self.writes.read()], base: &*self.base })
     }
 }
 
@@ -142,7 +143,7 @@ impl Kv for Overlay {
         self.read(|rows| rows.last(from, to, skip))
     }
     fn apply(&self, writes: &WriteSet) -> io::Result<()> {
-        let mut rows = self.writes.write().expect("one thread");
+        let mut rows = self.writes.write();
         for (key, value) in writes {
             if value.is_none() && self.base.get(key)?.is_none() {
                 rows.remove(key);

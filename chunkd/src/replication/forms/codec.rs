@@ -4,17 +4,17 @@
 //! so a missing fragment is a weighted sum of any K others. The weights come from one decode of unit vectors,
 //! and the library's vector engine applies them.
 
-use crate::lock;
 use bytes::Bytes;
 use dfs_proto::storage::ALIGNMENT;
 use dfs_proto::v1::Form;
 use lru::LruCache;
+use parking_lot::Mutex;
 use reed_solomon_simd::engine::{DefaultEngine, Engine, GfElement, tables, utils};
 use reed_solomon_simd::{Error, ReedSolomonEncoder};
 use std::io;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{LazyLock, Mutex};
+use std::sync::LazyLock;
 
 /// 32 field elements: their low bytes, then their high bytes.
 type Block = [u8; BLOCK];
@@ -100,7 +100,8 @@ struct Decoder {
 
 impl Decoder {
     fn new(pattern: &Pattern) -> io::Result<Self> {
-        let weights = lock(&WEIGHTS)
+        let weights = WEIGHTS
+            .lock()
             .try_get_or_insert(pattern.clone(), || weights(pattern))
             .map_err(io::Error::other)?
             .clone();

@@ -1,6 +1,5 @@
 //! Reads of fragments from other daemons, over pooled streams.
 
-use crate::lock;
 use crate::replication::read_stream::{self, ReadStream};
 use bytes::Bytes;
 use dfs_env::Env;
@@ -9,8 +8,8 @@ use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::{ChunkId, FsError, FsResult};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -40,7 +39,7 @@ impl Peers {
     }
 
     fn with<T>(&self, address: &str, change: impl FnOnce(&mut Peer) -> T) -> T {
-        change(lock(&self.known).entry(address.to_owned()).or_default())
+        change(self.known.lock().entry(address.to_owned()).or_default())
     }
 
     pub fn is_suspect(&self, address: &str) -> bool {

@@ -2,7 +2,6 @@
 //! memory.
 
 use super::joined;
-use crate::lock;
 use crate::store::Store;
 use bytes::Bytes;
 use dfs_bucket::Bucket;
@@ -12,10 +11,11 @@ use dfs_proto::v1::{ErrorCode, Locator, TierAccess, TierAccessList};
 use dfs_proto::{FsError, FsResult};
 use futures::future::{BoxFuture, FutureExt, Shared, ready};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The most blocks that are being fetched from one tier.
 const FETCHES_MAX: usize = 128;
@@ -75,11 +75,11 @@ impl Tiers {
                 .unwrap_or_else(|| Arc::new(Tier::open(&self.env, access)))
         };
         let all = tiers.into_iter().map(open).collect();
-        *lock(&self.all) = all;
+        *self.all.lock() = all;
     }
 
     pub fn get(&self, id: u32) -> FsResult<Arc<Tier>> {
-        let tier = lock(&self.all).iter().find(|tier| tier.access.id == id).cloned();
+        let tier = self.all.lock().iter().find(|tier| tier.access.id == id).cloned();
         tier.ok_or_else(|| {
             FsError::new(
                 ErrorCode::ErrorUnavailable,
@@ -120,7 +120,7 @@ impl Tiers {
     /// for their retries.
     fn fetch(&self, tier: &Arc<Tier>, objects: &ChunkObjects, offset: u64) -> FsResult<Fetch> {
         let id = (objects.chunk, offset);
-        let mut blocks = lock(&tier.blocks);
+        let mut blocks = tier.blocks.lock();
         if let Some(block) = blocks.cached.get(&id) {
             return Ok(ready(Ok(block.clone())).boxed().shared());
         }
@@ -137,7 +137,7 @@ impl Tiers {
         let store = self.store.clone();
         let fetch = async move {
             let block = objects.read(&bucket, offset).await;
-            let mut blocks = lock(&tier.blocks);
+            let mut blocks = tier.blocks.lock();
             blocks.fetching.remove(&id);
 
             let block = block.map_err(|error| {

@@ -4,14 +4,14 @@
 //! order. After a failed sync it behaves like Linux: the dirty data counts as written, and reads return it
 //! until it is evicted.
 
-use crate::lock;
 use dfs_env::disk::{Disk, DiskFile, OpenMode, Space};
+use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 const SECTOR: usize = 512;
 
@@ -95,23 +95,23 @@ pub struct Faults {
 impl Faults {
     /// Runs `action` once, when a call next reaches `point`.
     pub fn at(&self, point: Point, action: impl FnOnce() + Send + 'static) {
-        *lock(&self.hook) = Some((point, Box::new(action)));
+        *self.hook.lock() = Some((point, Box::new(action)));
     }
 
     fn reach(&self, point: Point) {
-        let hook = lock(&self.hook).take_if(|(at, _)| *at == point);
+        let hook = self.hook.lock().take_if(|(at, _)| *at == point);
         if let Some((_, action)) = hook {
             action();
         }
     }
 
     fn may_hang(&self, path: &Path, is_sync: bool) {
-        let mut hung = lock(&self.hung);
+        let mut hung = self.hung.lock();
         let hangs = hung.as_ref().is_some_and(|below| path.starts_with(below));
         if hangs && (is_sync || self.hanging.load(Ordering::Relaxed) > 0) {
             self.hanging.fetch_add(1, Ordering::Relaxed);
             while hung.is_some() {
-                hung = self.resumed.wait(hung).unwrap_or_else(PoisonError::into_inner);
+                self.resumed.wait(&mut hung);
             }
             self.hanging.fetch_sub(1, Ordering::Relaxed);
         }
@@ -119,12 +119,12 @@ impl Faults {
 
     /// Whatever hangs goes on.
     pub fn go_on(&self) {
-        *lock(&self.hung) = None;
+        *self.hung.lock() = None;
         self.resumed.notify_all();
     }
 
     fn change(&self) -> io::Result<()> {
-        match &mut *lock(&self.changes_left) {
+        match &mut *self.changes_left.lock() {
             None => Ok(()),
             Some(0) => Err(io::Error::other("the machine is off")),
             Some(left) => {
@@ -145,12 +145,12 @@ impl TestDisk {
     /// The power goes. `keep` decides of each unsynced sector, and of each unsynced file length, whether it
     /// stays.
     pub fn cut_power(&self, mut keep: impl FnMut() -> bool) {
-        *lock(&self.faults.changes_left) = None;
-        let mut names = lock(&self.names);
+        *self.faults.changes_left.lock() = None;
+        let mut names = self.names.lock();
         names.live = names.durable.clone();
 
         for file in names.live.values() {
-            let mut file = lock(file);
+            let mut file = file.lock();
             file.given_up = None;
             let Content { live, durable, .. } = &mut *file;
             if live.len() != durable.len() && keep() {
@@ -168,25 +168,25 @@ impl TestDisk {
 
     /// Changes a file without going through the store.
     pub fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-        let file = Arc::clone(lock(&self.names).live.get(path).expect("the file is there"));
-        let mut file = lock(&file);
+        let file = Arc::clone(self.names.lock().live.get(path).expect("the file is there"));
+        let mut file = file.lock();
         change(&mut file.live);
         file.durable = file.live.clone();
     }
 
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
-        lock(&self.names).live.get(path).map(|file| lock(file).live.clone())
+        self.names.lock().live.get(path).map(|file| file.lock().live.clone())
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
-        lock(&self.names).live.keys().cloned().collect()
+        self.names.lock().live.keys().cloned().collect()
     }
 }
 
 impl Disk for TestDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.faults.reach(Point::BeforeOpen);
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let content = match (names.live.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(content), _) => Arc::clone(content),
@@ -201,10 +201,10 @@ impl Disk for TestDisk {
         Ok(())
     }
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(lock(&self.names).live.keys().filter(|name| name.parent() == Some(path)).cloned().collect())
+        Ok(self.names.lock().live.keys().filter(|name| name.parent() == Some(path)).cloned().collect())
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let content = names.live.remove(from).ok_or(io::ErrorKind::NotFound)?;
         names.live.insert(to.to_owned(), content);
         drop(names);
@@ -213,14 +213,14 @@ impl Disk for TestDisk {
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.faults.change()?;
-        lock(&self.names).live.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        self.names.lock().live.remove(path).ok_or(io::ErrorKind::NotFound)?;
         self.faults.reach(Point::AfterUnlink);
         Ok(())
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.faults.may_hang(path, true);
         self.faults.change()?;
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let Names { live, durable } = &mut *names;
         durable.retain(|name, _| name.parent() != Some(path));
         let here = live.iter().filter(|(name, _)| name.parent() == Some(path));
@@ -240,7 +240,7 @@ struct TestFile {
 
 impl DiskFile for TestFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let content = lock(&self.content);
+        let content = self.content.lock();
         let start = usize::try_from(offset).map_err(io::Error::other)?.min(content.live.len());
         let length = buffer.len().min(content.live.len() - start);
         buffer[..length].copy_from_slice(&content.live[start..start + length]);
@@ -250,12 +250,12 @@ impl DiskFile for TestFile {
         self.faults.may_hang(&self.path, false);
         self.faults.change()?;
         let start = usize::try_from(offset).map_err(io::Error::other)?;
-        let mut content = lock(&self.content);
-        let fault = lock(&self.faults.write_below).clone().filter(|(below, _)| self.path.starts_with(below));
+        let mut content = self.content.lock();
+        let fault = self.faults.write_below.lock().clone().filter(|(below, _)| self.path.starts_with(below));
         // A write that fails may have written a part.
         let bytes = if fault.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         let end = start + bytes.len();
-        if lock(&self.faults.longest).is_some_and(|longest| end > longest) {
+        if self.faults.longest.lock().is_some_and(|longest| end > longest) {
             return Err(io::ErrorKind::StorageFull.into());
         }
 
@@ -269,29 +269,29 @@ impl DiskFile for TestFile {
         self.write_all_at(&parts.iter().flat_map(|part| part.to_vec()).collect::<Vec<u8>>(), offset)
     }
     fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.content).live.len() as u64)
+        Ok(self.content.lock().live.len() as u64)
     }
     fn set_len(&self, length: u64) -> io::Result<()> {
         self.faults.change()?;
-        lock(&self.content).live.resize(usize::try_from(length).map_err(io::Error::other)?, 0);
+        self.content.lock().live.resize(usize::try_from(length).map_err(io::Error::other)?, 0);
         Ok(())
     }
     fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let part = |bytes: &[u8]| {
             let at = |end: u64| usize::try_from(end).map_or(bytes.len(), |end| end.min(bytes.len()));
             bytes[at(range.start)..at(range.end)].to_vec()
         };
         let durable = part(&content.live) == part(&content.durable);
         content.forget(&range);
-        lock(&self.faults.forgotten).push((range, durable));
+        self.faults.forgotten.lock().push((range, durable));
         Ok(())
     }
     fn sync_data(&self) -> io::Result<()> {
         self.faults.may_hang(&self.path, true);
         self.faults.change()?;
         self.faults.syncs.fetch_add(1, Ordering::Relaxed);
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         if self.faults.sync.load(Ordering::Relaxed) {
             content.given_up = Some(content.live.clone());
             return Err(io::Error::other("the medium is worn out"));

@@ -47,7 +47,7 @@ async fn a_hung_disk_fails_its_own_requests_and_blocks_no_other_disk() {
     assert!(hung.len() > SYNCS_AT_ONCE && good.len() > SYNCS_AT_ONCE);
 
     let _hangs = Hangs(disk.clone());
-    *lock(&disk.faults.hung) = Some("/a".into());
+    *disk.faults.hung.lock() = Some("/a".into());
     let mut waiting = vec![tokio::spawn(append(hung[0], 100, true))];
     soon(async {
         while disk.faults.hanging.load(Ordering::Relaxed) == 0 {
@@ -91,7 +91,7 @@ async fn a_disk_that_hangs_during_the_startup_scan_is_used_when_it_resumes() {
     let (late, good): (Vec<u64>, Vec<u64>) = (1..=20).partition(is_in_a);
 
     let _hangs = Hangs(disk.clone());
-    *lock(&disk.faults.hung) = Some("/a".into());
+    *disk.faults.hung.lock() = Some("/a".into());
     let store = soon(start(&disk)).await;
     let fence = |chunk| store.order(ChunkId(chunk), ChunkCommand::Fence(Epoch(2)));
     soon(fence(good[0])).await.expect("its disk works");
@@ -143,10 +143,10 @@ async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     assert_eq!(found(), Some((true, true)));
     assert_eq!(code(seal().await), ErrorCode::ErrorIo);
 
-    lock(&chunk.state).corruption_found = true;
+    chunk.state.lock().corruption_found = true;
     assert_eq!(found(), Some((true, false)), "that is known, too");
     assert_eq!(code(seal().await), ErrorCode::ErrorCorrupt);
-    lock(&chunk.state).corruption_found = false;
+    chunk.state.lock().corruption_found = false;
     drop(hanging);
     assert_eq!(found(), Some((false, false)));
     seal().await.expect("as good as before");

@@ -171,7 +171,7 @@ async fn streamed_appends_are_evicted_and_small_records_stay_cached() {
     let store = open(&disk).await;
     let entries = entries(&[1000, 200_000, 300_000, 1000]);
     let ends: Vec<u64> = entries.iter().map(Entry::end_position).collect();
-    let forgotten = || std::mem::take(&mut *lock(&disk.faults.forgotten));
+    let forgotten = || std::mem::take(&mut *disk.faults.forgotten.lock());
     for (entry, sync) in entries.iter().zip([true, false, true, true]) {
         add(&store, 1, entry.offset, entry.length as usize, sync).await.expect("appended");
     }
@@ -319,9 +319,9 @@ async fn full_means_no_space_and_nothing_is_lost() {
     add(&store, 1, 0, 1_000, true).await.expect("fits");
     assert_eq!(code(add(&store, 1, 1_000, 1_000, true).await), ErrorCode::ErrorNoSpace);
     // The disk itself is full: half a record was written and is cut again.
-    *lock(&disk.faults.write_below) = Some(("/a".into(), std::io::ErrorKind::StorageFull));
+    *disk.faults.write_below.lock() = Some(("/a".into(), std::io::ErrorKind::StorageFull));
     assert_eq!(code(add(&store, 1, 1_000, 10, true).await), ErrorCode::ErrorNoSpace);
-    *lock(&disk.faults.write_below) = None;
+    *disk.faults.write_below.lock() = None;
     assert_eq!(add(&store, 1, 1_000, 10, true).await.expect("space is free again").length, 1_010);
     let again = open(&disk).await;
     assert!(read(&again, 0, 1_010).await.expect("read") == bytes_of(&[1_000, 10]));
@@ -336,10 +336,10 @@ async fn a_seal_refused_by_a_full_disk_succeeds_once_space_is_free() {
     let seal = || store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100_000 });
     let end = disk.content(&path()).expect("there").len();
     // The Seal record fits, and the footer does not.
-    *lock(&disk.faults.longest) = Some(end + RECORD_HEADER);
+    *disk.faults.longest.lock() = Some(end + RECORD_HEADER);
     assert_eq!(code(seal().await), ErrorCode::ErrorNoSpace);
     assert!(!store.report()[0].damaged, "everything is there");
-    *lock(&disk.faults.longest) = None;
+    *disk.faults.longest.lock() = None;
     assert!(seal().await.expect("space is free again").sealed);
     store.verify(ID).await.expect("every byte");
 }
@@ -350,10 +350,10 @@ async fn a_write_that_fails_half_way_names_its_file_and_the_next_one_is_right() 
         let disk = TestDisk::default();
         let store = open(&disk).await;
         build(&store, &[1_000], true).await;
-        *lock(&disk.faults.write_below) = Some(("/a".into(), kind));
+        *disk.faults.write_below.lock() = Some(("/a".into(), kind));
         let error = add(&store, 1, 1_000, 500, true).await.expect_err("refused");
         assert!(error.message.contains(&path().display().to_string()), "{error}");
-        *lock(&disk.faults.write_below) = None;
+        *disk.faults.write_below.lock() = None;
         assert_eq!(add(&store, 1, 1_000, 10, true).await.expect("goes on").length, 1_010);
         disk.cut_power(|| false);
         assert!(read(&open(&disk).await, 0, 1_010).await.expect("read") == bytes_of(&[1_000, 10]));
@@ -421,12 +421,12 @@ async fn zeroes_are_not_what_fills_a_disk() {
 async fn a_failed_directory_is_left_and_the_others_go_on() {
     let disk = TestDisk::default();
     let store = store_of(&disk, None, &["/a", "/b"]).await;
-    *lock(&disk.faults.write_below) = Some(("/b".into(), std::io::ErrorKind::Other));
+    *disk.faults.write_below.lock() = Some(("/b".into(), std::io::ErrorKind::Other));
     build(&store, &[10], true).await;
     assert!(disk.content(&path()).is_some(), "the chunk went to /a");
     let failed: Vec<bool> = store.0.dirs.report().iter().map(|dir| dir.failed).collect();
     assert_eq!(failed, [false, true]);
-    *lock(&disk.faults.write_below) = Some(("/".into(), std::io::ErrorKind::Other));
+    *disk.faults.write_below.lock() = Some(("/".into(), std::io::ErrorKind::Other));
     assert_eq!(code(add(&store, 1, 10, 10, true).await), ErrorCode::ErrorIo);
     let other = store.append(ChunkId(7), record(1, 0, payload(0, 10)), false).await;
     assert_eq!(code(other), ErrorCode::ErrorIo);
@@ -780,7 +780,7 @@ proptest! {
         runtime.block_on(async {
             let disk = TestDisk::default();
             let store = open(&disk).await;
-            *lock(&disk.faults.changes_left) = Some(changes);
+            *disk.faults.changes_left.lock() = Some(changes);
             // The client: every record is synced, some are committed. Then the chunk is fenced and sealed
             // there.
             let committed = entries(&lengths)[committed.index(lengths.len())].end();

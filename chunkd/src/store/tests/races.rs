@@ -68,7 +68,7 @@ async fn replica(lengths: &[usize], sealed: bool) -> (TestDisk, Store, Arc<Chunk
     }
     let store = open(&disk).await;
     let chunk = store.known(ID).expect("found");
-    lock(&chunk.state).file = None;
+    chunk.state.lock().file = None;
     (disk, store, chunk)
 }
 
@@ -82,7 +82,7 @@ async fn copy_for(store: &Store) -> StagedReplica {
 }
 
 fn reports_damage(store: &Store) -> bool {
-    !lock(&store.0.unreported).is_empty() || store.report().iter().any(|found| found.damaged)
+    !store.0.unreported.lock().is_empty() || store.report().iter().any(|found| found.damaged)
 }
 
 #[tokio::test]

@@ -104,12 +104,12 @@ async fn a_copy_whose_disk_refuses_a_write_goes_on_where_it_was() {
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
     let records = from.records(ID, 0, 60).await.expect("read");
     draft.add(&records[..1]).expect("taken");
-    *lock(&disk.faults.write_below) = Some(("/a".into(), std::io::ErrorKind::StorageFull));
+    *disk.faults.write_below.lock() = Some(("/a".into(), std::io::ErrorKind::StorageFull));
     assert_eq!(code(draft.add(&records[1..])), ErrorCode::ErrorNoSpace);
     assert_eq!(draft.length(), 10);
     assert_eq!(code(draft.finish()), ErrorCode::ErrorRange, "no copy with a hole");
 
-    *lock(&disk.faults.write_below) = None;
+    *disk.faults.write_below.lock() = None;
     draft.add(&records[1..]).expect("taken");
     draft.finish().expect("whole");
     to.order(ID, ChunkCommand::Install(Box::new(draft))).await.expect("installed");
@@ -198,9 +198,9 @@ async fn a_fence_finds_a_copy_only_with_its_name_on_the_disk() {
     draft.finish().expect("whole");
 
     // The process is killed right after the rename.
-    *lock(&disk.faults.changes_left) = Some(0);
+    *disk.faults.changes_left.lock() = Some(0);
     assert!(to.order(ID, ChunkCommand::Install(Box::new(draft))).await.is_err());
-    *lock(&disk.faults.changes_left) = None;
+    *disk.faults.changes_left.lock() = None;
 
     let fenced = open(&disk).await.order(ID, ChunkCommand::Fence(EPOCH)).await.expect("fenced");
     assert!(fenced.sealed && fenced.length == 60, "{fenced:?}");
@@ -287,7 +287,7 @@ proptest! {
                 let all = &store.0.dirs.all;
                 all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them").fail(&ErrorCode::ErrorIo.into());
             }
-            *lock(&disk.faults.changes_left) = Some(changes);
+            *disk.faults.changes_left.lock() = Some(changes);
             let copied = copy(&from, &store, total(&lengths)).await.is_ok();
             let mut bits = keep.iter().cycle();
             disk.cut_power(|| *bits.next().expect("a cycle"));

@@ -4,7 +4,7 @@
 //! each reply crosses the link even if nothing waits for it any more.
 
 use super::readahead::BLOCK;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The bandwidth assumed until a response gives a measurement, in bytes per second.
@@ -38,7 +38,7 @@ pub(crate) struct UnderWay<'a> {
 
 impl Bandwidth {
     fn lock(&self) -> MutexGuard<'_, Estimate> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn begin_request(&self, bytes: u64) -> UnderWay<'_> {

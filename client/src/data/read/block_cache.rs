@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use dfs_proto::ChunkId;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 /// Number of lock shards. Consecutive chunks map to different shards.
 const SHARDS: usize = 8;
@@ -90,7 +90,7 @@ impl BlockCache {
     }
 
     fn get_in(&self, chunk: ChunkId, megabyte: u64, from: u64, len: usize) -> Option<Bytes> {
-        let mut shard = self.shard(chunk, megabyte).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = self.shard(chunk, megabyte).lock();
         let key = shard.key_before(chunk, megabyte, from)?;
         let bytes = shard.runs.get(&key)?.clone();
         Run { start: key.1, bytes }.part(from, len)
@@ -99,7 +99,7 @@ impl BlockCache {
     /// Drops the run that has the byte at `from`, if it begins in the same or the previous megabyte.
     pub(super) fn evict(&self, chunk: ChunkId, from: u64) {
         for megabyte in (from >> 20).saturating_sub(1)..=from >> 20 {
-            let mut shard = self.shard(chunk, megabyte).lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = self.shard(chunk, megabyte).lock();
             if let Some(key) = shard.key_before(chunk, megabyte, from) {
                 shard.remove_if(key, |end| end > from);
             }
@@ -119,7 +119,7 @@ impl BlockCache {
 
         let bytes =
             if run.bytes.len() <= COPY_MAX { Bytes::copy_from_slice(&run.bytes) } else { run.bytes.clone() };
-        let mut shard = self.shard(chunk, run.start >> 20).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = self.shard(chunk, run.start >> 20).lock();
         let key = (chunk, run.start);
         let end = run.start + bytes.len() as u64;
 
@@ -178,7 +178,7 @@ mod tests {
         blocks.put(ChunkId(1), &run(0, 1000));
         assert_eq!(blocks.get(ChunkId(1), 540, 300).unwrap().len(), 300);
         assert!(blocks.get(ChunkId(1), 1000, 40).is_some(), "what goes on beyond its end stays");
-        let shard = blocks.shard(ChunkId(1), 0).lock().unwrap();
+        let shard = blocks.shard(ChunkId(1), 0).lock();
         assert_eq!((shard.runs.len(), shard.keys.len(), shard.used), (2, 2, 1050 + 2 * ENTRY));
     }
 
@@ -189,7 +189,7 @@ mod tests {
             blocks.put(ChunkId(8), &run(nth * 100, 100));
             assert!(blocks.get(ChunkId(8), 0, 10).is_some(), "used all the time");
         }
-        let shard = blocks.shard(ChunkId(8), 0).lock().unwrap();
+        let shard = blocks.shard(ChunkId(8), 0).lock();
         assert!(shard.used <= 1000 && shard.keys.len() == shard.runs.len());
     }
 }

@@ -5,9 +5,10 @@ use crate::leases::{LeaseTerm, Leases};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LAYOUT_SLICES_MAX;
 use dfs_proto::v1::{CommitSlice, Layout, Slice};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Limit on cached inodes.
 const INODES: usize = 16_384;
@@ -163,7 +164,7 @@ impl Layouts {
     }
 
     fn lock(&self) -> MutexGuard<'_, LayoutTable> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// The segments of `[from, to)`, if they are cached for this version of the inode (0: any version). An

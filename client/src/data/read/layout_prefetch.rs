@@ -6,8 +6,8 @@
 
 use dfs_proto::InodeNo;
 use dfs_proto::limits::INODES_BESIDE;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, PoisonError};
 
 /// Number of blocks tracked. It is small, so that random opens rarely hit a tracked block.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
@@ -33,7 +33,7 @@ impl Default for LayoutPrefetch {
 impl LayoutPrefetch {
     /// Call this before querying a file's layout. True: query the whole block.
     pub(crate) fn goes_on(&self, ino: InodeNo) -> bool {
-        let mut blocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.0.lock();
         let block = ino.get() / INODES_BESIDE;
         let adjacent = [block.checked_sub(1), Some(block + 1)];
         let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);

@@ -1,7 +1,7 @@
 //! Readahead: detects sequential access to an open file and sizes the window. No I/O.
 
+use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
 /// Reads are fetched in blocks of this many bytes of the file, so that later reads find them.
 pub const BLOCK: u64 = 1 << 20;
@@ -38,7 +38,7 @@ pub struct Plan {
 impl ReadState {
     /// Records a read of `[offset, end)` in a file of `size` bytes. `most` limits the window.
     pub fn plan(&self, offset: u64, end: u64, size: u64, most: u64) -> Plan {
-        let mut ahead = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ahead = self.0.lock();
         let is_near = offset <= ahead.next.saturating_add(SLACK) && end.saturating_add(SLACK) >= ahead.next;
         // A random reader lands near its last read by chance, but hardly twice in a row.
         let sequential = is_near && (!ahead.has_jumped || offset == ahead.next);

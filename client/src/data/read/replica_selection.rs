@@ -8,9 +8,10 @@ use crate::master::Master;
 use dfs_env::Env;
 use dfs_proto::v1::{ReadReply, ReadRequest, Replica};
 use dfs_proto::{ChunkId, FsResult};
+use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -85,7 +86,7 @@ impl Peer {
 
     fn link(&self, env: &Env, handle: &Handle) -> Arc<ReadLink> {
         let at = self.next_link.fetch_add(1, Ordering::Relaxed) % LINKS;
-        let mut link = self.links[at].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut link = self.links[at].lock();
         match &*link {
             Some(link) if !link.is_down() => Arc::clone(link),
             _ => {
@@ -97,7 +98,7 @@ impl Peer {
     }
 
     fn note(&self, latency: Duration) {
-        let mut latencies = self.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latencies = self.latencies.lock();
         let at = latencies.count % LATENCIES;
         latencies.recent[at] = latency;
         latencies.count += 1;
@@ -111,21 +112,21 @@ impl Peer {
 
     /// How long to wait for a response before hedging to another replica.
     pub(crate) fn hedge_after(&self) -> Duration {
-        let p95 = self.latencies.lock().unwrap_or_else(PoisonError::into_inner).p95;
+        let p95 = self.latencies.lock().p95;
         HEDGE_MIN.max(p95 * 4)
     }
 
     pub(crate) fn set_files(&self, files: Locality) {
-        *self.files.lock().unwrap_or_else(PoisonError::into_inner) = files;
+        *self.files.lock() = files;
     }
 
     fn files(&self) -> Locality {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.files.lock().clone()
     }
 
     /// The estimated cost of a read: the queue length times the median latency.
     fn cost(&self) -> u128 {
-        let p50 = self.latencies.lock().unwrap_or_else(PoisonError::into_inner).p50;
+        let p50 = self.latencies.lock().p50;
         (self.outstanding.load(Ordering::Relaxed) as u128 + 1) * p50.as_micros().max(1)
     }
 }
@@ -172,11 +173,11 @@ impl Peers {
     }
 
     pub(crate) fn set_host(&self, host: &str) {
-        host.clone_into(&mut self.host.lock().unwrap_or_else(PoisonError::into_inner));
+        host.clone_into(&mut self.host.lock());
     }
 
     pub(crate) fn peer(&self, address: &str) -> Arc<Peer> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(address) {
             return Arc::clone(peer);
         }
@@ -219,8 +220,8 @@ impl Peers {
 
     fn rated(&self, chunk: ChunkId, replicas: &[Replica]) -> Vec<(Rating, Arc<Peer>)> {
         let now = self.env.clock.boot();
-        let host = self.host.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let host = self.host.lock();
+        let mut damaged = self.damaged.lock();
         let rate = |replica: &Replica| {
             let peer = self.peer(&replica.address);
             let rating = Rating {
@@ -273,7 +274,7 @@ impl Peers {
     /// Records that the daemon's replica of a chunk is missing, short or corrupt.
     pub(crate) fn note_damage(&self, peer: &Peer, chunk: ChunkId) {
         let until = self.env.clock.boot() + DAMAGE;
-        let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damaged = self.damaged.lock();
         damaged.put((chunk, peer.address.clone()), until);
     }
 }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, FsError, FsResult};
 use dfs_telemetry::trace::Span;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -71,7 +72,7 @@ impl Drop for FlightGuard {
 
 impl SingleFlight {
     fn lock(&self) -> MutexGuard<'_, FetchTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether so much is in flight that readahead should stop.

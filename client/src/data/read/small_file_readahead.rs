@@ -6,9 +6,9 @@
 
 use super::SHORT;
 use dfs_proto::ChunkId;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
 /// The size of the regions into which chunks are divided.
 const REGION: u64 = 256 << 10;
@@ -44,7 +44,7 @@ impl SmallFileReadahead {
     /// Plans the fetch of `[from, from + len)` in a chunk of `length` bytes. None: fetch only that piece.
     pub(crate) fn wide(&self, chunk: ChunkId, from: u64, len: usize, length: u64) -> Option<Wide> {
         let end = from.checked_add(len as u64).filter(|end| len <= SHORT && *end <= length)?;
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         let region = from / REGION;
         let range = |region: u64| region * REGION..((region + 1) * REGION).min(length);
         let before = region.checked_sub(1).and_then(|before| seen.peek(&(chunk, before)).copied());

@@ -143,7 +143,7 @@ async fn an_expired_session_costs_nothing_but_another_chunk() {
     let bytes = pattern(8, 4 << 20);
     write(&data, 6, 0, &bytes, 128 << 10).await;
     {
-        let mut books = cluster.master.books.lock().unwrap();
+        let mut books = cluster.master.books.lock();
         let all: Vec<u64> = books.chunks.keys().copied().collect();
         books.fenced.extend(all);
     }
@@ -252,7 +252,7 @@ async fn a_replica_that_does_not_answer_is_not_waited_for_while_there_is_another
     // This listener accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    for chunk in cluster.master.books.lock().unwrap().chunks.values_mut() {
+    for chunk in cluster.master.books.lock().chunks.values_mut() {
         let near = chunk.replicas.iter_mut().find(|replica| replica.host == "h0").unwrap();
         near.address.clone_from(&address);
     }
@@ -297,7 +297,7 @@ async fn a_read_outlives_an_hour_in_which_the_machine_slept() {
     writer.flush(InodeNo(7)).await.unwrap();
 
     let is_at = |address: &str| {
-        for chunk in cluster.master.books.lock().unwrap().chunks.values_mut() {
+        for chunk in cluster.master.books.lock().chunks.values_mut() {
             address.clone_into(&mut chunk.replicas[0].address);
         }
     };

@@ -22,9 +22,10 @@ use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ChunkAccess, Cred, Replica, Timestamp};
 use dfs_proto::{ChunkId, FsResult, InodeNo, SessionId};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -57,7 +58,7 @@ impl FakeMaster {
     }
 
     fn alloc(&self, request: &v1::AllocChunks) -> FsResult<Body> {
-        let mut books = self.books.lock().unwrap();
+        let mut books = self.books.lock();
         let mut live: Vec<Replica> =
             books.nodes.iter().filter(|node| !books.suspects.contains(&node.node)).cloned().collect();
         if live.is_empty() {
@@ -85,7 +86,7 @@ impl FakeMaster {
     }
 
     fn slices(&self, ask: &v1::GetSlices) -> Body {
-        let mut books = self.books.lock().unwrap();
+        let mut books = self.books.lock();
         books.layout_queries += 1;
         let segments = self.layouts.get(InodeNo(ask.ino), ask.offset, ask.offset + ask.length, 0);
         let mut slices: Vec<v1::Slice> =
@@ -114,7 +115,7 @@ impl Master for FakeMaster {
     }
 
     async fn commit(&self, _: &Cred, commit: v1::Commit, _: &[QueuePosition]) -> FsResult<Body> {
-        let mut books = self.books.lock().unwrap();
+        let mut books = self.books.lock();
         if commit.slices.iter().any(|slice| books.fenced.contains(&slice.chunk)) {
             return Err(ErrorCode::ErrorStaleEpoch.into());
         }
@@ -141,7 +142,7 @@ impl Master for FakeMaster {
         match query {
             v1::query::Op::GetSlices(ask) => Ok(self.slices(&ask)),
             v1::query::Op::GetChunks(ask) => {
-                let books = self.books.lock().unwrap();
+                let books = self.books.lock();
                 let known = ask.chunks.iter().filter_map(|chunk| books.chunks.get(chunk));
                 let chunks = known.map(|chunk| self.access(chunk, Rights::READ)).collect();
                 Ok(Body::Chunks(v1::Chunks { chunks }))
@@ -156,7 +157,7 @@ impl Master for FakeMaster {
             // A real master confirms its leadership first, and places chunks meanwhile.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let mut books = self.books.lock().unwrap();
+        let mut books = self.books.lock();
         books.suspects.extend(seal.suspects);
         books.fenced.insert(seal.chunk);
         books.ended.insert(seal.chunk);
@@ -172,7 +173,7 @@ impl Master for FakeMaster {
     }
 
     fn defaults(&self) -> Defaults {
-        let books = self.books.lock().unwrap();
+        let books = self.books.lock();
         Defaults { replicas: books.replicas, chunk_size: books.chunk_size }
     }
 
@@ -255,7 +256,7 @@ impl Cluster {
     }
 
     fn books<T>(&self, look: impl FnOnce(&Books) -> T) -> T {
-        look(&self.master.books.lock().unwrap())
+        look(&self.master.books.lock())
     }
 }
 

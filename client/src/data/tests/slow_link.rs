@@ -53,7 +53,7 @@ impl AsyncRead for SlowStream {
             }
 
             this.piece = Bytes::copy_from_slice(read.filled());
-            let mut free_at = this.free_at.lock().unwrap();
+            let mut free_at = this.free_at.lock();
             let takes = Duration::from_secs(1) * this.piece.len() as u32 / SlowLink::RATE;
             *free_at = Instant::now().max(*free_at) + takes;
             this.due.as_mut().reset(*free_at);

@@ -20,8 +20,9 @@ use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Attr, Cred, hold, mutation};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId};
 use dfs_telemetry::trace::{self, Span};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -170,7 +171,7 @@ impl Writer {
         let ticks = Task::spawn(&writer.handle, lasting(looks));
         let sessions =
             Task::spawn(&writer.handle, sessions(writer.this.clone(), writer.master.session_changed()));
-        writer.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend([ticks, sessions]);
+        writer.tasks.lock().extend([ticks, sessions]);
         writer
     }
 
@@ -179,7 +180,7 @@ impl Writer {
     }
 
     fn lock(&self) -> MutexGuard<'_, WriterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Locks the state and moves unreported errors back into it. Also returns the time.
@@ -333,7 +334,7 @@ impl Writer {
     /// Reports `followed` to the session. This is deferred because the session's lock is taken before the
     /// write path's. Every later commit waits for it.
     fn report_followed(&self) {
-        let _in_order = self.report_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.report_lock.lock();
         let followed = std::mem::take(&mut self.lock().followed);
         for (ino, place, result) in followed {
             self.master.followed(ino, place, result);

@@ -4,8 +4,9 @@
 //! the next call on the file. If one did, it is not reported again.
 
 use dfs_proto::{FsError, InodeNo};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Ends the message of a wait that timed out. The code cannot mark it, because it names the cause.
 const TIMEOUT_SUFFIX: &str = "; the wait for write-back timed out";
@@ -21,7 +22,7 @@ pub(super) struct UnreportedErrors(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
 
 impl UnreportedErrors {
     pub fn take(&self) -> Vec<(InodeNo, FsError)> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
@@ -36,7 +37,7 @@ struct Source {
 impl Drop for Source {
     fn drop(&mut self) {
         if !*self.received.get_mut() {
-            let mut back = self.back.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut back = self.back.0.lock();
             back.push((self.ino, self.error.clone()));
         }
     }

@@ -1,13 +1,13 @@
 //! Fences: which files have lost their locks, and whether that happened after a given moment.
 
-use crate::session::shared::lock;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult, InodeNo};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use tokio::sync::Notify;
 
@@ -40,7 +40,7 @@ impl Fences {
     }
 
     pub fn raise(&self, ino: InodeNo) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         files.lost.insert(ino, self.losses.fetch_add(1, Ordering::SeqCst) + 1);
         files.unreported.insert(ino);
         self.attention.notify_one();
@@ -49,16 +49,16 @@ impl Fences {
     /// Whether a file has lost its locks after the loss with this number.
     pub fn has_lost_since(&self, ino: InodeNo, since: u64) -> bool {
         self.losses.load(Ordering::SeqCst) > since
-            && lock(&self.files).lost.get(&ino).is_some_and(|loss| *loss > since)
+            && self.files.lock().lost.get(&ino).is_some_and(|loss| *loss > since)
     }
 
     pub fn take_unreported(&self) -> BTreeSet<InodeNo> {
-        std::mem::take(&mut lock(&self.files).unreported)
+        std::mem::take(&mut self.files.lock().unreported)
     }
 
     /// Forgets the files that no fence can refer to any more.
     pub fn retain(&self, is_open: impl Fn(InodeNo) -> bool) {
-        lock(&self.files).lost.retain(|ino, _| is_open(*ino));
+        self.files.lock().lost.retain(|ino, _| is_open(*ino));
     }
 }
 

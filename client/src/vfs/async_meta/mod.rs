@@ -34,9 +34,10 @@ use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{DIR_PAGE_MAX, LINK_MAX};
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind, Timestamp, answer, mutation, query};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of directories whose progress in leasing their entries is remembered.
@@ -97,8 +98,7 @@ pub(super) struct Order<'b>(MutexGuard<'b, AsyncState>);
 
 impl AsyncMeta {
     pub fn order(&self) -> Order<'_> {
-        // Every update is a single step, so a poisoned state is consistent.
-        Order(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        Order(self.state.lock())
     }
 
     /// Reserves more inode numbers in the background.

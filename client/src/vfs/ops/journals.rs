@@ -8,8 +8,9 @@ use crate::vfs::{Client, OpenFile};
 use dfs_proto::v1::{Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 const SUFFIXES: [&str; 3] = ["-journal", "-wal", "-shm"];
 const DATABASES_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
@@ -27,7 +28,7 @@ impl Default for Databases {
 
 impl Databases {
     fn by_name(&self) -> MutexGuard<'_, ByName> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,9 +4,10 @@
 use crate::vfs::{Client, ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};
 use dfs_proto::{FsResult, InodeNo};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -33,9 +34,8 @@ struct ClosingState {
 }
 
 impl Closings {
-    // Every update is a single step, so a poisoned table is consistent.
     fn state(&self) -> MutexGuard<'_, ClosingState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn ended(&self) -> u64 {

@@ -3,8 +3,8 @@
 use super::plan::{Baseline, UncertainCommit};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, Attr, Slice};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Limit on the uncertain commits of a file. Only the last few can concern data that is still buffered.
 const UNCERTAIN_MAX: usize = 16;
@@ -42,9 +42,8 @@ impl SentCommit {
 }
 
 impl Baselines {
-    // Every update is a single step, so a poisoned table is consistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, Baseline>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a commit that succeeded with these attributes. `is_lost`: its lease has been lost since.

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 pub(super) struct Paths {
     root: OnceLock<InodeNo>,
@@ -27,9 +28,8 @@ impl Paths {
         self.root.get().copied().unwrap_or(InodeNo::ROOT)
     }
 
-    // Every update is a single step, so a poisoned table is consistent.
     pub fn refused(&self) -> MutexGuard<'_, LruCache<InodeNo, (InodeNo, Bytes)>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 }
 

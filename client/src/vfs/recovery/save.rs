@@ -13,9 +13,10 @@ use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind, mutation};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use dfs_telemetry::Counter;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -54,9 +55,8 @@ impl Default for Saves {
 }
 
 impl Saves {
-    // Every update is a single step, so a poisoned table is consistent.
     pub(super) fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, (String, u64)>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     /// Fails while conflicting data is only in memory.

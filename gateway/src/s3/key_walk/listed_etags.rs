@@ -2,15 +2,15 @@
 //! in advance.
 
 use crate::files::found;
-use crate::lock;
 use crate::s3::record::{Content, Object, Record};
 use crate::sorted_dirs::{self, Names};
 use dfs_client::{FsResult, Inode};
 use futures::future::join_all;
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::{OnceCell, Semaphore};
 
 const ENTRIES: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
@@ -39,7 +39,7 @@ impl ListedEtags {
         let mut record = Record::default();
         if !inode.attr().bare {
             let entry = Arc::clone(
-                lock(&self.entries).get_or_insert((inode.attr().ino, inode.attr().version), Entry::default),
+                self.entries.lock().get_or_insert((inode.attr().ino, inode.attr().version), Entry::default),
             );
             let load =
                 async || Record::load(&inode).await.map(|record| record.content.map(|content| content.etag));

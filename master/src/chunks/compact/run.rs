@@ -21,9 +21,10 @@ use dfs_proto::v1::{self, ChunkState, Move, system};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -87,7 +88,7 @@ pub struct Progress {
 
 impl Compactions {
     fn inner(&self) -> MutexGuard<'_, CompactionQueue> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Records a chunk that the chunk scanner found.

@@ -13,7 +13,7 @@ use dfs_proto::v1::{ChunkState, ExtentRow, Form, Kind, StorageReport, TreeQuery}
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -113,7 +113,7 @@ pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo,
             .flatten()
             .is_some_and(|attr| attr.kind() == Kind::Dir)
     {
-        report.forms.clone_from(&manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner).forms);
+        report.forms.clone_from(&manager.scan_summary.lock().forms);
     }
 
     for at in 0..report.forms.len() {

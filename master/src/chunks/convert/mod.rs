@@ -17,7 +17,7 @@ mod run;
 pub use examine::{Examiner, complete_report, reexamine_file};
 pub use run::Converter;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The conversion queue, behind one lock that is taken before those of compactions and tiers. After a
 /// failover the scanner refills it.
@@ -28,6 +28,6 @@ pub struct Conversions {
 
 impl Conversions {
     pub fn queue(&self) -> MutexGuard<'_, plan::Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }

@@ -10,7 +10,8 @@ use crate::state;
 use dfs_proto::limits::{OPERATION_MS, RECORD_MAX, TOKEN_TTL_MS};
 use dfs_proto::v1::{self, system, system_answer};
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId, SessionId};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the job scans for idle chunks.
@@ -36,7 +37,7 @@ impl PendingSpace {
     }
 
     fn until(&self) -> MutexGuard<'_, Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that space is being freed now.
@@ -60,7 +61,7 @@ impl BackgroundJob for GarbageCollector {
         loop {
             tokio::time::sleep(TICK).await;
             idle.begin();
-            let empty = manager.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let empty = manager.empty.lock().clone();
             let mut after = ChunkId(0);
             let mut coming = 0;
 

@@ -16,9 +16,9 @@ use crate::leader::store_failed;
 use crate::state::{self, Kv, restored};
 use dfs_proto::v1::{self, ErrorCode, NodeHello, NodeStatus};
 use dfs_proto::{ChunkId, FeatureLevel, FsError, FsResult, NodeId, history};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How many chunks of a daemon that is being replaced are checked for another replica: the daemon waits for
@@ -161,7 +161,7 @@ pub struct Refusals(Mutex<BTreeMap<String, (Duration, String)>>);
 
 impl Refusals {
     fn recent(&self, now: Duration) -> MutexGuard<'_, BTreeMap<String, (Duration, String)>> {
-        let mut refusals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.0.lock();
         refusals.retain(|_, (at, _)| now < *at + REFUSAL_SHOWN);
         refusals
     }

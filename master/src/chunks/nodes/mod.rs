@@ -12,8 +12,9 @@ use dfs_env::Clock;
 use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS};
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -134,7 +135,7 @@ impl Nodes {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner)
+        self.map.lock()
     }
 
     /// Checks that a process may attach as this daemon: no other live process may be attached under its id.

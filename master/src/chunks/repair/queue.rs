@@ -6,8 +6,8 @@
 use super::plan::{ReplicaFault, Urgency};
 use dfs_proto::limits::COPIES_PER_NODE;
 use dfs_proto::{ChunkId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -89,7 +89,7 @@ impl RepairQueue {
 
 impl Repairs {
     pub(super) fn inner(&self) -> MutexGuard<'_, RepairQueue> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Claims a chunk, waiting for another claim to end; None at the deadline.

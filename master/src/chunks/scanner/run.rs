@@ -15,7 +15,7 @@ use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ChunkId, SessionId};
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Chunks read at once, the pause after each page, and the pause after a full scan.
@@ -91,8 +91,8 @@ impl BackgroundJob for ChunkScanner {
                 tokio::time::sleep(PAUSE).await;
             }
 
-            *manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner) = scan_summary;
-            *manager.empty.lock().unwrap_or_else(PoisonError::into_inner) = empty;
+            *manager.scan_summary.lock() = scan_summary;
+            *manager.empty.lock() = empty;
             manager.repairs.expire_backoffs(manager.now());
             tokio::select! {
                 () = tokio::time::sleep(REST) => {}

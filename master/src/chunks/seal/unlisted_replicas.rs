@@ -2,8 +2,8 @@
 //! account.
 
 use dfs_proto::{ChunkId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Unlisted daemons that have sealed replicas of chunks that are not sealed in this state. They arise after a
 /// restore from a backup that predates the seal, or when the listed daemons had no space. At most one entry
@@ -13,7 +13,7 @@ pub struct StrayReplicas(Mutex<BTreeMap<ChunkId, BTreeSet<NodeId>>>);
 
 impl StrayReplicas {
     fn map(&self) -> MutexGuard<'_, BTreeMap<ChunkId, BTreeSet<NodeId>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn add(&self, chunk: ChunkId, node: NodeId) {

@@ -16,9 +16,10 @@ use dfs_proto::v1::{
     system, tier_step,
 };
 use dfs_proto::{FsError, FsResult};
+use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ pub struct Tiers {
 
 impl Tiers {
     pub fn with<T>(&self, id: u32, change: impl FnOnce(&mut TierState) -> T) -> T {
-        change(self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
+        change(self.states.lock().entry(id).or_default())
     }
 
     /// True until a probe fails.
@@ -66,11 +67,7 @@ impl Tiers {
 
     /// Has every tier backed up soon: its backups need a key that the operator may now destroy.
     pub fn note_new_keys(&self) {
-        self.states
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values_mut()
-            .for_each(|state| state.is_backed_up = false);
+        self.states.lock().values_mut().for_each(|state| state.is_backed_up = false);
     }
 
     pub fn note_abandoned(&self, id: u32, now: Duration) {

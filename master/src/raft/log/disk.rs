@@ -17,10 +17,11 @@ use crate::storage::files::{drop_from_page_cache, invalid};
 use crate::storage::log_record::{NoUserData, StoredId, StoredPayload, StoredVote};
 use crate::storage::raft_meta::{LogId, Vote};
 use openraft::storage::LogFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{RaftLog, Segment, Types};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 use tokio::sync::oneshot;
 
@@ -188,7 +189,7 @@ impl DiskLog {
     }
 
     fn with_open<T>(&self, act: impl FnOnce(&mut Open) -> io::Result<T>) -> io::Result<T> {
-        let mut guard: MutexGuard<'_, _> = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard: MutexGuard<'_, _> = self.open.lock();
         act(guard.as_mut().ok_or_else(closed)?)
     }
 
@@ -216,7 +217,7 @@ impl DiskLog {
 
     /// Records the commit index with the next append. It is not worth a sync of its own.
     pub fn save_committed(&self, committed: &LogId) {
-        *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = Some(committed.into());
+        *self.committed.lock() = Some(committed.into());
     }
 
     /// Changes the log and waits until the change is on disk.
@@ -245,7 +246,7 @@ impl DiskLog {
 
     /// Appends entries; `done` is called when they are on disk.
     pub fn append(&self, entries: Vec<(StoredId, StoredPayload)>, done: Flushed) -> io::Result<()> {
-        let committed = *self.committed.lock().unwrap_or_else(PoisonError::into_inner);
+        let committed = *self.committed.lock();
         let bytes = entries.iter().map(|(_, payload)| SMALL_BYTES + payload.data.len() as u64).sum();
         self.with_open(|open| {
             open.write(bytes, done, |log| {
@@ -282,7 +283,7 @@ impl DiskLog {
 
     /// Syncs what is left and releases the directory.
     pub fn close(&self) {
-        drop(self.open.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.open.lock().take());
     }
 }
 

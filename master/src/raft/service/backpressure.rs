@@ -8,8 +8,8 @@
 use crate::raft::replica::ReplicaState;
 use crate::raft::types::{Entry, Payload};
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -49,7 +49,7 @@ pub struct Backlog(Mutex<VecDeque<Run>>);
 impl Backlog {
     /// Records accepted entries. They replace all earlier ones from their first index on.
     pub fn add(&self, run: Run) {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.0.lock();
         while runs.back().is_some_and(|back| back.first >= run.first) {
             runs.pop_back();
         }
@@ -66,7 +66,7 @@ impl Backlog {
 
     /// About how many bytes of entries are committed and not applied.
     fn bytes(&self, applied: Option<u64>, committed: Option<u64>) -> u64 {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.0.lock();
         while runs.front().is_some_and(|front| Some(front.last) <= applied) {
             runs.pop_front();
         }
@@ -152,7 +152,7 @@ mod tests {
         let matched = raft_meta::log_id_row(Some(&id(0)));
         let held_back = AppendedRow { partial: true, matched, ..AppendedRow::default() };
         assert_eq!(append(1).await.unwrap(), Body::Appended(held_back));
-        node.shared.backlog.0.lock().unwrap().clear();
+        node.shared.backlog.0.lock().clear();
         assert_eq!(append(1).await.unwrap(), Body::Appended(taken));
         node.shutdown().await;
     }

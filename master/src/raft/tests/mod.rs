@@ -22,10 +22,10 @@ use dfs_proto::v1;
 use dfs_proto::v1::system::Op;
 use openraft::AnyError;
 use openraft::testing::{StoreBuilder, Suite};
+use parking_lot::Mutex;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const CACHE: u64 = 8 << 20;
@@ -48,7 +48,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             let dir = tempfile::tempdir().map_err(storage_error)?;
             let opened =
                 open_disk(&Env::real(), dir.path(), "c", 0, false, CACHE, 0).map_err(storage_error)?;
-            self.dirs.lock().unwrap().push(dir);
+            self.dirs.lock().push(dir);
             opened
         };
 

@@ -11,12 +11,13 @@ use crate::storage::identity::{self, KnownLevel};
 use bytes::Bytes;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{FeatureLevel, v1};
+use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tonic::Status;
 
 const MESSAGE: &str = "raft message";
@@ -77,7 +78,7 @@ impl Group {
 
     /// Marks this master as having a history, so that it no longer adopts another.
     pub fn begins(&self) {
-        *self.empty.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.empty.lock() = None;
     }
 
     /// Checks a sender's group. Refuses a different one, unless this master is empty and adopts it.
@@ -86,7 +87,7 @@ impl Group {
             return Ok(());
         }
 
-        let mut empty = self.empty.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut empty = self.empty.lock();
         let ours = self.number();
         if ours == theirs {
             return Ok(());

@@ -23,12 +23,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, Snapshot};
+use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -124,7 +125,7 @@ impl Network {
     /// How long ago this master first asked for `vote`.
     fn age_of_candidacy(&self, vote: Vote) -> Duration {
         let now = self.shared.env.clock.boot();
-        let mut candidacy = self.shared.candidacy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut candidacy = self.shared.candidacy.lock();
         if vote > candidacy.0 {
             *candidacy = (vote, now);
         }
@@ -148,12 +149,12 @@ impl Network {
 
     /// Whether a master has not responded to calls for a while. A leader calls all masters continuously.
     pub fn is_silent(&self, id: u64) -> bool {
-        let last_contact = self.shared.last_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_contact = self.shared.last_contact.lock();
         last_contact.get(&id).is_some_and(|last_contact| last_contact.elapsed() > SILENCE)
     }
 
     fn record_contact(&self, id: u64, answered: bool) {
-        let mut last_contact = self.shared.last_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_contact = self.shared.last_contact.lock();
         let last = last_contact.entry(id).or_insert_with(Instant::now);
         if answered {
             *last = Instant::now();
@@ -172,11 +173,11 @@ impl Network {
 
     /// Ends all streams.
     pub fn close(&self) {
-        self.shared.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.shared.links.lock().clear();
     }
 
     fn link(&self, id: u64, address: &str, connection_kind: ConnectionKind) -> mpsc::Sender<Call> {
-        let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.shared.links.lock();
         let link = links.entry((id, address.to_owned(), connection_kind)).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(CALLS_MAX);
             let env = self.shared.env.clone();

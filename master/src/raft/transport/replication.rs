@@ -19,8 +19,8 @@ use dfs_env::defect::{self, Defect};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::raft::AppendEntriesResponse;
+use parking_lot::Mutex;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl Replication {
             // After a time-out openraft may resume its search elsewhere. The bytes in flight arrive anyway,
             // and may overlap these.
             send_heartbeat(&mut self.heartbeats, peer, vote);
-            drop(other.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await);
+            drop(other.answer.get_mut().await);
             self.end = None;
         }
 
@@ -117,7 +117,7 @@ impl Replication {
             }
         };
 
-        let answer = sent.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await;
+        let answer = sent.answer.get_mut().await;
         *slot = None;
         let (outcome, lacked) = match answer {
             // A joining follower cannot answer "conflict" to an empty append: a read barrier would count

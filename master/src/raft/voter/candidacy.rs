@@ -1,7 +1,8 @@
 //! Candidacy: the conditions that bar this master from standing for election.
 
 use crate::raft::types::Raft;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::{Arc, OnceLock};
 
 /// Why a master may not stand for election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +86,7 @@ impl Elections {
     }
 
     fn down(&self) -> MutexGuard<'_, Down> {
-        self.down.lock().unwrap_or_else(PoisonError::into_inner)
+        self.down.lock()
     }
 
     /// Changes the bars and updates openraft under the same lock, so that openraft sees the changes in order.

@@ -13,11 +13,12 @@ use crate::storage::raft_meta::{self, LogId, Vote};
 use crate::storage::sim::SimStorage;
 use dfs_env::Env;
 use dfs_proto::checksum::crc32c;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const FILE: &str = "PEERS";
@@ -52,7 +53,7 @@ pub struct Marks(Mutex<BTreeMap<u64, Mark>>);
 
 impl Marks {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Mark>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records an acknowledgement of master `id`.
@@ -116,7 +117,7 @@ impl MarksFile {
         let bytes = match &place {
             Place::Disk(path) => std::fs::read(path).ok(),
             #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => storage.marks.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            Place::Sim(storage) => storage.marks.lock().clone(),
         };
 
         if bytes.is_some_and(|bytes| !marks.decode(&bytes)) {
@@ -127,7 +128,7 @@ impl MarksFile {
 
     /// Writes the marks if they have changed. Blocks.
     pub fn save(&self) {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         let bytes = self.marks.encode();
         if bytes == *saved {
             return;
@@ -137,7 +138,7 @@ impl MarksFile {
             Place::Disk(path) => replace_file(path, &bytes),
             #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => {
-                *storage.marks.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes.clone());
+                *storage.marks.lock() = Some(bytes.clone());
                 Ok(())
             }
         };

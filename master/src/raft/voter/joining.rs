@@ -23,10 +23,10 @@ use crate::storage::join_marker::{FILE, FOUNDING, write_note};
 use crate::storage::raft_meta::{LogId, Vote};
 #[cfg(any(test, feature = "sim"))]
 use crate::storage::sim::SimStorage;
+use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 #[cfg(any(test, feature = "sim"))]
 use std::sync::Arc;
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 use tokio::sync::watch;
 
@@ -72,7 +72,7 @@ impl Joining {
     /// Reads the joining state of simulated storage.
     #[cfg(any(test, feature = "sim"))]
     pub fn of_sim(storage: &Arc<SimStorage>) -> Self {
-        let note = storage.joining.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let note = storage.joining.lock().clone();
         Self::new(Place::Sim(Arc::clone(storage)), note.as_deref())
     }
 
@@ -107,12 +107,12 @@ impl Joining {
 
     /// Records that the voters of the membership in entry `members` have confirmed `leader`.
     pub fn confirm(&self, leader: Vote, members: Option<LogId>) {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some((leader, members));
+        *self.confirmed.lock() = Some((leader, members));
     }
 
     /// Whether [`Self::confirm`] was last called with these.
     pub fn is_confirmed(&self, leader: &Vote, members: Option<&LogId>) -> bool {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) == Some((*leader, members.copied()))
+        *self.confirmed.lock() == Some((*leader, members.copied()))
     }
 
     /// Admits this master until it stops.
@@ -140,8 +140,8 @@ impl Joining {
     /// admitted.
     pub fn begin_again(&self) -> bool {
         if self.is_admitted() {
-            *self.goal.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.goal.lock() = None;
+            *self.confirmed.lock() = None;
         }
         self.stage
             .send_if_modified(|stage| std::mem::replace(stage, Stage::Unconfirmed) != Stage::Unconfirmed)
@@ -160,7 +160,7 @@ impl Joining {
             Place::Disk(path) => write_note(path, content),
             #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => {
-                *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = Some(content.to_vec());
+                *storage.joining.lock() = Some(content.to_vec());
                 Ok(())
             }
         }
@@ -174,7 +174,7 @@ impl Joining {
     /// Takes the leader's commit index into account, and returns whether this master has caught up with
     /// `applied`.
     pub fn caught_up(&self, leader: &Vote, commit: Option<&LogId>, applied: Option<&LogId>) -> bool {
-        let mut goal = self.goal.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut goal = self.goal.lock();
         if goal.is_none() {
             *goal = commit.filter(|commit| commit.leader_id.term == leader.leader_id().term).copied();
         }
@@ -195,7 +195,7 @@ impl Joining {
                 sync_dir(path.parent().unwrap_or(path))?;
             }
             #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = None,
+            Place::Sim(storage) => *storage.joining.lock() = None,
         }
         self.stage.send_replace(Stage::Member);
         Ok(())

@@ -3,8 +3,8 @@
 
 use crate::raft::types::Position;
 use dfs_env::defect::{self, Defect};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct RollbackCheck {
 
 impl RollbackCheck {
     pub(crate) fn checks(&self) -> MutexGuard<'_, Checks> {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checks.lock()
     }
 
     /// Records the position of an admitted master's directory. Before Raft starts. False: there is nothing to

@@ -4,10 +4,10 @@
 mod key;
 
 pub use key::Key;
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{PoisonError, RwLock};
 
 /// What a batch changes: the new value of each key, or None where it is deleted.
 pub type WriteSet = BTreeMap<Key, Write>;
@@ -103,11 +103,11 @@ impl MemKv {
 
 impl Kv for MemKv {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.rows.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned())
+        Ok(self.rows.read().get(key).cloned())
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         if let Some(range) = range(from, to) {
             for (key, value) in rows.range::<[u8], _>(range) {
                 if each(key, value).is_break() {
@@ -119,14 +119,14 @@ impl Kv for MemKv {
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let mut rows = range(from, to).into_iter().flat_map(|range| rows.range::<[u8], _>(range).rev());
         let last = rows.find(|(key, _)| !skip(key));
         Ok(last.map(|(key, value)| (key.clone(), value.clone())))
     }
 
     fn apply(&self, writes: &WriteSet) -> io::Result<()> {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         for (key, value) in writes {
             match value {
                 Some(value) => rows.insert(key.to_vec(), value.clone()),

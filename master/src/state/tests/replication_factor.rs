@@ -5,9 +5,10 @@ use super::*;
 use crate::chunks::replication_factor::plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
 use crate::state::kv::{Each, Skip};
 use futures::executor::block_on;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The outcome of planning for some files.
 pub struct Seen {
@@ -391,7 +392,7 @@ struct Racing {
 
 impl Racing {
     fn race(&self) {
-        let mut coming = self.coming.lock().unwrap();
+        let mut coming = self.coming.lock();
         if let Some((reads, _)) = coming.front_mut()
             && *reads > 0
         {
@@ -535,7 +536,7 @@ proptest! {
         }
         let coming = during.iter().map(|(reads, race)| (*reads, command(race))).collect();
         let racing = Racing { kv: Arc::new(w.kv), coming: Mutex::new(coming) };
-        while !racing.coming.lock().unwrap().is_empty() {
+        while !racing.coming.lock().is_empty() {
             racing.complete_changes();
         }
         for (seq, (ino, replicas)) in (1_000_000..).zip(inos.iter().zip([1, 2, 4, 1])) {

@@ -4,11 +4,11 @@
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, MemKv, WriteSet, keys, write_set};
 use crate::storage::raft_meta::AppliedRow;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::ops::ControlFlow;
-use std::sync::{Mutex, PoisonError};
 
 /// The store of one simulated master.
 pub struct SimKv {
@@ -51,8 +51,8 @@ impl SimKv {
         Self { rows, seen: Mutex::default() }
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn seen(&self) -> parking_lot::MutexGuard<'_, Seen> {
+        self.seen.lock()
     }
 
     /// The digest of the state after each entry that was applied since the last call.

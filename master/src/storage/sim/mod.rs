@@ -12,9 +12,10 @@ use crate::state::{self, keys};
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
 use kv::{Left, SimKv};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The storage of one simulated master. Keep it outside of the master, and start the master on it again after
@@ -66,7 +67,7 @@ impl SimStorage {
 
     /// From now on a sync takes this long.
     pub fn set_sync_time(&self, sync: Duration) {
-        *self.sync.lock().unwrap_or_else(PoisonError::into_inner) = sync;
+        *self.sync.lock() = sync;
     }
 
     /// Simulates a machine crash. The log loses a random part of its unsynced entries. The state store loses
@@ -96,8 +97,8 @@ impl SimStorage {
     /// When the state cannot be read.
     pub fn copy_from(&self, other: &Self) -> io::Result<()> {
         fn copy<T: Clone>(to: &Mutex<T>, from: &Mutex<T>) {
-            let value = from.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            *to.lock().unwrap_or_else(PoisonError::into_inner) = value;
+            let value = from.lock().clone();
+            *to.lock() = value;
         }
         copy(&self.log, &other.log);
         copy(&self.snapshots, &other.snapshots);
@@ -110,14 +111,13 @@ impl SimStorage {
     /// Whether the master has voted for the cluster's founder and is not a member yet.
     #[must_use]
     pub fn is_founding(&self) -> bool {
-        self.joining.lock().unwrap_or_else(PoisonError::into_inner).as_deref() == Some(join_marker::FOUNDING)
+        self.joining.lock().as_deref() == Some(join_marker::FOUNDING)
     }
 
     /// Whether a master has started on this storage and is not joining.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.owner.lock().unwrap_or_else(PoisonError::into_inner).is_some()
-            && self.joining.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.owner.lock().is_some() && self.joining.lock().is_none()
     }
 
     /// Flips a bit in the newest checkpoint and empties the state store, so that the next start must do
@@ -129,7 +129,7 @@ impl SimStorage {
         if !self.has_spare_snapshot() {
             return Ok(false);
         }
-        let mut kept = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.snapshots.lock();
         let mut bytes = kept[0].1.to_vec();
         let bit = usize::try_from(draw() % (bytes.len() as u64 * 8)).unwrap_or(0);
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -153,7 +153,7 @@ impl SimStorage {
     /// checkpoint.
     #[must_use]
     pub fn has_spare_snapshot(&self) -> bool {
-        let kept = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.snapshots.lock();
         let older = kept.get(1).map(|(row, _)| row.last().map(|id| id.index));
         let purged = self.log().purged.as_ref().map(|id| id.2);
         // With this defect the log always begins after the newest checkpoint, which the simulator must
@@ -179,7 +179,7 @@ impl SimStorage {
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     /// Records the owner of this storage and, if the storage is new, whether its master is joining.
@@ -187,7 +187,7 @@ impl SimStorage {
     /// # Errors
     /// When it is another's already.
     pub(crate) fn claim(&self, cluster: &str, node: u64, joining: bool) -> Result<(), String> {
-        let mut owner = self.owner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owner = self.owner.lock();
         match owner.as_ref() {
             Some((its_cluster, its_node)) if its_cluster != cluster || *its_node != node => {
                 Err(format!("the storage belongs to master {its_node} of cluster {its_cluster}"))
@@ -195,14 +195,14 @@ impl SimStorage {
             Some(_) => Ok(()),
             None => {
                 *owner = Some((cluster.to_owned(), node));
-                *self.joining.lock().unwrap_or_else(PoisonError::into_inner) = joining.then(Vec::new);
+                *self.joining.lock() = joining.then(Vec::new);
                 Ok(())
             }
         }
     }
 
     pub(crate) async fn sync(&self) -> io::Result<()> {
-        let sync = *self.sync.lock().unwrap_or_else(PoisonError::into_inner);
+        let sync = *self.sync.lock();
         if !sync.is_zero() {
             tokio::time::sleep(sync).await;
         }

@@ -10,10 +10,10 @@
 //! the names in new directories, are consecutive, so millions of them need only a few gaps.
 
 use crate::state::{Kv, WriteSet, keys};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Rows in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -55,7 +55,7 @@ pub enum Piece {
 
 impl Exports {
     fn active(&self) -> MutexGuard<'_, BTreeMap<u64, Export>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        self.active.lock()
     }
 
     /// Begins an export of the state as it is now, under a number of its own.

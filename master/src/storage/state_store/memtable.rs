@@ -10,9 +10,10 @@ use super::sled_kv::SledKv;
 use crate::state::kv::{Each, Key, Over, Skip, Write};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, is_full};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -132,11 +133,11 @@ impl Memtable {
     /// # Errors
     /// When a row cannot be read or written; then the old rows remain.
     pub fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>) -> io::Result<()> {
-        let _guard = self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.inner.writing.lock();
         self.inner.check()?;
         // Readers go on seeing the old rows, all of them, until the new ones are there.
         self.inner.store.replace(rows)?;
-        *self.inner.tables.write().unwrap_or_else(PoisonError::into_inner) = Tables::default();
+        *self.inner.tables.write() = Tables::default();
         Ok(())
     }
 
@@ -158,12 +159,7 @@ impl Memtable {
                 // The disk may have less spare space than at the last write.
                 self.wake_writer();
             }
-            flush_progress = self
-                .inner
-                .taken
-                .wait_timeout(flush_progress, POLL_INTERVAL)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            self.inner.taken.wait_for(&mut flush_progress, POLL_INTERVAL);
         }
 
         Ok(())
@@ -174,7 +170,7 @@ impl Memtable {
         let bytes: u64 = rows.iter().map(|(key, value)| key.len() as u64 + size(value)).sum();
         self.inner.flush_if_space()?;
         self.wait_for_capacity()?;
-        let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tables = self.inner.tables.write();
         if tables.active.is_empty() {
             (tables.active, tables.bytes) = (rows, bytes);
         } else {
@@ -253,7 +249,7 @@ impl MemtableCore {
     fn hold(&self) -> io::Result<()> {
         let taken = self.flush_progress().unwrap_or(0);
         let (rows, bytes) = {
-            let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+            let tables = self.tables.read();
             let left = tables.flushing_bytes.saturating_sub(taken);
             let rows_left = tables.flushing.len() as u64 * left / tables.flushing_bytes.max(1);
             (tables.active.len() as u64 + rows_left, tables.bytes + left)
@@ -290,12 +286,12 @@ impl MemtableCore {
     /// `StorageFull` when there is no space: nothing has changed then, and it may be tried again. After any
     /// other one nothing more is taken.
     fn write_out(&self) -> io::Result<()> {
-        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.writing.lock();
         self.check()?;
         self.hold()?;
 
         let (flushing, bytes) = {
-            let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+            let mut tables = self.tables.write();
             if tables.active.is_empty() {
                 return Ok(());
             }
@@ -329,7 +325,7 @@ impl MemtableCore {
 
         std::mem::forget(fails);
         {
-            let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+            let mut tables = self.tables.write();
             (tables.flushing, tables.flushing_bytes) = (Arc::default(), 0);
         }
         self.publish_progress(None);
@@ -337,7 +333,7 @@ impl MemtableCore {
     }
 
     fn flush_progress(&self) -> MutexGuard<'_, Option<u64>> {
-        self.flush_progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flush_progress.lock()
     }
 
     fn publish_progress(&self, flush_progress: Option<u64>) {
@@ -351,7 +347,7 @@ impl MemtableCore {
     }
 
     fn needs_backpressure(&self, flush_progress: Option<u64>) -> bool {
-        let bytes = self.tables.read().unwrap_or_else(PoisonError::into_inner).bytes;
+        let bytes = self.tables.read().bytes;
         let most = backpressure_limit(self.full(), flush_progress);
         bytes >= if self.disk_reserve.is_store_waiting() { most.max(HELD_BYTES) } else { most }
     }
@@ -364,7 +360,7 @@ impl MemtableCore {
     }
 
     fn look<T>(&self, look: impl FnOnce(&Frozen<'_>) -> T) -> T {
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         look(&Frozen { inner: self, tables: &tables })
     }
 }
@@ -452,7 +448,7 @@ impl Kv for Memtable {
 
         self.wait_for_capacity()?;
         let bytes = {
-            let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
+            let mut tables = self.inner.tables.write();
             for (key, value) in writes {
                 tables.put(key, value);
             }
@@ -549,7 +545,7 @@ mod tests {
             let key = |row: u64| (batch * BATCH + row).to_be_bytes().to_vec();
             waited += usize::from(kv.needs_backpressure());
             kv.apply(&write_set((0..BATCH).map(|row| (key(row), Some(vec![1; 1000]))))).unwrap();
-            let bytes = kv.inner.tables.read().unwrap().bytes;
+            let bytes = kv.inner.tables.read().bytes;
             assert!(bytes < 2 * FULL_BYTES, "{bytes} wait");
         }
 
@@ -574,7 +570,7 @@ mod tests {
         kv.apply(&write_set([(key(1), Some(vec![1])), (key(MANY_ROWS), Some(vec![1]))])).unwrap();
         kv.apply(&write_set((0..MANY_ROWS).map(|row| (key(row), (row != 5).then(|| vec![2]))))).unwrap();
         // The batch was not inserted row by row: the earlier rows are no longer in the table.
-        assert!(!kv.inner.tables.read().unwrap().active.contains_key(key(MANY_ROWS).as_slice()));
+        assert!(!kv.inner.tables.read().active.contains_key(key(MANY_ROWS).as_slice()));
         kv.apply(&write_set([(key(2), Some(vec![3]))])).unwrap();
         let seen = [1, 2, 3, 5, MANY_ROWS].map(|row| kv.get(&key(row)).unwrap());
         assert_eq!(seen, [Some(vec![2]), Some(vec![3]), Some(vec![2]), None, Some(vec![1])]);
@@ -595,7 +591,7 @@ mod tests {
         let begun = Instant::now();
         write(1000);
         assert!(begun.elapsed() < LONGEST / 2);
-        assert!(kv.inner.tables.read().unwrap().bytes < LEAST_BYTES);
+        assert!(kv.inner.tables.read().bytes < LEAST_BYTES);
     }
 
     #[test]
@@ -683,7 +679,7 @@ mod tests {
                     1 => {
                         // As while the writer is at work.
                         kv.inner.write_out().unwrap();
-                        let mut tables = kv.inner.tables.write().unwrap();
+                        let mut tables = kv.inner.tables.write();
                         tables.flushing = Arc::new(writes.clone());
                         twin.apply(&writes).unwrap();
                         drop(tables);
@@ -691,9 +687,9 @@ mod tests {
                             prop_assert_eq!(kv.get(&[key]).unwrap(), twin.get(&[key]).unwrap());
                         }
                         prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
-                        let flushing = Arc::clone(&kv.inner.tables.read().unwrap().flushing);
+                        let flushing = Arc::clone(&kv.inner.tables.read().flushing);
                         kv.inner.store.apply(&flushing).unwrap();
-                        kv.inner.tables.write().unwrap().flushing = Arc::default();
+                        kv.inner.tables.write().flushing = Arc::default();
                     }
                     _ => {}
                 }

@@ -13,11 +13,11 @@ use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
 use crate::storage::files::{replace_file, sync_dir};
 use dfs_env::Disk;
 use dfs_env::disk::RealDisk;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -66,7 +66,7 @@ impl Ends {
     /// Raises the bounds for rows that are about to be written, so that lookups find them. Returns the rows
     /// that sled needs.
     fn admit<'r>(&self, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> Vec<(&'r Key, &'r Write)> {
-        let mut ends = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.0.write();
         let mut needed = Vec::new();
         for (key, value) in rows {
             if let Some(table) = key.first().copied().filter(|_| is_past_end(&ends, key)) {
@@ -98,7 +98,7 @@ impl Ends {
         let Some(table) = from.first().copied() else { return false };
         let is_one_table =
             to.first() == Some(&table) || table.checked_add(1).is_some_and(|next| to == [next]);
-        is_one_table && is_past_end(&self.0.read().unwrap_or_else(PoisonError::into_inner), from)
+        is_one_table && is_past_end(&self.0.read(), from)
     }
 }
 
@@ -202,7 +202,7 @@ impl SledKv {
         // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty
         // store trusted.
         store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
-        *store.opened.write().unwrap_or_else(PoisonError::into_inner) = Some(opened);
+        *store.opened.write() = Some(opened);
         Ok((store, usable))
     }
 
@@ -272,7 +272,7 @@ impl SledKv {
 
     fn with_opened<T>(&self, act: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
         let result = {
-            let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+            let opened = self.opened.read();
             let opened = opened.as_ref().ok_or_else(closed)?;
             guarded(|| act(opened))
         };
@@ -289,7 +289,7 @@ impl SledKv {
     /// When a row cannot be read or written; then the old rows remain.
     pub fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>) -> io::Result<()> {
         let next = {
-            let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+            let opened = self.opened.read();
             opened.as_ref().ok_or_else(closed)?.generation + 1
         };
         if self.path(next).exists() {
@@ -308,14 +308,14 @@ impl SledKv {
         let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
         self.note(next, false)?;
 
-        let old = self.opened.write().unwrap_or_else(PoisonError::into_inner).replace(fresh);
+        let old = self.opened.write().replace(fresh);
         drop(old);
         self.remove_all_but(next)
     }
 
     /// Marks the store as failed, so that the next start rebuilds it.
     pub fn mark_for_rebuild(&self) {
-        if self.opened.read().unwrap_or_else(PoisonError::into_inner).is_none() {
+        if self.opened.read().is_none() {
             // The store is closed and refused a late call. That is not a failure.
             return;
         }
@@ -382,7 +382,7 @@ impl SledKv {
     /// When that fails; the store is closed all the same, and built again at the next start if the machine
     /// restarts.
     pub fn close(&self) -> io::Result<()> {
-        let Some(opened) = self.opened.write().unwrap_or_else(PoisonError::into_inner).take() else {
+        let Some(opened) = self.opened.write().take() else {
             return Ok(());
         };
         let Opened { db, generation, .. } = opened;

@@ -24,9 +24,10 @@ use bytes::Bytes;
 use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::ReplyEmpty;
+use parking_lot::MutexGuard;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long the kernel may cache a name if the barrier may have to stay up until its time-out: without
@@ -137,7 +138,7 @@ impl MountState {
     }
 
     pub(super) fn lock_barrier(&self) -> MutexGuard<'_, ()> {
-        self.barrier.lock().unwrap_or_else(PoisonError::into_inner)
+        self.barrier.lock()
     }
 
     /// Runs a change that removes or replaces these names, calls `record` if it succeeds, and replies. The

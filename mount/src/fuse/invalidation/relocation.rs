@@ -17,9 +17,10 @@ use crate::kernel_cache::walks::{Lookup, WATCH};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a call waits for the helper, and then for the invalidation. It may hold a lock that they need.
@@ -52,7 +53,7 @@ pub struct Relocations {
 impl Relocations {
     fn pending(&self) -> MutexGuard<'_, Vec<Relocation>> {
         // Every change is a single step.
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         pending.retain(|relocation| relocation.replied_at.elapsed() < WATCH);
         pending
     }

@@ -10,7 +10,7 @@ use crate::fuse::state::MountState;
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// How long the attributes are used. The next request then gets a lease if shared mode has ended.
@@ -25,7 +25,7 @@ pub struct SharedDirs(Mutex<IdMap<InodeNo, (Attr, Instant)>>);
 impl SharedDirs {
     fn lock(&self) -> MutexGuard<'_, IdMap<InodeNo, (Attr, Instant)>> {
         // Every change is a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,7 +5,7 @@ use dfs_client::{Client, FailureCursor};
 use dfs_proto::v1::Failure;
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::LockOwner;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// A write-back error that any close of the inode has returned. A child that closes an inherited descriptor
 /// ignores the result, and so does dup2(2), while the writer still has the file open. So the next close and
@@ -21,9 +21,8 @@ struct DeferredError {
 }
 
 impl CloseError {
-    // Every change is a single step: a poisoned one is whole.
     fn deferred(&self) -> MutexGuard<'_, DeferredError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The errors for the next close and for the next fsync.
@@ -93,9 +92,8 @@ impl CloseError {
 pub struct LockOwners(Mutex<Vec<u64>>);
 
 impl LockOwners {
-    // Every change is a single step: a poisoned list is whole.
     fn owners(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn save(&self) -> Vec<u64> {

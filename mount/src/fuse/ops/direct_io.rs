@@ -31,7 +31,8 @@ use dfs_proto::FsResult;
 use dfs_proto::takeover::FailedWrite;
 use dfs_proto::v1::{Attr, ErrorCode};
 use fuser::{Errno, ReplyWrite, WriteFlags};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// The system calls that may end with a size of the kernel's.
 const WRITES: &[libc::c_long] = &[
@@ -48,13 +49,12 @@ const WRITES: &[libc::c_long] = &[
 pub struct FailedDirectWrite(Mutex<Option<(u64, Errno)>>);
 
 impl FailedDirectWrite {
-    // Every change is a single step: a poisoned one is whole.
     fn replace(&self, refused: Option<(u64, Errno)>) -> Option<(u64, Errno)> {
-        std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), refused)
+        std::mem::replace(&mut *self.0.lock(), refused)
     }
 
     pub fn save(&self) -> Option<FailedWrite> {
-        let (offset, errno) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (offset, errno) = (*self.0.lock())?;
         Some(FailedWrite { offset, errno: errno.code() })
     }
 

@@ -23,7 +23,7 @@ use fuser::{Errno, FileAttr, FileType, Generation, ReplyDirectory, ReplyDirector
 use futures::future::join_all;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -38,12 +38,12 @@ const DOT_DOT: u64 = 2;
 pub struct Dir {
     pub ino: InodeNo,
     /// When it was last answered with entries that the kernel caches.
-    listed: std::sync::Mutex<Option<Instant>>,
+    listed: parking_lot::Mutex<Option<Instant>>,
     /// The opener's credentials. They decide access for every reader of the handle.
     pub cred: Cred,
     pub failures: CloseError,
     page: Mutex<Page>,
-    reader: std::sync::Mutex<DirReader>,
+    reader: parking_lot::Mutex<DirReader>,
 }
 
 /// One page of entries as the master returned it.
@@ -89,15 +89,15 @@ impl Dir {
         Self {
             failures: CloseError::default(),
             ino,
-            listed: std::sync::Mutex::default(),
+            listed: parking_lot::Mutex::default(),
             cred,
             page: Mutex::new(nowhere),
-            reader: std::sync::Mutex::new(reader),
+            reader: parking_lot::Mutex::new(reader),
         }
     }
 
-    fn reader(&self) -> std::sync::MutexGuard<'_, DirReader> {
-        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reader(&self) -> parking_lot::MutexGuard<'_, DirReader> {
+        self.reader.lock()
     }
 
     /// The kernel has closed it.
@@ -107,7 +107,7 @@ impl Dir {
 
     /// When it was last answered with what the kernel keeps, if it is this directory.
     pub fn listed(&self, dir: InodeNo) -> Option<Instant> {
-        let listed = *self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let listed = *self.listed.lock();
         listed.filter(|_| self.ino == dir)
     }
 }
@@ -190,7 +190,7 @@ impl MountState {
         // Called before the reply is built, and again when it is in flight.
         let listing = || {
             if caches {
-                *dir.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+                *dir.listed.lock() = Some(Instant::now());
             }
         };
         listing();

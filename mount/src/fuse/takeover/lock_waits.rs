@@ -4,8 +4,8 @@
 //! wait starts or ends.
 
 use dfs_proto::takeover::LockWait;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 #[derive(Default)]
@@ -23,9 +23,8 @@ pub struct LockWaits {
 }
 
 impl LockWaits {
-    // Every change is a single step: a poisoned table is whole.
     fn lock(&self) -> MutexGuard<'_, WaitTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Runs `acquire` as a registered wait. The caller may reply when this returns.

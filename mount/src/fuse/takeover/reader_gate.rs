@@ -4,7 +4,7 @@
 //! the STATFS callback, where it holds no unstarted request. The kernel never answers statfs(2) from a cache,
 //! so one call for each reader stops them all. Further requests wait in the kernel's queue.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Threads that read requests: two nearly double small operations, more cost more than they bring.
@@ -23,9 +23,8 @@ pub struct ReaderGate {
 }
 
 impl ReaderGate {
-    // Every change is a single step: a poisoned state is whole.
     fn lock(&self) -> MutexGuard<'_, GateState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn close(&self) {
@@ -43,16 +42,17 @@ impl ReaderGate {
         if state.closed {
             state.parked += 1;
             self.changed.notify_all();
-            let opened = self.changed.wait_while(state, |state| state.closed);
-            opened.unwrap_or_else(PoisonError::into_inner).parked -= 1;
+            self.changed.wait_while(&mut state, |state| state.closed);
+            state.parked -= 1;
             self.changed.notify_all();
         }
     }
 
     /// Waits until exactly `count` readers are parked. False: the time ran out.
     pub fn wait_for_parked(&self, count: usize, timeout: Duration) -> bool {
-        let waited = self.changed.wait_timeout_while(self.lock(), timeout, |state| state.parked != count);
-        waited.unwrap_or_else(PoisonError::into_inner).0.parked == count
+        let mut state = self.lock();
+        self.changed.wait_while_for(&mut state, |state| state.parked != count, timeout);
+        state.parked == count
     }
 }
 

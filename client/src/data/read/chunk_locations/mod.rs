@@ -9,8 +9,9 @@ use dfs_proto::limits::{GET_CHUNKS_MAX, TOKEN_TTL_MS};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{ChunkAccess, Cred, GetChunks, query};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
+use parking_lot::{Mutex, MutexGuard};
 use range_tokens::RangeTokens;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A use of a chunk: a slice of an inode at a file offset. A session that has the inode open for reading may
@@ -47,11 +48,11 @@ impl ChunkLocations {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn ranges(&self) -> MutexGuard<'_, RangeTokens> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranges.lock()
     }
 
     /// Caches the chunk locations that came with another response from the master.
