@@ -10,7 +10,9 @@ from .part import Part, SetupError
 from .paths import CACHE, ROOT
 
 EXEMPT = Path(__file__).with_name("lint-exempt.txt")
-GATE = ["format", "clippy", "doc", "docs", "layout", "shellcheck", "ruff", "mypy", "eslint", "tsc", "units", "bench-table", "runner"]
+FORMATTERS = ["format", "buf", "prettier"]
+LINTERS = ["clippy", "doc", "docs", "layout", "shellcheck", "ruff", "mypy", "eslint", "tsc"]
+GATE = [*FORMATTERS, *LINTERS, "units", "bench-table", "runner"]
 FULL = [*GATE, "deny"]
 # The parts that run the built programs, from DFS_BIN_DIR.
 NEED_PROGRAMS = {"check/docs"}
@@ -42,6 +44,12 @@ def part(check: str, processors: int) -> Part:
     match check:
         case "format":
             command = ["cargo", "fmt", "--all", "--check"]
+        case "buf":
+            buf = tools.npm_packages(tools.FORMATTERS) / ".bin/buf"
+            command = [str(buf), "format", "--diff", "--exit-code", "proto/proto"]
+        case "prettier":
+            prettier = tools.npm_packages(tools.FORMATTERS) / ".bin/prettier"
+            command = [str(prettier), "--check", "gateway/assets"]
         case "clippy":
             # With the fuzz targets. What follows `--` applies to the project's own crates only.
             command = ["cargo", "clippy", "-q", *cargo.WORKSPACE, "--all-targets", "--features", "dfs-fuzz/targets"]
@@ -61,10 +69,10 @@ def part(check: str, processors: int) -> Part:
             command += ["--cache-dir", str(CACHE / "mypy")]
             command += [name for name in linted("python") if not name.startswith("tests/")]
         case "eslint":
-            env = {"NODE_PATH": str(tools.script_linters())}
+            env = {"NODE_PATH": str(tools.npm_packages(tools.SCRIPT_LINTERS))}
             command = [f"{env['NODE_PATH']}/.bin/eslint", "--config", "gateway/eslint.config.cjs", "gateway"]
         case "tsc":
-            command = [str(tools.script_linters() / ".bin/tsc"), "--project", "gateway/jsconfig.json"]
+            command = [str(tools.npm_packages(tools.SCRIPT_LINTERS) / ".bin/tsc"), "--project", "gateway/jsconfig.json"]
         case "units":
             program = "systemd-analyze"
             tools.debian({program: "systemd"})

@@ -15,6 +15,7 @@ TOOLS = CACHE / "tools"
 INSTALL_SECONDS = 1800
 PYTHON_LINTERS = ["ruff==0.17.8", "mypy==2.5.0"]
 SCRIPT_LINTERS = ["eslint@9.39.1", "@eslint/js@9.39.1", "typescript@5.9.3"]
+FORMATTERS = ["@bufbuild/buf@1.76.0", "prettier@3.10.3"]
 CRATES = {"pjdfstest": "0.2.2", "fsx": "0.3.2", "cargo-deny": "0.19.0"}
 
 
@@ -96,13 +97,13 @@ def python_packages(packages: list[str]) -> Path:
     return prefix / "bin"
 
 
-def script_linters() -> Path:
-    """Installs ESLint and TypeScript, and returns their directory of modules."""
-    prefix = TOOLS / "-".join(SCRIPT_LINTERS).replace("/", "-")
+def npm_packages(packages: list[str]) -> Path:
+    """Installs pinned packages, and returns their directory of modules."""
+    prefix = TOOLS / "-".join(packages).replace("/", "-")
     complete = prefix / "complete"
     debian({"npm": "npm"}, recommends=False)
-    install = ["npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(prefix), *SCRIPT_LINTERS]
-    if not complete.exists() and _install("ESLint and TypeScript", install):
+    install = ["npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(prefix), *packages]
+    if not complete.exists() and _install(" ".join(packages), install):
         complete.touch()
     return prefix / "node_modules"
 
