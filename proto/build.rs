@@ -3,7 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "types", "meta", "session", "chunk", "control", "raft", "admin", "access", "tree", "audit",
-        "monitor", "storage", "takeover", "dormant",
+        "monitor", "storage", "takeover", "dormant", "jobs",
     ]
     .map(|f| format!("proto/{f}.proto"));
 
