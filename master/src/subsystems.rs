@@ -24,7 +24,7 @@ use crate::leader::membership::MembershipKeeper;
 use crate::leader::state::{LeaderState, load_or_init_cluster};
 use crate::leader::supervisor::{JobSet, Term};
 use crate::leader::upgrade::LevelSurvey;
-use crate::leader::{NotLeading, keyring, store_failed};
+use crate::leader::{LeaderResult, keyring, store_failed};
 use crate::monitor::Monitor;
 use crate::namespace::dormancy::upkeep::DormancyUpkeep;
 use crate::namespace::leases::hint_writer::HintWriter;
@@ -33,7 +33,7 @@ use crate::namespace::sessions::expiry::SessionExpiry;
 use crate::namespace::state::{Namespace, SessionState};
 use crate::state;
 use dfs_proto::v1::{self, system};
-use dfs_proto::{ChunkId, FsResult, SessionId};
+use dfs_proto::{ChunkId, SessionId};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -53,71 +53,53 @@ pub struct Subsystems {
 }
 
 impl Term for Subsystems {
-    async fn begin(master: &Arc<MasterContext>, number: u64) -> Result<FsResult<Arc<Self>>, NotLeading> {
+    async fn begin(master: &Arc<MasterContext>, number: u64) -> LeaderResult<Arc<Self>> {
         master.confirm().await?;
         let kv = master.node.kv();
-        let read = |what: &str, error: std::io::Error| store_failed(what, &error);
-        let cluster = match load_or_init_cluster(master).await? {
-            Ok(cluster) => cluster,
-            Err(error) => return Ok(Err(error)),
-        };
-        if let Err(error) = keyring::begin_term(master, &cluster).await? {
-            return Ok(Err(error));
-        }
-        if let Err(error) = compact::release_all(master).await? {
-            return Ok(Err(error.during("abandoning the compactions of the previous leader")));
-        }
+        let cluster = load_or_init_cluster(master).await?;
+        keyring::begin_term(master, &cluster).await?;
+        compact::release_all(master)
+            .await
+            .map_err(|error| error.during("abandoning the compactions of the previous leader"))?;
 
         // Commands that this master proposed earlier and abandoned may still be in flight. Flush them with an
         // empty command, so that none removes a lease hint after the hints are read below.
-        let settle = system::Op::NoteLeases(v1::NoteLeases::default());
-        if let Err(error) = master.system(settle).await? {
+        if let Err(error) = master.system(system::Op::NoteLeases(v1::NoteLeases::default())).await {
             // If there is no disk space for this command, there was none for those either.
+            let error = error.into_failure()?;
             tracing::debug!(%error, "the first command of a term was refused");
         }
 
-        let rows = || {
-            Ok((
-                state::sessions(&*kv)?,
-                state::leased(&*kv)?,
-                state::dormancy::load(&*kv)?,
-                state::nodes(&*kv)?,
-                state::unsealed_chunks(&*kv)?,
-            ))
-        };
+        let unreadable = |error| store_failed("reading sessions, daemons and chunks", &error);
+        let sessions = state::sessions(&*kv).map_err(unreadable)?;
+        let leased = state::leased(&*kv).map_err(unreadable)?;
+        let dormant = state::dormancy::load(&*kv).map_err(unreadable)?;
+        let nodes = state::nodes(&*kv).map_err(unreadable)?;
+        let unsealed = state::unsealed_chunks(&*kv).map_err(unreadable)?;
 
-        let (sessions, leased, dormant, nodes, unsealed) = match rows() {
-            Ok(rows) => rows,
-            Err(error) => return Ok(Err(read("reading sessions, daemons and chunks", error))),
-        };
         let elected = master.env.clock.boot();
         let leader = Arc::new(LeaderState::new(master, number, elected, cluster));
         let sessions = Arc::new(SessionState::new(sessions, leased, dormant, elected));
         let chunks = Arc::new(ChunkManager::new(Arc::clone(&leader), Arc::clone(&sessions) as _, nodes));
         let namespace = Arc::new(Namespace::new(Arc::clone(&leader), Arc::clone(&chunks), sessions));
-        let access = match AccessControl::load(Arc::clone(&namespace)).await {
-            Ok(access) => access,
-            Err(error) => return Ok(Err(read("reading the identities", error))),
-        };
+        let access = AccessControl::load(Arc::clone(&namespace))
+            .await
+            .map_err(|error| store_failed("reading the identities", &error))?;
 
-        let gone = |session: &SessionId| !namespace.tables().sessions.contains_key(session);
-        let left: Vec<ChunkId> =
-            unsealed.iter().filter(|(session, _)| gone(session)).map(|(_, chunk)| *chunk).collect();
-        if let Err(error) = namespace.hide_undecided(&left) {
-            return Ok(Err(read("looking for prepared commits", error)));
-        }
-
+        let has_ended = |session: &SessionId| !namespace.tables().sessions.contains_key(session);
+        let abandoned: Vec<ChunkId> =
+            unsealed.iter().filter(|(session, _)| has_ended(session)).map(|(_, chunk)| *chunk).collect();
+        namespace
+            .hide_undecided(&abandoned)
+            .map_err(|error| store_failed("looking for prepared commits", &error))?;
         for (session, chunk) in unsealed {
             chunks.resume_seal(session, chunk);
         }
 
-        let monitor = match Monitor::load(Arc::clone(&namespace)) {
-            Ok(monitor) => monitor,
-            Err(error) => return Ok(Err(read("reading the alerts", error))),
-        };
+        let monitor = Monitor::load(Arc::clone(&namespace))
+            .map_err(|error| store_failed("reading the alerts", &error))?;
         let backups = Arc::new(Backups::new(Arc::clone(&leader), Arc::clone(&chunks)));
-
-        Ok(Ok(Arc::new(Self {
+        Ok(Arc::new(Self {
             leader,
             namespace,
             access,
@@ -125,7 +107,7 @@ impl Term for Subsystems {
             backups,
             monitor,
             fsck: Arc::new(Semaphore::new(1)),
-        })))
+        }))
     }
 
     fn spawn_jobs(&self, jobs: &mut JobSet) {

@@ -14,7 +14,7 @@ mod revocation;
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::JobSet;
-use crate::leader::{redirect_to_leader, store_failed};
+use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;
 use dfs_env::tls::Subject;
@@ -72,10 +72,12 @@ impl AccessControl {
     }
 
     async fn propose(&self, op: system::Op) -> Result<(), Status> {
-        match self.master.system(op).await.map_err(|_| redirect_to_leader())? {
+        match self.master.system(op).await {
             Ok(_) => Ok(()),
-            Err(error) if error.code == ErrorCode::ErrorConflict => Err(Status::unavailable(error.message)),
-            Err(error) => Err(Status::failed_precondition(error.message)),
+            Err(LeaderError::Failed(error)) if error.code == ErrorCode::ErrorConflict => {
+                Err(Status::unavailable(error.message))
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::state::Backups;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, redirect_to_leader, store_failed};
+use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::state::retention::{self, UNBOUNDED};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
@@ -32,29 +32,22 @@ pub async fn begin(backups: &Backups, keep_s: u64) -> Result<Option<BackupHold>,
     let until =
         Timestamp::from_system(backups.leader.master.env.clock.system() + Duration::from_secs(keep_s));
     let begin = system::Op::BeginHold(v1::BeginHold { until: Some(until) });
-    match backups.leader.master.system(begin).await.map_err(|_| redirect_to_leader())? {
-        Ok(system_answer::Body::Hold(hold)) => Ok(Some(hold)),
-        Ok(other) => Err(Status::internal(format!("beginning a hold: unexpected answer {other:?}"))),
-        Err(error) => Err(Status::failed_precondition(error.message)),
+    match backups.leader.master.system(begin).await? {
+        system_answer::Body::Hold(hold) => Ok(Some(hold)),
+        other => Err(Status::internal(format!("beginning a hold: unexpected answer {other:?}"))),
     }
 }
 
 /// Releases a hold, and returns whether it existed. `reason` is for the log.
-pub async fn release(backups: &Backups, id: u64, reason: &str) -> Result<bool, Status> {
-    match backups
-        .leader
-        .master
-        .system(system::Op::ReleaseHold(v1::ReleaseHold { id }))
-        .await
-        .map_err(|_| redirect_to_leader())?
-    {
+pub async fn release(backups: &Backups, id: u64, reason: &str) -> LeaderResult<bool> {
+    match backups.leader.master.system(system::Op::ReleaseHold(v1::ReleaseHold { id })).await {
         Ok(_) => {
             tracing::info!(backup = id, reason, "released the chunks that a backup held");
             backups.chunks.walk.notify_one();
             Ok(true)
         }
-        Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(false),
-        Err(error) => Err(Status::failed_precondition(error.message)),
+        Err(LeaderError::Failed(error)) if error.code == ErrorCode::ErrorNotFound => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
@@ -89,8 +82,11 @@ async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
         // A command that fails is repeated at the next tick.
         if until.unwrap_or_default().key() < now.key() {
             drop(release(backups, id, "the hold has expired").await);
-        } else if chunk_bound == UNBOUNDED {
-            drop(backups.leader.master.system(system::Op::BoundHold(v1::BoundHold { id })).await?);
+        } else if chunk_bound == UNBOUNDED
+            && let Err(error) =
+                backups.leader.master.system(system::Op::BoundHold(v1::BoundHold { id })).await
+        {
+            error.into_failure()?;
         }
     }
     Ok(())

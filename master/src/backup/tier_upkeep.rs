@@ -7,11 +7,11 @@
 use super::export::Export;
 use super::in_bucket::{BackupName, BackupStore};
 use super::state::Backups;
-use crate::chunks::job_error::JobError;
-use crate::chunks::job_error::{JobResult, repeat};
+use crate::chunks::job_error::repeat;
 use crate::chunks::tiers::{bucket, change_one, sweep};
 use crate::encryption::WrappingKey;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, LeaderResult};
 use crate::state::forms::tiers;
 use dfs_proto::FsError;
 use dfs_proto::v1::{ErrorCode, TierBackup, TierRow};
@@ -38,7 +38,7 @@ impl BackgroundJob for TierUpkeep {
     }
 }
 
-async fn pass(backups: &Backups) -> JobResult {
+async fn pass(backups: &Backups) -> LeaderResult {
     let manager = &*backups.chunks;
     let row = tiers::read(&*backups.leader.kv())?;
     for id in 1..=row.last_tier {
@@ -55,7 +55,7 @@ async fn pass(backups: &Backups) -> JobResult {
         }
 
         let error = match keep_up(backups, tier).await {
-            Err(JobError::Refused(error)) => {
+            Err(LeaderError::Failed(error)) => {
                 tracing::warn!(tier = tier.name, %error, "the upkeep of a tier failed and will be retried");
                 error.message
             }
@@ -67,7 +67,7 @@ async fn pass(backups: &Backups) -> JobResult {
     Ok(())
 }
 
-async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
+async fn keep_up(backups: &Backups, tier: &TierRow) -> LeaderResult {
     let manager = &*backups.chunks;
     let bucket = bucket(manager, tier)?;
     let store = BackupStore::new(bucket.clone(), &backups.leader.master.cluster_id);
@@ -81,7 +81,7 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
 
     // A full bucket fails the backup, and must still be swept.
     let backed_up = match back_up_if_due(backups, tier, &store).await {
-        Err(JobError::Refused(error)) => Err(error.during("backing up the metadata")),
+        Err(LeaderError::Failed(error)) => Err(error.during("backing up the metadata")),
         other => Ok(other?),
     };
     let row = tiers::read(&*manager.kv())?;
@@ -108,7 +108,7 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
 }
 
 /// Disowns the tier's objects if a copy of this cluster uses them too.
-async fn yields_to_a_copy(backups: &Backups, tier: &TierRow, store: &BackupStore) -> JobResult<bool> {
+async fn yields_to_a_copy(backups: &Backups, tier: &TierRow, store: &BackupStore) -> LeaderResult<bool> {
     let found = store.complete().await?;
     let row = tiers::read(&*backups.leader.kv())?;
     if !found.iter().any(|found| is_of_a_copy(tier, row.last_backup, &found.backup)) {
@@ -140,7 +140,7 @@ fn is_expired(tier: &TierRow, last_backup: u64, backup: &TierBackup) -> bool {
         && tier.backups.first().is_some_and(|oldest| backup.taken_ms < oldest.taken_ms)
 }
 
-async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) -> JobResult {
+async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) -> LeaderResult {
     let manager = &*backups.chunks;
     let master = &backups.leader.master;
     let settings = tier.settings();

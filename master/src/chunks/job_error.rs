@@ -1,46 +1,29 @@
-//! The error that ends one pass of a background job, and the loop that handles it.
+//! The loop of a periodic job.
 
-use crate::leader::{NotLeading, store_failed};
-use dfs_proto::FsError;
-use std::convert::Infallible;
-use std::io;
+use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use std::time::Duration;
-
-/// Why a pass stopped early. A job that handles refused commands in place leaves `R` empty.
-pub(crate) enum JobError<R = Infallible> {
-    NotLeading,
-    Store(io::Error),
-    /// The state machine refused a command.
-    Refused(R),
-}
-
-impl<R> From<NotLeading> for JobError<R> {
-    fn from(_: NotLeading) -> Self {
-        Self::NotLeading
-    }
-}
-
-impl<R> From<io::Error> for JobError<R> {
-    fn from(error: io::Error) -> Self {
-        Self::Store(error)
-    }
-}
-
-pub type JobResult<T = ()> = Result<T, JobError<FsError>>;
 
 /// The pause after a failed pass.
 const BACKOFF: Duration = Duration::from_secs(10);
 
 /// Runs a pass after each tick, until the leadership is lost.
-pub async fn repeat<F: Future<Output = JobResult>>(what: &str, tick: Duration, pass: impl Fn() -> F) {
+pub async fn repeat<F: Future<Output = LeaderResult>>(what: &str, tick: Duration, pass: impl Fn() -> F) {
     loop {
         tokio::time::sleep(tick).await;
-        match pass().await {
-            Ok(()) => continue,
-            Err(JobError::NotLeading) => return,
-            Err(JobError::Store(error)) => drop(store_failed(what, &error)),
-            Err(JobError::Refused(error)) => tracing::warn!(%error, "{what} failed and will be retried"),
+        let Err(error) = pass().await else { continue };
+        if report_for_retry(what, error).is_err() {
+            return;
         }
         tokio::time::sleep(BACKOFF).await;
     }
+}
+
+/// Logs an error of a job. Fails if the job must end instead.
+pub fn report_for_retry(activity: &str, error: LeaderError) -> Result<(), NotLeading> {
+    match error {
+        LeaderError::NotLeading(lost) => return Err(lost),
+        LeaderError::Store(error) => drop(store_failed(activity, &error)),
+        LeaderError::Failed(error) => tracing::warn!(%error, "{activity} failed and will be retried"),
+    }
+    Ok(())
 }

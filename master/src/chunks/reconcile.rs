@@ -65,7 +65,8 @@ pub(super) async fn reconcile_replica(
         Ok(_) => {
             let add = v1::AddReplica { chunk: id.get(), node: node.get() };
             manager.repairs.clear_fault(id, node);
-            if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await? {
+            if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
+                let error = error.into_failure()?;
                 tracing::info!(chunk = %id, node = nodes::hex(node), %error, "a replica was found but not counted");
             }
         }

@@ -12,7 +12,7 @@ use super::nodes::{OrderError, hex};
 use super::placement::{Health, Holder};
 use super::seal_and_check_queue::Job;
 use super::{compact, repair, stripe, write_quorum};
-use crate::leader::NotLeading;
+use crate::leader::{LeaderError, NotLeading};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::GATHER_PIECE_MS;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
@@ -28,14 +28,16 @@ pub struct Rewrite<'w> {
     pub replicas: u32,
 }
 
-/// Why a rewrite failed. It leaves no chunk behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a rewrite failed. It leaves no chunk behind, and has logged the cause.
+#[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// There are not enough daemons with space.
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error("there are not enough chunk daemons with space")]
     NoPlace,
-    /// A daemon failed or timed out.
+    #[error("a chunk daemon failed or timed out")]
     Failed,
-    /// A daemon needed bytes that no replica holds.
+    #[error("no replica holds some of the data")]
     DataLost,
 }
 
@@ -57,16 +59,16 @@ impl Drop for RewrittenChunk<'_> {
 pub async fn make<'t>(
     manager: &'t ChunkManager,
     what: &Rewrite<'_>,
-) -> Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading> {
-    let made = match reserve(manager, what, what.sources.first().map_or(0, |chunk| chunk.data_key)).await? {
-        Ok(made) => made,
-        failed => return Ok(failed),
-    };
+) -> Result<RewrittenChunk<'t>, RewriteError> {
+    let data_key = what.sources.first().map_or(0, |chunk| chunk.data_key);
+    let made = reserve(manager, what, data_key).await?;
+
     let order = gather_order(manager, made.id, what, manager.leader.master.settings.compaction_bandwidth);
-    match build_replicas(&made, order).await {
-        Ok(()) => Ok(Ok(made)),
-        Err(unmade) => made.give_up().await.map(|()| Err(unmade)),
+    if let Err(error) = build_replicas(&made, order).await {
+        made.give_up().await?;
+        return Err(error);
     }
+    Ok(made)
 }
 
 /// Chooses the daemons of a new chunk and reserves its id. The caller builds the replicas.
@@ -74,13 +76,13 @@ pub async fn reserve<'t>(
     manager: &'t ChunkManager,
     what: &Rewrite<'_>,
     data_key: u32,
-) -> Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading> {
+) -> Result<RewrittenChunk<'t>, RewriteError> {
     let Some(nodes) = choose(manager, what) else {
         tracing::debug!(
             chunk = what.sources.first().map(|chunk| chunk.chunk),
             "no chunk daemon can take the rewritten data"
         );
-        return Ok(Err(RewriteError::NoPlace));
+        return Err(RewriteError::NoPlace);
     };
 
     if !defect::has(Defect::QuorumIgnored)
@@ -90,7 +92,7 @@ pub async fn reserve<'t>(
             replicas = nodes.len(),
             "a rewrite waits for more chunk daemons (min_replicas of its files)"
         );
-        return Ok(Err(RewriteError::NoPlace));
+        return Err(RewriteError::NoPlace);
     }
 
     let nodes = nodes.iter().map(|node| node.get()).collect();
@@ -112,18 +114,19 @@ pub async fn reserve<'t>(
 pub async fn reserve_placed(
     manager: &ChunkManager,
     new: v1::NewChunk,
-) -> Result<Result<RewrittenChunk<'_>, RewriteError>, NotLeading> {
+) -> Result<RewrittenChunk<'_>, RewriteError> {
     let fragments = new.form.map_or(0, |form| form.data + form.parity);
     let id =
-        match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk { fragments })).await? {
+        match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk { fragments })).await {
             Ok(system_answer::Body::Chunks(list)) if list.chunks.len() == 1 => ChunkId(list.chunks[0]),
+            Err(LeaderError::NotLeading(lost)) => return Err(lost.into()),
             other => {
                 tracing::warn!(?other, "cannot reserve a chunk id");
-                return Ok(Err(RewriteError::Failed));
+                return Err(RewriteError::Failed);
             }
         };
     manager.compactions.hold(id);
-    Ok(Ok(RewrittenChunk { manager, id, new }))
+    Ok(RewrittenChunk { manager, id, new })
 }
 
 impl RewrittenChunk<'_> {
@@ -141,7 +144,8 @@ impl RewrittenChunk<'_> {
                 .collect(),
         };
 
-        if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await? {
+        if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await {
+            let error = error.into_failure()?;
             tracing::warn!(chunk = %self.id, %error, "a reserved chunk id was not released");
         }
         for (node, chunk) in self.files() {

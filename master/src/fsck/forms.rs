@@ -2,10 +2,11 @@
 //! recorded by then.
 
 use super::lost_files::Lost;
-use super::{AT_ONCE, PAGE, Replies, Stop, report};
+use super::{AT_ONCE, PAGE, Replies, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::{reencrypt, replicas, tiers};
+use crate::leader::LeaderResult;
 use crate::state;
 use dfs_bucket::chunk_objects::ChunkObjects;
 use dfs_proto::v1::{ChunkState, ErrorCode, FsckReply};
@@ -18,7 +19,7 @@ pub async fn check(
     replies: &Replies,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> Result<(), Stop> {
+) -> LeaderResult {
     let mut after = ChunkId(0);
     while manager.uses_forms() {
         let mut page = state::chunks(&*manager.kv(), after, PAGE).map_err(FsError::from)?;

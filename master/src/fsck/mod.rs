@@ -16,14 +16,14 @@ use crate::chunks::placement::Health;
 use crate::chunks::repair::plan::ReplicaFault;
 use crate::chunks::{self, replicas};
 use crate::leader::state::LeaderState;
-use crate::leader::store_failed;
+use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state::{self, Findings};
 use crate::storage::state_store::export::Piece;
 use dfs_proto::limits::{COPY_WAIT_MS, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
-use dfs_proto::{ByteLen, ChunkId, FsError, FsResult, NodeId};
+use dfs_proto::{ByteLen, ChunkId, FsResult, NodeId};
 use futures::StreamExt;
 use lost_files::Lost;
 use std::sync::Arc;
@@ -54,16 +54,16 @@ pub async fn run(
     let mut ended = namespace.leader.ended();
     let result = tokio::select! {
         result = check(&namespace, options, &replies) => result,
-        _ = ended.wait_for(|ended| *ended) => Err(Stop::NotLeading),
+        _ = ended.wait_for(|ended| *ended) => Err(NotLeading::default().into()),
         () = replies.closed() => return,
     };
 
     let last = match result {
         Ok(()) => return,
-        Err(Stop::NotLeading) => {
+        Err(LeaderError::NotLeading(_)) => {
             Status::unavailable("this master lost leadership during the check: run it again")
         }
-        Err(Stop::Failed(error)) => Status::internal(error.to_string()),
+        Err(error) => Status::internal(error.to_string()),
     };
 
     // The requester may have disconnected.
@@ -79,21 +79,9 @@ pub struct Options {
     pub repair: bool,
 }
 
-/// Why a check did not finish.
-enum Stop {
-    NotLeading,
-    Failed(FsError),
-}
-
-impl From<FsError> for Stop {
-    fn from(error: FsError) -> Self {
-        Self::Failed(error)
-    }
-}
-
-async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) -> Result<(), Stop> {
+async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) -> LeaderResult {
     let Options { deep, repair } = options;
-    namespace.leader.master.confirm().await.map_err(|_| Stop::NotLeading)?;
+    namespace.leader.master.confirm().await?;
     let mut reply = FsckReply::default();
     if repair {
         repair::repair_state(namespace, replies, &mut reply).await?;
@@ -146,7 +134,7 @@ async fn check_chunks(
     replies: &Replies,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> Result<Vec<repair::FaultyReplica>, Stop> {
+) -> LeaderResult<Vec<repair::FaultyReplica>> {
     let mut replicas = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
@@ -208,7 +196,7 @@ async fn check_chunks(
 }
 
 /// Reports problems, a limited number in each reply.
-async fn report(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> Result<(), Stop> {
+async fn report(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> LeaderResult {
     for some in problems.chunks(PROBLEMS_AT_ONCE) {
         reply.problems.extend_from_slice(some);
         send(replies, reply).await?;
@@ -217,9 +205,9 @@ async fn report(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -
 }
 
 /// Sends the findings so far; each problem is reported once.
-async fn send(replies: &Replies, reply: &mut FsckReply) -> Result<(), Stop> {
+async fn send(replies: &Replies, reply: &mut FsckReply) -> LeaderResult {
     let next = FsckReply { problems: Vec::new(), mended: Vec::new(), ..reply.clone() };
-    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| Stop::NotLeading)
+    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| NotLeading::default().into())
 }
 
 /// Checks a consistent view of the whole state, and counts its files and chunks.

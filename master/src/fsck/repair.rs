@@ -2,11 +2,12 @@
 //! replaced.
 
 use super::lost_files::Lost;
-use super::{PROBLEMS_AT_ONCE, Replies, Stop, check_state, send};
+use super::{PROBLEMS_AT_ONCE, Replies, check_state, send};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair::{self, transfer_timeout};
 use crate::chunks::replicas;
 use crate::chunks::stripe::Stripe;
+use crate::leader::LeaderResult;
 use crate::namespace::recall_guard::Claim;
 use crate::namespace::state::Namespace;
 use crate::{leader, state};
@@ -31,7 +32,7 @@ pub async fn repair_state(
     namespace: &Arc<Namespace>,
     replies: &Replies,
     reply: &mut FsckReply,
-) -> Result<(), Stop> {
+) -> LeaderResult {
     for _ in 0..ROUNDS {
         let findings = check_state(&namespace.leader, reply).await?;
         let mut seen = findings.mended;
@@ -45,7 +46,7 @@ pub async fn repair_state(
             // The requester may disconnect at any time. A separate task keeps the claim until the proposal
             // completes.
             let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
-            let repaired = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
+            let repaired = repairing.await.map_err(|error| unfinished(&error))??;
             let Some(lines) = repaired else { continue };
 
             seen += 1;
@@ -74,7 +75,7 @@ async fn repair_faults(
     namespace: Arc<Namespace>,
     mended: u64,
     found: Vec<v1::Fault>,
-) -> Result<Option<Vec<String>>, Stop> {
+) -> LeaderResult<Option<Vec<String>>> {
     let namespace = &namespace;
     let mut touched = Vec::new();
     let mut faults = Vec::with_capacity(found.len());
@@ -94,10 +95,9 @@ async fn repair_faults(
 
     let claim = tokio::time::timeout(CLAIM_WAIT, Claim::by_leader(namespace, &touched)).await;
     let Ok(claim) = claim else { return Ok(None) };
-    let claim = claim.map_err(|_| Stop::NotLeading)?;
+    let claim = claim?;
     let op = v1::Mend { mended, faults: faults.clone() };
-    let answer =
-        namespace.leader.master.system(system::Op::Mend(op)).await.map_err(|_| Stop::NotLeading)??;
+    let answer = namespace.leader.master.system(system::Op::Mend(op)).await?;
     drop(claim);
 
     let system_answer::Body::Mended(v1::Mended { lines }) = answer else { return Ok(Some(Vec::new())) };
@@ -153,7 +153,7 @@ pub async fn await_replicas(
     mut faulty: Vec<FaultyReplica>,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> Result<Vec<String>, Stop> {
+) -> LeaderResult<Vec<String>> {
     let longest = faulty.iter().map(|faulty| faulty.length.get()).max().unwrap_or(0);
     let patience = transfer_timeout(longest, manager.leader.master.settings.repair_bandwidth);
     let mut end = Instant::now() + patience;

@@ -4,7 +4,7 @@ mod schedule;
 mod trash_expiry;
 mod upkeep;
 
-use crate::chunks::job_error::{JobError, JobResult, repeat};
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::JobSet;
 use crate::namespace::orphans;
 use crate::namespace::state::Namespace;
@@ -24,10 +24,10 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
 }
 
 /// Proposes one step, and then leaves as much time to other commands.
-async fn step(namespace: &Namespace, op: tree_step::Op) -> JobResult {
+async fn step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult {
     let began = namespace.now();
     let answer = namespace.leader.master.system(system::Op::TreeStep(v1::TreeStep { op: Some(op) })).await?;
-    if let system_answer::Body::Tree(report) = answer.map_err(JobError::Refused)? {
+    if let system_answer::Body::Tree(report) = answer {
         orphans::purged(namespace, &report);
     }
     tokio::time::sleep(namespace.now().saturating_sub(began).min(REST_MAX)).await;

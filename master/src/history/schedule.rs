@@ -1,18 +1,19 @@
 //! The job that takes scheduled snapshots, and deletes those beyond their retention. Periods follow UTC, and
 //! weeks begin on Monday.
 
-use super::{JobResult, repeat, seconds_of, unix_seconds};
-use crate::leader::NotLeading;
+use super::{seconds_of, unix_seconds};
+use crate::chunks::job_error::repeat;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, LeaderResult};
 use crate::namespace::state::Namespace;
 use crate::namespace::write_barrier::Barrier;
 use crate::state::kv::Tx;
 use crate::state::snapshots;
 use crate::state::{Applied, usage};
+use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{self, Answer, Cred, Period, Schedule, SnapshotRow, command};
-use dfs_proto::{FsResult, InodeNo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -40,7 +41,7 @@ impl BackgroundJob for Scheduler {
     }
 }
 
-async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
+async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> LeaderResult {
     let kv = namespace.kv();
     let before = std::mem::take(due);
     let mut after = InodeNo(0);
@@ -61,7 +62,8 @@ async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
                     {
                         continue;
                     }
-                    if let Err(error) = change_snapshots(namespace, dir, op).await? {
+                    if let Err(error) = change_snapshots(namespace, dir, op).await {
+                        let error = error.into_failure()?;
                         tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
                         next = now + RETRY;
                         break;
@@ -117,22 +119,18 @@ fn plan(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op>
 }
 
 /// Takes or deletes a snapshot on behalf of the cluster.
-pub async fn change_snapshots(
-    namespace: &Arc<Namespace>,
-    dir: InodeNo,
-    op: Op,
-) -> Result<FsResult<()>, NotLeading> {
-    let _barrier = match Barrier::raise(namespace, dir, &op).await? {
-        Ok(barrier) => barrier,
-        Err(error) => return Ok(Err(error)),
-    };
+pub async fn change_snapshots(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) -> LeaderResult {
+    let _barrier = Barrier::raise(namespace, dir, &op).await?;
+
     let body = Some(command::Body::Mutation(v1::Mutation { op: Some(op.on(dir)) }));
     let actor = namespace.leader.master.settings.audit.enabled.then(v1::Actor::default);
     let command = v1::Command { cred: Some(Cred::default()), body, actor, ..v1::Command::default() };
-    Ok(match namespace.leader.master.propose_in_turn(Box::new(command), ()).await? {
-        Applied::Answer(Answer { body: Some(Body::Failure(failure)) }) => Err(failure.into()),
+    match namespace.leader.master.propose_in_turn(Box::new(command), ()).await? {
+        Applied::Answer(Answer { body: Some(Body::Failure(failure)) }) => {
+            Err(LeaderError::Failed(failure.into()))
+        }
         _ => Ok(()),
-    })
+    }
 }
 
 #[cfg(test)]

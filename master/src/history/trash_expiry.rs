@@ -1,9 +1,10 @@
 //! The job that purges the trash: entries whose retention is over, and the oldest ones when space or the
 //! entry limit requires it.
 
-use super::{JobResult, repeat, seconds_of, step, unix_seconds};
+use super::{seconds_of, step, unix_seconds};
 use crate::chunks::compact::EXPEDITE;
-use crate::chunks::job_error::JobError;
+use crate::chunks::job_error::repeat;
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
 use crate::state;
@@ -56,7 +57,7 @@ fn shortage(namespace: &Namespace, live_bytes: u64, purged: &Purged) -> u64 {
 }
 
 /// The oldest entry of each retention, by age.
-async fn heads(namespace: &Namespace) -> JobResult<BTreeMap<u64, (TrashKey, TrashRow)>> {
+async fn heads(namespace: &Namespace) -> LeaderResult<BTreeMap<u64, (TrashKey, TrashRow)>> {
     let mut heads = BTreeMap::new();
     let mut from = TrashKey::default();
     while let Some((key, row)) = trash::entries(&*namespace.kv(), from, 1)?.pop() {
@@ -67,9 +68,9 @@ async fn heads(namespace: &Namespace) -> JobResult<BTreeMap<u64, (TrashKey, Tras
     Ok(heads)
 }
 
-async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
+async fn pass(namespace: &Namespace, purged: &mut Purged) -> LeaderResult {
     purged.retain(|(_, gone)| namespace.now() < *gone);
-    let cluster = namespace.leader.master.cluster().map_err(JobError::Refused)?;
+    let cluster = namespace.leader.master.cluster()?;
     let shortage = shortage(namespace, cluster.live_bytes, purged);
     let expires = !cluster.pauses_expiry();
     let Some(tree) = cluster.tree.filter(|tree| tree.trash_entries > 0) else { return Ok(()) };

@@ -1,7 +1,8 @@
 //! The job that counts usage after an upgrade or a repair, and releases the history of deleted snapshots.
 
-use super::{JobResult, repeat, step};
-use crate::chunks::job_error::JobError;
+use super::step;
+use crate::chunks::job_error::repeat;
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
 use crate::state::release;
@@ -20,9 +21,9 @@ impl BackgroundJob for Upkeep {
     }
 }
 
-async fn pass(namespace: &Namespace) -> JobResult {
+async fn pass(namespace: &Namespace) -> LeaderResult {
     loop {
-        let cluster = namespace.leader.master.cluster().map_err(JobError::Refused)?;
+        let cluster = namespace.leader.master.cluster()?;
         if FeatureLevel::of(cluster.format) >= FeatureLevel::V4
             && cluster.tree.is_none_or(|tree| tree.uncounted.is_some())
         {

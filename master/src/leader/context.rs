@@ -4,7 +4,7 @@
 use super::audit_settings::AuditSettings;
 use super::authority::MasterAuthority;
 use super::refusals::Refusals;
-use super::{NotLeading, store_failed};
+use super::{LeaderResult, NotLeading, store_failed};
 use crate::encryption::KeyStore;
 use crate::raft;
 use crate::state::{self, Applied};
@@ -201,20 +201,22 @@ impl MasterContext {
         self.confirm().await
     }
 
-    /// Proposes a system command and waits until it is applied. A refusal becomes the inner error.
-    pub async fn system(&self, op: v1::system::Op) -> Result<FsResult<system_answer::Body>, NotLeading> {
+    /// Proposes a system command and waits until it is applied. A refusal becomes `Failed`.
+    pub async fn system(&self, op: v1::system::Op) -> LeaderResult<system_answer::Body> {
         use v1::command::Body;
         let command = Command { body: Some(Body::System(System { op: Some(op) })), ..Command::default() };
         let applied = tokio::time::timeout(SYSTEM_WAIT, self.propose(command)).await;
-        let Ok(applied) = applied else { return Err(self.leader()) };
-        Ok(match applied? {
+        let applied = applied.unwrap_or_else(|_| Err(self.leader()))?;
+
+        let error = match applied {
             Applied::System(SystemAnswer { body: Some(system_answer::Body::Failure(failure)) }) => {
-                Err(failure.into())
+                failure.into()
             }
-            Applied::System(SystemAnswer { body: Some(body) }) => Ok(body),
+            Applied::System(SystemAnswer { body: Some(body) }) => return Ok(body),
             Applied::System(SystemAnswer { body: None }) | Applied::Answer(_) => {
-                Err(FsError::new(ErrorCode::ErrorIo, "the state machine gave no answer to a system command"))
+                FsError::new(ErrorCode::ErrorIo, "the state machine gave no answer to a system command")
             }
-        })
+        };
+        Err(error.into())
     }
 }

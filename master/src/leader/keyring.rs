@@ -1,7 +1,7 @@
 //! The leader's part in key management: it builds each new keyring, and first makes sure that every master
 //! can unwrap it.
 
-use super::NotLeading;
+use super::LeaderResult;
 use super::context::MasterContext;
 use crate::encryption::{Fingerprint, KeyError, KeyStore, WrappingKey, random_key};
 use crate::raft::Node;
@@ -10,7 +10,7 @@ use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::PROOF_MS;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, CheckWrappingKeyRequest, ErrorCode, KeyringRow, Timestamp, WrappedKey, system};
-use dfs_proto::{FeatureLevel, FsError, FsResult};
+use dfs_proto::{FeatureLevel, FsError};
 use std::time::Duration;
 use tonic::Status;
 
@@ -58,37 +58,30 @@ pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError
 
 /// Unwraps the data keys before the leader serves, or creates the first one for a new cluster with
 /// `encrypt = true`.
-pub async fn begin_term(
-    master: &MasterContext,
-    cluster: &v1::ClusterRow,
-) -> Result<FsResult<()>, NotLeading> {
+pub async fn begin_term(master: &MasterContext, cluster: &v1::ClusterRow) -> LeaderResult {
     let keys = &master.keys;
     let kv = master.node.kv();
     if keys.unlock(&*kv).is_err()
         && let Err(error) = keys.reload(&master.env).await.and_then(|_| keys.unlock(&*kv))
     {
         keys.fail(error.clone());
-        return Ok(Err(error.into()));
+        return Err(FsError::from(error).into());
     }
 
     if !keys.config.encrypt || cluster.data_key != 0 {
-        return Ok(Ok(()));
+        return Ok(());
     }
 
     if cluster.next_chunk > 1 || FeatureLevel::of(cluster.format) < FeatureLevel::V3 {
         tracing::warn!(
             "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys enable`"
         );
-        return Ok(Ok(()));
+        return Ok(());
     }
 
-    match newest_wrapping_key(master)
-        .await
-        .and_then(|key| successor(master, KeyringRow::default(), &key, true))
-    {
-        Ok(op) => Ok(master.system(op).await?.map(drop)),
-        Err(error) => Ok(Err(error.into())),
-    }
+    let key = newest_wrapping_key(master).await.map_err(FsError::from)?;
+    let op = successor(master, KeyringRow::default(), &key, true).map_err(FsError::from)?;
+    master.system(op).await.map(drop)
 }
 
 /// The first wrapping key that this master's settings give now.

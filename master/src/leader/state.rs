@@ -3,11 +3,11 @@
 use super::context::MasterContext;
 use super::signatures::UsedSignatures;
 use super::upgrade::{self, Upgrades};
-use super::{NotLeading, store_failed};
+use super::{LeaderResult, store_failed};
 use crate::state;
 use bytes::Bytes;
 use dfs_proto::v1::{self, ErrorCode, system};
-use dfs_proto::{FeatureLevel, FsError, FsResult, history};
+use dfs_proto::{FeatureLevel, FsError, history};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,37 +76,29 @@ impl LeaderState {
 }
 
 /// Reads the cluster row. In a new cluster, proposes the first command, which creates it.
-pub async fn load_or_init_cluster(master: &MasterContext) -> Result<FsResult<v1::ClusterRow>, NotLeading> {
+pub async fn load_or_init_cluster(master: &MasterContext) -> LeaderResult<v1::ClusterRow> {
     let kv = master.node.kv();
-    let read = |what: &str, error: std::io::Error| store_failed(what, &error);
-    let mut cluster = match state::cluster_row(&*kv) {
-        Ok(row) => row,
-        Err(error) => return Ok(Err(read("reading the cluster's settings", error))),
-    };
-    if cluster.is_none() {
-        let hash_key: Vec<u8> = (0..2).flat_map(|_| master.env.random().to_le_bytes()).collect();
-        let level = upgrade::initial_level(master).await;
-        let init = v1::Init {
-            hash_key: Bytes::from(hash_key),
-            replicas: master.settings.replicas,
-            chunk_size: master.settings.chunk_size,
-            root_uid: master.settings.root_owner.0,
-            root_gid: master.settings.root_owner.1,
-            trash_s: if level >= FeatureLevel::V4 { master.settings.trash.as_secs() } else { 0 },
-            level: if level == FeatureLevel::V1 { 0 } else { level.get() },
-        };
-        if let Err(error) = master.system(system::Op::Init(init)).await? {
-            return Ok(Err(error.during("initialising the new cluster's settings")));
-        }
-
-        cluster = match state::cluster_row(&*kv) {
-            Ok(row) => row,
-            Err(error) => return Ok(Err(read("reading the cluster's settings", error))),
-        };
+    let read =
+        || state::cluster_row(&*kv).map_err(|error| store_failed("reading the cluster's settings", &error));
+    if let Some(cluster) = read()? {
+        return Ok(cluster);
     }
 
-    let Some(cluster) = cluster else {
-        return Ok(Err(FsError::new(ErrorCode::ErrorIo, "the cluster has no settings after Init")));
+    let hash_key: Vec<u8> = (0..2).flat_map(|_| master.env.random().to_le_bytes()).collect();
+    let level = upgrade::initial_level(master).await;
+    let init = v1::Init {
+        hash_key: Bytes::from(hash_key),
+        replicas: master.settings.replicas,
+        chunk_size: master.settings.chunk_size,
+        root_uid: master.settings.root_owner.0,
+        root_gid: master.settings.root_owner.1,
+        trash_s: if level >= FeatureLevel::V4 { master.settings.trash.as_secs() } else { 0 },
+        level: if level == FeatureLevel::V1 { 0 } else { level.get() },
     };
-    Ok(Ok(cluster))
+    master
+        .system(system::Op::Init(init))
+        .await
+        .map_err(|error| error.during("initialising the new cluster's settings"))?;
+
+    read()?.ok_or_else(|| FsError::new(ErrorCode::ErrorIo, "the cluster has no settings after Init").into())
 }

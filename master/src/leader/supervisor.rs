@@ -1,10 +1,9 @@
 //! The supervisor: follows Raft leadership, builds the leader's state after an election, and runs the
 //! background jobs until the term ends.
 
-use super::NotLeading;
 use super::context::MasterContext;
+use super::{LeaderError, LeaderResult, NotLeading};
 use crate::raft::Leadership;
-use dfs_proto::FsResult;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -35,7 +34,7 @@ pub trait Term: Sized + Send + Sync + 'static {
     fn begin(
         master: &Arc<MasterContext>,
         number: u64,
-    ) -> impl Future<Output = Result<FsResult<Arc<Self>>, NotLeading>> + Send;
+    ) -> impl Future<Output = LeaderResult<Arc<Self>>> + Send;
 
     /// Starts the term's background jobs.
     fn spawn_jobs(&self, jobs: &mut JobSet);
@@ -139,13 +138,13 @@ async fn wait_for_change(leadership: &mut watch::Receiver<Leadership>, leading: 
 
 async fn begin<T: Term>(master: &Arc<MasterContext>, number: u64) -> Option<Arc<T>> {
     match T::begin(master, number).await {
-        Ok(Ok(term)) => Some(term),
-        Ok(Err(error)) => {
-            tracing::error!(term = number, %error, "cannot lead");
+        Ok(term) => Some(term),
+        Err(LeaderError::NotLeading(NotLeading { leader })) => {
+            tracing::info!(term = number, leader, "lost the leadership at once");
             None
         }
-        Err(NotLeading { leader }) => {
-            tracing::info!(term = number, leader, "lost the leadership at once");
+        Err(error) => {
+            tracing::error!(term = number, %error, "cannot lead");
             None
         }
     }

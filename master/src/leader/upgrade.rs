@@ -201,8 +201,7 @@ pub async fn raise(
         }
 
         let op = system::Op::RaiseLevel(v1::RaiseLevel { level: target.get() });
-        let raised = master.system(op).await.map_err(|_| redirect_to_leader())?;
-        raised.map_err(|error| Status::failed_precondition(error.message))?;
+        master.system(op).await?;
         tracing::info!(%previous, level = %target, "the feature level was raised");
     }
 

@@ -7,10 +7,10 @@
 
 use super::Monitor;
 use super::detector::{Detector, WINDOW_MS};
-use crate::chunks::job_error::JobError;
-use crate::chunks::job_error::{JobResult, repeat};
+use crate::chunks::job_error::repeat;
 use crate::history::change_snapshots;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, LeaderResult};
 use crate::state::audit::read;
 use crate::state::snapshots;
 use dfs_proto::monitor::chain;
@@ -56,9 +56,9 @@ fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
     Some(new)
 }
 
-fn unless(harmless: ErrorCode, result: JobResult) -> JobResult {
+fn unless(harmless: ErrorCode, result: LeaderResult) -> LeaderResult {
     match result {
-        Err(JobError::Refused(error)) if error.code == harmless => Ok(()),
+        Err(LeaderError::Failed(error)) if error.code == harmless => Ok(()),
         result => result,
     }
 }
@@ -68,7 +68,7 @@ impl Monitor {
     async fn change_alerts(
         &self,
         change: impl FnOnce(&mut AlertsRow) -> Option<Alert>,
-    ) -> JobResult<Option<Alert>> {
+    ) -> LeaderResult<Option<Alert>> {
         let _changing = self.changing_alerts.lock().await;
         let mut row = read::alerts(&*self.namespace.kv())?;
         let Some(changed) = change(&mut row) else { return Ok(None) };
@@ -78,19 +78,19 @@ impl Monitor {
         Ok(Some(changed))
     }
 
-    async fn update(&self, id: u64, change: impl FnOnce(&mut Alert)) -> JobResult<Alert> {
+    async fn update(&self, id: u64, change: impl FnOnce(&mut Alert)) -> LeaderResult<Alert> {
         let updated = self.change_alerts(|row| {
             let alert = row.alerts.iter_mut().find(|alert| alert.id == id)?;
             change(alert);
             Some(alert.clone())
         });
         updated.await?.ok_or_else(|| {
-            JobError::Refused(FsError::new(ErrorCode::ErrorNotFound, format!("there is no alert {id}")))
+            LeaderError::Failed(FsError::new(ErrorCode::ErrorNotFound, format!("there is no alert {id}")))
         })
     }
 
     /// `block`: the first record of the block that completed the alert.
-    async fn raise(&self, mut alert: Alert, block: u64) -> JobResult {
+    async fn raise(&self, mut alert: Alert, block: u64) -> LeaderResult {
         let settings = self.master.settings.audit;
         let actor = alert.actor.clone().unwrap_or_default();
         (alert.open, alert.raised_ms, alert.until_ms) =
@@ -123,7 +123,7 @@ impl Monitor {
     }
 
     /// Ends an alert before its time. Idempotent.
-    pub async fn clear_alert(&self, id: u64, delete_snapshot: bool) -> JobResult {
+    pub async fn clear_alert(&self, id: u64, delete_snapshot: bool) -> LeaderResult {
         let _changing = if delete_snapshot { Some(self.changing_snapshots.lock().await) } else { None };
         let alert = self.update(id, |alert| alert.open = false).await?;
         if delete_snapshot && !alert.snapshot.is_empty() {
@@ -133,11 +133,11 @@ impl Monitor {
         Ok(())
     }
 
-    async fn change_root(&self, op: tree_change::Op) -> JobResult {
-        change_snapshots(&self.namespace, InodeNo::ROOT, op).await?.map_err(JobError::Refused)
+    async fn change_root(&self, op: tree_change::Op) -> LeaderResult {
+        change_snapshots(&self.namespace, InodeNo::ROOT, op).await
     }
 
-    async fn take_snapshot(&self, alert: &Alert) -> JobResult {
+    async fn take_snapshot(&self, alert: &Alert) -> LeaderResult {
         let name = alert.snapshot.clone().into();
         let locked_until = Some(Timestamp::from_millis(alert.until_ms));
         let create =
@@ -148,7 +148,7 @@ impl Monitor {
         Ok(())
     }
 
-    async fn delete_snapshot(&self, alert: &Alert) -> JobResult {
+    async fn delete_snapshot(&self, alert: &Alert) -> LeaderResult {
         let is_ours = |row: &v1::SnapshotRow| {
             row.name == alert.snapshot
                 && row.locked_until.is_none_or(|until| until.millis() == alert.until_ms)
@@ -174,7 +174,7 @@ impl BackgroundJob for Examiner {
     }
 }
 
-async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option<u64>) -> JobResult {
+async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option<u64>) -> LeaderResult {
     monitor.refresh()?;
     let kv = monitor.namespace.kv();
     let cursor = match cursor {
@@ -212,7 +212,7 @@ impl BackgroundJob for AlertKeeper {
     }
 }
 
-async fn keep(monitor: &Monitor) -> JobResult {
+async fn keep(monitor: &Monitor) -> LeaderResult {
     let _changing = monitor.changing_snapshots.lock().await;
     let mut result = Ok(());
     for alert in read::alerts(&*monitor.namespace.kv())?.alerts {

@@ -8,8 +8,7 @@ pub mod requests;
 mod retention;
 mod top;
 
-use crate::chunks::job_error::JobError;
-use crate::chunks::job_error::JobResult;
+use crate::leader::LeaderResult;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::JobSet;
 use crate::namespace::state::Namespace;
@@ -94,11 +93,7 @@ impl Monitor {
         self.master.env.clock.system_ms()
     }
 
-    async fn step(&self, op: audit_step::Op) -> JobResult {
-        self.master
-            .system(system::Op::AuditStep(v1::AuditStep { op: Some(op) }))
-            .await?
-            .map(drop)
-            .map_err(JobError::Refused)
+    async fn step(&self, op: audit_step::Op) -> LeaderResult {
+        self.master.system(system::Op::AuditStep(v1::AuditStep { op: Some(op) })).await.map(drop)
     }
 }

@@ -5,9 +5,8 @@
 //! failover, so a new leader reads the request ids at the end of the log, and does not record them again.
 
 use super::Monitor;
-use crate::chunks::job_error::JobError;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderError, NotLeading, store_failed};
 use crate::state::audit::read;
 use dfs_env::LogRateLimit;
 use dfs_proto::monitor::chain;
@@ -119,7 +118,7 @@ impl BackgroundJob for Recorder {
 
             match monitor.step(audit_step::Op::Append(AuditRecords { records })).await {
                 Ok(()) => unreported = 0,
-                Err(JobError::Refused(error)) => {
+                Err(LeaderError::Failed(error)) => {
                     unreported += count;
                     monitor.queue.dropped.add(count);
                     if let Some(suppressed) = REFUSED.now() {

@@ -1,7 +1,8 @@
 //! The job that deletes the oldest audit records, by age and by the size of the log.
 
 use super::Monitor;
-use crate::chunks::job_error::{JobResult, repeat};
+use crate::chunks::job_error::repeat;
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::BackgroundJob;
 use crate::state::audit::read;
 use dfs_proto::v1::audit_step;
@@ -18,7 +19,7 @@ impl BackgroundJob for Retention {
     }
 }
 
-async fn pass(monitor: &Monitor) -> JobResult {
+async fn pass(monitor: &Monitor) -> LeaderResult {
     let kv = monitor.namespace.kv();
     let settings = monitor.master.settings.audit;
     let log = read::state(&*kv)?;

@@ -84,7 +84,8 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
     while !left.is_empty() {
         let began = namespace.now();
         let reap = v1::Reap { inos: left.iter().map(|ino| ino.get()).collect(), rows: REAP_ROWS };
-        if let Err(error) = namespace.leader.master.system(system::Op::Reap(reap)).await? {
+        if let Err(error) = namespace.leader.master.system(system::Op::Reap(reap)).await {
+            let error = error.into_failure()?;
             tracing::error!(%error, "freeing unnamed inodes");
             break;
         }

@@ -9,10 +9,10 @@ use super::tables::SessionTables;
 use super::write_barrier::Barriers;
 use crate::chunks::manager::{ChunkManager, SessionView};
 use crate::leader::state::LeaderState;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::v1::{self, ErrorCode, SessionRow, system, system_answer};
-use dfs_proto::{ChunkId, FsError, FsResult, SessionId};
+use dfs_proto::{ChunkId, FsError, SessionId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -144,32 +144,26 @@ impl Namespace {
     }
 
     /// Opens a new session.
-    pub async fn open_session(
-        &self,
-        nonce: u64,
-        client: &str,
-        host: &str,
-    ) -> Result<FsResult<SessionId>, NotLeading> {
+    pub async fn open_session(&self, nonce: u64, client: &str, host: &str) -> LeaderResult<SessionId> {
         if self.tables().sessions.len() >= SESSIONS_MAX {
             let text = format!("{SESSIONS_MAX} sessions are open");
-            return Ok(Err(FsError::new(ErrorCode::ErrorBusy, text)));
+            return Err(FsError::new(ErrorCode::ErrorBusy, text).into());
         }
 
         let open = v1::OpenSession { nonce, client: client.to_owned(), host: host.to_owned() };
         let id = match self.leader.master.system(system::Op::OpenSession(open)).await? {
-            Ok(system_answer::Body::Session(id)) => SessionId(id),
-            Ok(other) => {
+            system_answer::Body::Session(id) => SessionId(id),
+            other => {
                 let text = format!("unexpected response to opening a session: {other:?}");
-                return Ok(Err(FsError::new(ErrorCode::ErrorIo, text)));
+                return Err(FsError::new(ErrorCode::ErrorIo, text).into());
             }
-            Err(error) => return Ok(Err(error)),
         };
 
         let row =
             SessionRow { nonce, client: client.to_owned(), host: host.to_owned(), ..SessionRow::default() };
         let now = self.now();
         self.tables().sessions.entry(id).or_insert_with(|| Session::new(row, now));
-        Ok(Ok(id))
+        Ok(id)
     }
 
     /// Hides the inodes for which commits are prepared in chunks of sessions that have ended.
@@ -206,7 +200,7 @@ impl Namespace {
 
     /// `begins`: this is the first attempt.
     async fn finish_closing(&self, id: SessionId, close: system::Op, begins: bool) -> Result<(), NotLeading> {
-        match self.leader.master.system(close).await? {
+        match self.leader.master.system(close).await {
             Ok(system_answer::Body::Chunks(list)) => {
                 let chunks: Vec<ChunkId> = list.chunks.into_iter().map(ChunkId).collect();
                 // Hide the inodes before the session's leases end.
@@ -220,6 +214,7 @@ impl Namespace {
             }
             Ok(_) => {}
             Err(error) => {
+                let error = error.into_failure()?;
                 if begins {
                     tracing::warn!(session = %id, %error, "a session could not be closed yet");
                 }

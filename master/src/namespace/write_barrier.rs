@@ -13,13 +13,13 @@
 
 use super::recall_guard::Claim;
 use super::state::Namespace;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::state::kv::Tx;
 use crate::state::snapshots;
 use crate::state::usage;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{ErrorCode, tree_change};
-use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
+use dfs_proto::{FeatureLevel, FsError, InodeNo};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -128,11 +128,7 @@ impl Barrier {
     }
 
     /// Prepares a directory for a change that [needs](Self::is_needed) it.
-    pub async fn raise(
-        namespace: &Arc<Namespace>,
-        dir: InodeNo,
-        op: &tree_change::Op,
-    ) -> Result<FsResult<Self>, NotLeading> {
+    pub async fn raise(namespace: &Arc<Namespace>, dir: InodeNo, op: &tree_change::Op) -> LeaderResult<Self> {
         let attempts = async {
             namespace.reclaimed().await?;
             loop {
@@ -146,8 +142,8 @@ impl Barrier {
         };
 
         match timeout(TOTAL, attempts).await {
-            Ok(raised) => raised.map(Ok),
-            Err(_) => Ok(Err(FsError::new(
+            Ok(raised) => Ok(raised?),
+            Err(_) => Err(LeaderError::Failed(FsError::new(
                 ErrorCode::ErrorTimedOut,
                 "clients have not written back their changes in the directory",
             ))),

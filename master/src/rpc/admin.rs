@@ -175,9 +175,7 @@ impl v1::admin_server::Admin for AdminService {
         let v1::ForgetNewerRequest { now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("forget newer", 0, now_ms, proof).await?;
         let op = system::Op::ForgetNewer(v1::ForgetNewer {});
-        if let Err(error) = self.master.system(op).await.map_err(|_| redirect_to_leader())? {
-            return Err(Status::failed_precondition(error.message));
-        }
+        self.master.system(op).await?;
         // The daemons reconnect at once and send full chunk reports.
         term.chunks.nodes.detach_all();
         tracing::info!("chunks created after the restored backup are no longer retained");
@@ -253,9 +251,7 @@ impl v1::admin_server::Admin for AdminService {
         } else {
             system::Op::DrainNode(v1::DrainNode { node: node.get(), drain: change == Change::Drain })
         };
-        if let Err(error) = self.master.system(op).await.map_err(|_| redirect_to_leader())? {
-            return Err(Status::failed_precondition(error.message));
-        }
+        self.master.system(op).await?;
 
         match change {
             Change::Remove => term.chunks.nodes.remove(node),

@@ -3,14 +3,14 @@
 //! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the
 //! connection polls it. The report queue bounds the input, and the order queue bounds the output.
 
-use super::{HELLO_WAIT, Refusal, gate};
+use super::{HELLO_WAIT, identify};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
 use crate::chunks::reports::ReportQueue;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{refusals, store_failed};
+use crate::leader::{LeaderError, LeaderResult, refusals, store_failed};
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
@@ -73,10 +73,10 @@ enum Stage {
 
 type Step = (Result<OrderFrame, Status>, Stage);
 
-fn refusal(master: &MasterContext, refusal: Refusal) -> OrderFrame {
-    let (failure, leader) = match refusal {
-        Refusal::NotLeading(gone) => (gone.failure(), gone.leader),
-        Refusal::Failed(error) => (error.into(), String::new()),
+fn refusal(master: &MasterContext, refusal: LeaderError) -> OrderFrame {
+    let (failure, leader) = match refusal.into_failure() {
+        Err(gone) => (gone.failure(), gone.leader),
+        Ok(error) => (error.into(), String::new()),
     };
     OrderFrame { refusal: Some(failure), leader, masters: master.node.voters(), ..OrderFrame::default() }
 }
@@ -103,8 +103,8 @@ async fn hello(
     )
 }
 
-fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
-    if let Refusal::Failed(error) = &why {
+fn refuse(master: &MasterContext, node: u64, why: LeaderError) -> Step {
+    if let LeaderError::Failed(error) = &why {
         static REFUSED: Seldom = Seldom::new();
         if let Some(unsaid) = REFUSED.now() {
             tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
@@ -119,13 +119,13 @@ async fn admit(
     peer: &IdentifiedPeer,
     hello: NodeHello,
     inbound: Streaming<NodeFrame>,
-) -> Result<Step, Refusal> {
+) -> LeaderResult<Step> {
     let master = &supervisor.master;
     let version = check(master, &hello, peer)?;
     let term = supervisor.term().await?;
     let manager = Arc::clone(&term.chunks);
     let mut authenticated =
-        gate::identity(master, peer)?.map(|identity| (identity.id, term.access.policy.subscribe()));
+        identify(master, peer)?.map(|identity| (identity.id, term.access.policy.subscribe()));
     let id = NodeId(hello.node);
     manager.nodes.admit(id, hello.instance)?;
 
@@ -179,7 +179,7 @@ async fn register(
     manager: &ChunkManager,
     hello: &NodeHello,
     known: Option<NodeRow>,
-) -> Result<NodeRow, Refusal> {
+) -> LeaderResult<NodeRow> {
     let NodeHello { node, address, host, rack, .. } = hello.clone();
     let draining = known.as_ref().is_some_and(|known| known.draining);
     let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), draining };
@@ -188,7 +188,7 @@ async fn register(
             .leader
             .master
             .system(system::Op::RegisterNode(v1::RegisterNode { node, address, host, rack }))
-            .await??;
+            .await?;
     }
     Ok(row)
 }
@@ -207,7 +207,7 @@ impl Probation {
         judged.err().map(|why| refuse(&self.manager.leader.master, self.hello.node, why))
     }
 
-    async fn evaluate(&mut self) -> Result<(), Refusal> {
+    async fn evaluate(&mut self) -> LeaderResult {
         let manager = &self.manager;
         let hello = &self.hello;
         while let Ok(Some(frame)) = self.inbound.message().await {
@@ -300,7 +300,7 @@ impl NodeLink {
                 biased;
                 _ = self.ended.wait_for(|ended| *ended) => {
                     let master = &self.manager.leader.master;
-                    return Some(Ok(refusal(master, Refusal::NotLeading(master.leader()))));
+                    return Some(Ok(refusal(master, LeaderError::NotLeading(master.leader()))));
                 }
                 order = self.orders.recv() => {
                     // Without a sender left a newer stream of this daemon has taken over.

@@ -83,8 +83,7 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
     }
 
     let op = keyring::successor(master, row, &wrapping, action != Action::Rewrap)?;
-    let applied = master.system(op).await.map_err(|_| redirect_to_leader())?;
-    applied.map_err(|error| Status::failed_precondition(error.message))?;
+    master.system(op).await?;
     tracing::info!(?action, wrapping_key = %wrapping.fingerprint(), "the encryption keys were changed");
 
     // An old client that attached after the check would take ciphertext for file data.

@@ -13,39 +13,22 @@ mod session_stream;
 mod status;
 mod storage;
 
-use crate::leader::NotLeading;
+use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_proto::{FsError, v1};
+use dfs_env::rpc::IdentifiedPeer;
+use dfs_proto::{FsError, FsResult, v1};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a peer may take to introduce itself.
 const HELLO_WAIT: Duration = Duration::from_secs(10);
 
-/// Why a client or a chunk daemon is not served.
-enum Refusal {
-    NotLeading(NotLeading),
-    Failed(FsError),
-}
-
-impl From<NotLeading> for Refusal {
-    fn from(gone: NotLeading) -> Self {
-        Self::NotLeading(gone)
-    }
-}
-
-impl From<FsError> for Refusal {
-    fn from(error: FsError) -> Self {
-        Self::Failed(error)
-    }
-}
-
-/// The gate gives the final answer when the peer retries.
-impl From<tonic::Status> for Refusal {
-    fn from(status: tonic::Status) -> Self {
-        Self::Failed(FsError::new(v1::ErrorCode::ErrorUnavailable, status.message()))
-    }
+/// The identity of a client or chunk daemon that says hello. A refusal is only temporary: the gate gives the
+/// final answer when the peer retries.
+fn identify(master: &MasterContext, peer: &IdentifiedPeer) -> FsResult<Option<v1::IdentityRow>> {
+    gate::identity(master, peer)
+        .map_err(|status| FsError::new(v1::ErrorCode::ErrorUnavailable, status.message()))
 }
 
 /// The service for clients.

@@ -3,10 +3,9 @@
 
 use super::admin::AdminService;
 use super::gate;
-use crate::chunks::job_error::JobError;
 use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{redirect_to_leader, refusals, store_failed};
+use crate::leader::{LeaderError, redirect_to_leader, refusals, store_failed};
 use crate::state::audit::read;
 use crate::state::feature_level;
 use crate::subsystems::Subsystems;
@@ -142,9 +141,8 @@ impl v1::monitor_server::Monitor for AdminService {
         let what = if delete_snapshot { "clear alert and delete snapshot" } else { "clear alert" };
         let term = self.authorize_admin(what, id, now_ms, proof).await?;
         term.monitor.clear_alert(id, delete_snapshot).await.map_err(|error| match error {
-            JobError::NotLeading => redirect_to_leader(),
-            JobError::Store(error) => internal(error),
-            JobError::Refused(error) => Status::failed_precondition(error.message),
+            LeaderError::Store(error) => internal(error),
+            other => other.into(),
         })?;
         read::alerts(&*term.leader.kv()).map(Response::new).map_err(internal)
     }

@@ -2,11 +2,11 @@
 //! the requests that follow.
 
 use super::session_stream::Connection;
-use super::{HELLO_WAIT, Refusal, gate};
+use super::{HELLO_WAIT, identify};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{NotLeading, refusals, store_failed};
+use crate::leader::{LeaderError, LeaderResult, NotLeading, refusals, store_failed};
 use crate::monitor::requests::RequestObserver;
 use crate::namespace::confinement::{AccessRule, Confinement};
 use crate::namespace::leases::table;
@@ -114,21 +114,24 @@ async fn hello(
             };
             Some((Ok(frame), Stage::Serving(Box::new(connection))))
         }
-        Err(Refusal::NotLeading(why)) => {
-            let masters = master.node.voters();
-            Some((Ok(MasterFrame { masters, ..gone(why) }), Stage::Over))
-        }
-        Err(Refusal::Failed(error)) => {
-            static REFUSED: Seldom = Seldom::new();
-            if let Some(unsaid) = REFUSED.now() {
-                tracing::info!(%error, peer = peer.address, unsaid, "a client was refused");
-            }
-            let led = supervisor.current().map(|led| (led.leader.number, led.leader.history.clone()));
-            let (term, history) = led.unwrap_or_default();
-            let frame = MasterFrame { refusal: Some(error.into()), term, history, ..MasterFrame::default() };
-            Some((Ok(frame), Stage::Over))
-        }
+        Err(error) => Some((Ok(refusal(&supervisor, peer, error)), Stage::Over)),
     }
+}
+
+/// The frame for a client that is not served.
+fn refusal(supervisor: &Supervisor<Subsystems>, peer: &IdentifiedPeer, error: LeaderError) -> MasterFrame {
+    static REFUSED: Seldom = Seldom::new();
+    let error = match error.into_failure() {
+        Ok(error) => error,
+        Err(lost) => return MasterFrame { masters: supervisor.master.node.voters(), ..gone(lost) },
+    };
+    if let Some(unsaid) = REFUSED.now() {
+        tracing::info!(%error, peer = peer.address, unsaid, "a client was refused");
+    }
+
+    let led = supervisor.current().map(|led| (led.leader.number, led.leader.history.clone()));
+    let (term, history) = led.unwrap_or_default();
+    MasterFrame { refusal: Some(error.into()), term, history, ..MasterFrame::default() }
 }
 
 /// Opens or resumes a session.
@@ -136,7 +139,7 @@ async fn attach(
     supervisor: &Supervisor<Subsystems>,
     peer: &IdentifiedPeer,
     mut hello: Hello,
-) -> Result<(Arc<SessionLink>, RequestObserver, Welcome), Refusal> {
+) -> LeaderResult<(Arc<SessionLink>, RequestObserver, Welcome)> {
     let master = &supervisor.master;
     let version = check(master, &hello)?;
     let cluster = master.cluster()?;
@@ -151,7 +154,7 @@ async fn attach(
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text).into());
     }
 
-    let identity = gate::identity(master, peer)?.unwrap_or_default();
+    let identity = identify(master, peer)?.unwrap_or_default();
     let rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
     let session = if hello.session == 0 {
         open(&namespace, &hello).await?
@@ -258,7 +261,7 @@ fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
 }
 
 /// Opens a session, unless an earlier hello of a returning client has done so.
-async fn open(namespace: &Namespace, hello: &Hello) -> Result<SessionId, Refusal> {
+async fn open(namespace: &Namespace, hello: &Hello) -> LeaderResult<SessionId> {
     if let Some(predecessor) = &hello.predecessor {
         namespace.await_dormancy(predecessor).await?;
 
@@ -267,11 +270,11 @@ async fn open(namespace: &Namespace, hello: &Hello) -> Result<SessionId, Refusal
             return resume(namespace, heir, hello.nonce).await.map(|()| heir);
         }
     }
-    Ok(namespace.open_session(hello.nonce, &hello.client, &hello.host).await??)
+    namespace.open_session(hello.nonce, &hello.client, &hello.host).await
 }
 
 /// Checks that the session exists and that the client knows its nonce.
-async fn resume(namespace: &Namespace, session: SessionId, nonce: u64) -> Result<(), Refusal> {
+async fn resume(namespace: &Namespace, session: SessionId, nonce: u64) -> LeaderResult {
     namespace.leader.master.confirm_by_quorum().await?;
     let row = state::session(&*namespace.kv(), session)
         .map_err(|error| store_failed("reading a session", &error))?;

@@ -1,9 +1,8 @@
 //! Erasure coding and tiers in the Admin service: commands, status, warnings and metrics.
 
-use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::tiers::admin;
-use crate::leader::redirect_to_leader;
+use crate::leader::LeaderError;
 use crate::state::forms::tiers;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{
@@ -27,12 +26,10 @@ pub async fn change_tier(term: &Subsystems, command: TierCommand) -> Result<Chan
     super::monitor::record_command(term, &text).await?;
 
     admin::run(&term.chunks, command).await.map_err(|error| match error {
-        JobError::NotLeading => redirect_to_leader(),
-        JobError::Store(error) => Status::internal(error.to_string()),
-        JobError::Refused(error) if error.code == ErrorCode::ErrorInvalid => {
+        LeaderError::Failed(error) if error.code == ErrorCode::ErrorInvalid => {
             Status::invalid_argument(error.message)
         }
-        JobError::Refused(error) => Status::failed_precondition(error.message),
+        other => other.into(),
     })
 }
 

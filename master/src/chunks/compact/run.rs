@@ -14,11 +14,11 @@ use crate::chunks::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
 use crate::chunks::{reencrypt, replicas};
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
 use dfs_proto::v1::{self, ChunkState, Move, system};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
@@ -316,13 +316,14 @@ async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -
     let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
     let mut moves = recipe.moves.clone();
     let made = if sources.iter().any(|chunk| chunk.data_key < manager.current_key()) {
-        reencrypt::extents(manager, &what, &mut moves).await?
+        reencrypt::extents(manager, &what, &mut moves).await
     } else {
-        rewrite::make(manager, &what).await?
+        rewrite::make(manager, &what).await
     };
 
     let made = match made {
         Ok(made) => made,
+        Err(RewriteError::NotLeading(lost)) => return Err(lost),
         Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
         Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
         Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
@@ -361,11 +362,11 @@ async fn relocate(
     moves: &[Move],
 ) -> Result<bool, NotLeading> {
     let op = v1::Relocate { to: to.get(), new, moves: moves.to_vec() };
-    let answer: FsResult<_> = manager.leader.master.system(system::Op::Relocate(op)).await?;
-    if let Err(error) = &answer {
-        tracing::warn!(chunk = %to, %error, "extents were not moved");
-    }
-    Ok(answer.is_ok())
+    let Err(error) = manager.leader.master.system(system::Op::Relocate(op)).await else { return Ok(true) };
+
+    let error = error.into_failure()?;
+    tracing::warn!(chunk = %to, %error, "extents were not moved");
+    Ok(false)
 }
 
 /// Proposes moves until every extent has moved or is gone.
@@ -406,13 +407,11 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
 
 /// Releases the chunk ids that earlier leaders reserved. A new leader calls this before any daemon reports,
 /// so that replicas built under those ids count as garbage.
-pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLeading> {
+pub async fn release_all(master: &MasterContext) -> LeaderResult {
     let kv = master.node.kv();
-    let (mut reserved, cluster) =
-        match state::reserved(&*kv).and_then(|all| Ok((all, state::cluster_row(&*kv)?))) {
-            Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
-            Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
-        };
+    let unreadable = |error| store_failed("reading the reserved chunks", &error);
+    let mut reserved = state::reserved(&*kv).map_err(unreadable)?;
+    let cluster = state::cluster_row(&*kv).map_err(unreadable)?.unwrap_or_default();
 
     // After a restore, the lost history may have turned reserved ids into chunks that a newer backup refers
     // to. They are kept, like the chunks created after the backup.
@@ -420,9 +419,7 @@ pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLead
 
     for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
         let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
-        if let Err(error) = master.system(system::Op::ReleaseChunks(release)).await? {
-            return Ok(Err(error));
-        }
+        master.system(system::Op::ReleaseChunks(release)).await?;
     }
-    Ok(Ok(()))
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! The orders that build a converted chunk and read all of it back.
 
+use super::error::ConvertError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::OrderError;
 use crate::chunks::rewrite::{self, Rewrite, RewrittenChunk};
@@ -18,7 +19,7 @@ pub async fn build(
     made: &RewrittenChunk<'_>,
     what: &Rewrite<'_>,
     limit: u64,
-) -> Result<(), String> {
+) -> Result<(), ConvertError> {
     let form = made.new.form.unwrap_or_default();
     let mut gather =
         GatherOrder { is_conversion: true, ..rewrite::gather_order(manager, made.id, what, limit) };
@@ -32,10 +33,10 @@ pub async fn build(
     let worker = servers
         .into_iter()
         .min_by_key(|node| (manager.nodes.health(*node), manager.leader.master.env.random()));
-    let worker = worker.ok_or("no chunk daemon serves the data")?;
+    let worker = worker.ok_or(ConvertError::NoSource)?;
     let wait = Duration::from_millis(gather.wait_ms);
     let order = |op: Op| async move {
-        repair::order_within(manager, worker, &op, wait).await.map_err(at(manager, worker))
+        repair::order_within(manager, worker, &op, wait).await.map_err(blame(manager, worker))
     };
 
     if form.tier != 0 {
@@ -56,12 +57,10 @@ pub async fn build(
         let encoded =
             order(Op::Encode(EncodeOrder { contents: Some(gather), form: Some(form), targets })).await?;
         if read_back(manager, made, form.fragment_len(what.length)).await? != encoded.fragments {
-            return Err("the stored fragments differ from those that were verified".to_owned());
+            return Err(ConvertError::FragmentsDiffer);
         }
     } else if form.has_replicas() {
-        rewrite::build_replicas(made, gather)
-            .await
-            .map_err(|_| "a replica could not be built; the leader's log names the daemon")?;
+        rewrite::build_replicas(made, gather).await.map_err(ConvertError::Replica)?;
         read_back(manager, made, what.length).await?;
     }
 
@@ -73,14 +72,14 @@ async fn read_back(
     manager: &ChunkManager,
     made: &RewrittenChunk<'_>,
     length: u64,
-) -> Result<Vec<u32>, String> {
+) -> Result<Vec<u32>, ConvertError> {
     let files: Vec<_> = made.files().collect();
     let results =
         join_all(files.clone().into_iter().map(|(node, id)| verify(manager, node, id, length))).await;
     files
         .into_iter()
         .zip(results)
-        .map(|((node, _), done)| done.map(|done| done.checksum).map_err(at(manager, node)))
+        .map(|((node, _), done)| done.map(|done| done.checksum).map_err(blame(manager, node)))
         .collect()
 }
 
@@ -111,6 +110,6 @@ async fn verify(
     }
 }
 
-fn at(manager: &ChunkManager, node: NodeId) -> impl FnOnce(OrderError) -> String {
-    move |error| format!("{}: {error}", manager.nodes.address(node).unwrap_or_default())
+fn blame(manager: &ChunkManager, node: NodeId) -> impl FnOnce(OrderError) -> ConvertError {
+    move |source| ConvertError::Order { address: manager.nodes.address(node).unwrap_or_default(), source }
 }

@@ -2,8 +2,9 @@
 
 use super::plan::Class;
 use crate::chunks::compact::plan::is_sparse;
-use crate::chunks::job_error::{JobResult, repeat};
+use crate::chunks::job_error::repeat;
 use crate::chunks::manager::ChunkManager;
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::BackgroundJob;
 use crate::state::forms::policy::Policies;
 use crate::state::{self, forms::tiers};
@@ -29,7 +30,7 @@ impl BackgroundJob for Examiner {
     }
 }
 
-async fn pass(manager: &ChunkManager) -> JobResult {
+async fn pass(manager: &ChunkManager) -> LeaderResult {
     let next = || manager.conversions.queue().next_unexamined(manager.now());
     while let Some(id) = next() {
         let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();

@@ -10,6 +10,7 @@
 //! any unused chunk, so cached layouts and backups stay valid.
 
 mod build;
+mod error;
 mod examine;
 mod plan;
 mod run;

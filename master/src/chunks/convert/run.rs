@@ -1,18 +1,18 @@
 //! The conversion job: takes batches from the queue, places and builds their new chunks, and points the files
 //! at them.
 
+use super::error::ConvertError;
 use super::plan::{Batch, Class, Failure, TIER_AT_ONCE};
 use super::{build, examine};
 use crate::chunks::compact::{self, plan::Recipe};
-use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement;
-use crate::chunks::rewrite::{self, Rewrite};
+use crate::chunks::rewrite::{self, Rewrite, RewriteError};
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
 use dfs_proto::limits::RECORD_MAX;
-use dfs_proto::v1::{ChunkState, Form, NewChunk};
+use dfs_proto::v1::{ChunkState, Form, NewChunk, TiersRow};
 use dfs_proto::{ByteLen, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -23,8 +23,6 @@ const TICK: Duration = Duration::from_millis(250);
 /// While backups keep the old chunks, a conversion frees nothing. It then uses no daemon that is fuller than
 /// this, in thousandths.
 const FILL_MAX_WHILE_HELD: u64 = 900;
-
-type Outcome<T> = Result<T, JobError<Failure>>;
 
 pub struct Converter(pub Arc<ChunkManager>);
 
@@ -60,11 +58,15 @@ fn next(manager: &ChunkManager) -> Option<Batch> {
 async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeading> {
     let result = match convert(manager, &batch).await {
         Ok(bytes) => Ok(bytes),
-        Err(JobError::NotLeading) => return Err(NotLeading::default()),
-        Err(JobError::Store(error)) => {
+        Err(ConvertError::NotLeading(lost)) => return Err(lost),
+        Err(ConvertError::Store(error)) => {
             Err(Failure::Failed { cause: store_failed("preparing a conversion", &error).to_string() })
         }
-        Err(JobError::Refused(failure)) => Err(failure),
+        Err(error) => {
+            let cause = error.to_string();
+            let lacks_place = matches!(error, ConvertError::NoPlace { .. });
+            Err(if lacks_place { Failure::NoPlace(cause) } else { Failure::Failed { cause } })
+        }
     };
 
     if matches!(result, Err(Failure::NoPlace(_))) {
@@ -76,66 +78,70 @@ async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeadin
     Ok(())
 }
 
-fn failed<T>(cause: impl Into<String>) -> Outcome<T> {
-    Err(JobError::Refused(Failure::Failed { cause: cause.into() }))
-}
-
 /// Returns the length of the new chunk; 0 if nothing is due any more.
-async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
+async fn convert(manager: &ChunkManager, batch: &Batch) -> Result<u64, ConvertError> {
     let Class { target, replicas, data_key, .. } = batch.class;
     let (sources, recipe) = recipe(manager, batch).await?;
-    if recipe.length == 0 {
+    let length = recipe.length;
+    if length == 0 {
         return Ok(0);
     }
 
-    let what = Rewrite { sources: &sources, pieces: &recipe.pieces, length: recipe.length, replicas };
+    let what = Rewrite { sources: &sources, pieces: &recipe.pieces, length, replicas };
     let tiers = tiers::read(&*manager.kv())?;
-    let nodes = place(manager, &what, target)?.into_iter().map(NodeId::get).collect();
-    let form = (target != Form::default()).then_some(target);
-    let owner = tiers.get(target.tier).map_or(0, |tier| tier.owner);
-
-    let Ok(made) = rewrite::reserve_placed(
-        manager,
-        NewChunk { length: recipe.length, nodes, replicas, data_key, form, owner, former_form: None },
-    )
-    .await?
-    else {
-        return failed("no chunk id could be reserved");
+    let new = NewChunk {
+        length,
+        nodes: place(manager, &what, target)?.into_iter().map(NodeId::get).collect(),
+        replicas,
+        data_key,
+        form: (target != Form::default()).then_some(target),
+        owner: tiers.get(target.tier).map_or(0, |tier| tier.owner),
+        former_form: None,
     };
+    let made = rewrite::reserve_placed(manager, new).await.map_err(|error| match error {
+        RewriteError::NotLeading(lost) => lost.into(),
+        _ => ConvertError::NoChunkId,
+    })?;
 
-    let shares = batch
-        .class
+    let id = made.id;
+    let limit = bandwidth_limit(manager, batch.class, &tiers);
+    let outcome = match build::build(manager, &made, &what, limit).await {
+        Ok(()) => {
+            let is_committed = compact::commit(manager, made, &recipe.moves).await?;
+            if is_committed { Ok(()) } else { Err(ConvertError::Outdated) }
+        }
+        Err(error) => {
+            made.give_up().await?;
+            Err(error)
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::warn!(chunk = %id, cause = error.to_string(), "a conversion failed and will be retried");
+        manager.tiers.note_abandoned(target.tier, manager.now());
+        return Err(error);
+    }
+
+    tracing::info!(chunk = %id, of = sources.len(), length, form = ?target, "data was converted");
+    manager.walk.notify_one();
+    manager.tiers.with(target.tier, |state| state.is_backed_up = false);
+    Ok(length)
+}
+
+/// The bytes a second for one conversion; 0: no limit.
+fn bandwidth_limit(manager: &ChunkManager, class: Class, tiers: &TiersRow) -> u64 {
+    let shares = class
         .tiers()
         .filter_map(|id| tiers.get(id))
         .map(|tier| tier.settings().bytes_per_second / TIER_AT_ONCE as u64);
-
-    let limit = shares
+    shares
         .chain([manager.leader.master.settings.conversion_bandwidth])
         .filter(|limit| *limit > 0)
         .min()
-        .unwrap_or(0);
-
-    let id = made.id;
-    let built = build::build(manager, &made, &what, limit).await;
-    let cause = match built {
-        Ok(()) => {
-            if compact::commit(manager, made, &recipe.moves).await? {
-                tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, form = ?target, "data was converted");
-                manager.walk.notify_one();
-                manager.tiers.with(target.tier, |state| state.is_backed_up = false);
-                return Ok(recipe.length);
-            }
-            "the data key, the tier or the chunk daemons changed meanwhile".to_owned()
-        }
-        Err(cause) => made.give_up().await.map(|()| cause)?,
-    };
-    tracing::warn!(chunk = %id, cause, "a conversion failed and will be retried");
-    manager.tiers.note_abandoned(target.tier, manager.now());
-    failed(cause)
+        .unwrap_or(0)
 }
 
 /// Collects the extents that are still due for the batch's form. Those that do not fit are found again.
-async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkState>, Recipe)> {
+async fn recipe(manager: &ChunkManager, batch: &Batch) -> Result<(Vec<ChunkState>, Recipe), ConvertError> {
     let mut sources = Vec::<ChunkState>::new();
     let mut recipe = Recipe::default();
     for id in &batch.chunks {
@@ -159,7 +165,7 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkStat
 
 /// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair
 /// (I16).
-fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Outcome<Vec<NodeId>> {
+fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Result<Vec<NodeId>, ConvertError> {
     let master = &manager.leader.master;
     let length = target.fragment_len(what.length);
     // A full cluster depends on compaction, so that is exempt.
@@ -181,13 +187,10 @@ fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Outcome<Ve
 
     let space =
         if is_held { "a tenth of their space free, while backups keep the old chunks" } else { "free space" };
-    let need = format!(
-        "a conversion needs {needed} chunk daemons with {space}, and {} are available",
-        candidates.len()
-    );
+    let no_place = ConvertError::NoPlace { needed, space, available: candidates.len() };
     let nodes =
         placement::place_fragments(candidates, needed, &*manager.placement, &mut || master.env.random());
-    let nodes = nodes.ok_or(JobError::Refused(Failure::NoPlace(need)))?;
+    let nodes = nodes.ok_or(no_place)?;
     nodes.iter().for_each(|node| manager.nodes.expect(*node, length.cast_signed()));
     Ok(nodes)
 }

@@ -5,12 +5,12 @@
 //! gone.
 
 use super::plan::{self, Plan};
-use crate::chunks::job_error::JobError;
+use crate::chunks::job_error::report_for_retry;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
-use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, LeaderResult};
 use crate::state;
 use dfs_proto::limits::MOVES_PER_COMMAND;
 use dfs_proto::v1::chunk_state::Phase;
@@ -62,7 +62,7 @@ impl Pass {
     }
 
     /// Carries out the plan.
-    async fn flush(&mut self, manager: &ChunkManager) -> Result<(), JobError> {
+    async fn flush(&mut self, manager: &ChunkManager) -> LeaderResult {
         let plan = std::mem::take(&mut self.plan);
         let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
         if files.is_empty() {
@@ -118,26 +118,22 @@ impl BackgroundJob for Defragmenter {
                 let Some(ino) = next else { break };
                 last = ino;
 
-                match turn(&manager, ino, &mut pass).await {
-                    Ok(()) => {}
-                    Err(JobError::NotLeading) => return,
-                    Err(JobError::Store(error)) => {
-                        store_failed("reading a file's slices", &error);
-                        pass.files.remove(&ino);
-                        manager.fragmented().back_off(ino, manager.now(), BACKOFF);
+                if let Err(error) = turn(&manager, ino, &mut pass).await {
+                    if report_for_retry("reading a file's slices", error).is_err() {
+                        return;
                     }
+                    pass.files.remove(&ino);
+                    manager.fragmented().back_off(ino, manager.now(), BACKOFF);
                 }
 
                 // The queue may be very long.
                 tokio::task::yield_now().await;
             }
 
-            match pass.flush(&manager).await {
-                Ok(()) => {}
-                Err(JobError::NotLeading) => return,
-                Err(JobError::Store(error)) => {
-                    store_failed("reading the chunks of fragmented files", &error);
-                }
+            if let Err(error) = pass.flush(&manager).await
+                && report_for_retry("reading the chunks of fragmented files", error).is_err()
+            {
+                return;
             }
             pass.end(&manager);
         }
@@ -145,7 +141,7 @@ impl BackgroundJob for Defragmenter {
 }
 
 /// Defragments a file if it is due.
-async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
+async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
     let now = manager.now();
     let usual = manager.leader.master.settings.compact_after;
     if manager.fragmented().is_backing_off(ino, now) {
@@ -179,7 +175,7 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
 }
 
 /// Adds a file's worthwhile runs to the plan.
-async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
+async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
     let limit = ByteLen(manager.leader.chunk_size);
     let mut from = ByteOffset(0);
     loop {
@@ -245,7 +241,7 @@ impl Movable<'_> {
 }
 
 /// Builds the chunk and points the files at it.
-async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, JobError> {
+async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> LeaderResult<End> {
     let kv = manager.kv();
     let mut sources = Vec::with_capacity(plan.sources.len());
     for id in &plan.sources {
@@ -258,13 +254,14 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     let mut runs = plan.runs.clone();
     // Daemons cannot merge encrypted units.
     let made = if manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0) {
-        rewrite::make(manager, &what).await?
+        rewrite::make(manager, &what).await
     } else {
-        reencrypt::runs(manager, &what, &mut runs).await?
+        reencrypt::runs(manager, &what, &mut runs).await
     };
 
     let made = match made {
         Ok(made) => made,
+        Err(RewriteError::NotLeading(lost)) => return Err(lost.into()),
         Err(RewriteError::DataLost) => return Ok(End::DataLost),
         Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
     };
@@ -278,8 +275,9 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
 
         let is_first = new.is_some();
         let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
-        match manager.leader.master.system(system::Op::Defragment(op)).await? {
+        match manager.leader.master.system(system::Op::Defragment(op)).await {
             Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
+            Err(lost @ LeaderError::NotLeading(_)) => return Err(lost),
             other => {
                 tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
                 if is_first {

@@ -188,10 +188,11 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
 
     let drop = v1::DropChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
     // The response lists the dropped chunks. A chunk that gained a user meanwhile stays.
-    let dropped = match manager.leader.master.system(system::Op::DropChunks(drop)).await? {
+    let dropped = match manager.leader.master.system(system::Op::DropChunks(drop)).await {
         Ok(system_answer::Body::Chunks(list)) => list.chunks,
         Ok(_) => Vec::new(),
         Err(error) => {
+            let error = error.into_failure()?;
             tracing::warn!(%error, "idle chunks were not dropped");
             return Ok(());
         }

@@ -13,7 +13,7 @@ mod writer;
 use super::manager::ChunkManager;
 use super::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
 use super::{repair, replicas};
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::store_failed;
 use crate::state::{self, FurtherUser, Kv};
 use bytes::Bytes;
 use dfs_env::rpc::{self, Tuning};
@@ -35,7 +35,7 @@ const PROGRESS: Duration = Duration::from_millis(FETCH_PROGRESS_MS);
 /// Extents read at once.
 const PAGE: usize = 256;
 
-type Outcome<'t> = Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading>;
+type Outcome<'t> = Result<RewrittenChunk<'t>, RewriteError>;
 
 /// The contents of a new chunk.
 #[derive(Default)]
@@ -74,7 +74,7 @@ pub(super) async fn extents<'t>(
                 Ok(_) => {}
                 Err(error) => {
                     store_failed("reading an extent", &error);
-                    return Ok(Err(RewriteError::Failed));
+                    return Err(RewriteError::Failed);
                 }
             }
         }
@@ -97,17 +97,14 @@ pub(super) async fn runs<'t>(manager: &'t ChunkManager, what: &Rewrite<'_>, runs
 async fn make<'t>(manager: &'t ChunkManager, what: &Rewrite<'_>, contents: &Contents) -> Outcome<'t> {
     let _turn = manager.reencryption.acquire().await;
     let what = Rewrite { length: contents.length, ..*what };
-    let made = match rewrite::reserve(manager, &what, manager.current_key()).await? {
-        Ok(made) => made,
-        failed => return Ok(failed),
-    };
+    let made = rewrite::reserve(manager, &what, manager.current_key()).await?;
     let wait = repair::transfer_timeout(what.length, manager.leader.master.settings.compaction_bandwidth)
         + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
-    let Err(error) = within(wait, copy(manager, &made, contents)).await else { return Ok(Ok(made)) };
+    let Err(error) = within(wait, copy(manager, &made, contents)).await else { return Ok(made) };
     tracing::warn!(chunk = %made.id, %error, "a re-encryption did not create its chunk");
     let lost = matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk);
     made.give_up().await?;
-    Ok(Err(if lost { RewriteError::DataLost } else { RewriteError::Failed }))
+    Err(if lost { RewriteError::DataLost } else { RewriteError::Failed })
 }
 
 async fn copy(manager: &ChunkManager, made: &RewrittenChunk<'_>, contents: &Contents) -> FsResult<()> {

@@ -327,7 +327,8 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
     let id = ChunkId(chunk.chunk);
     if !chunk.nodes.contains(&node.get()) {
         let add = v1::AddReplica { chunk: chunk.chunk, node: node.get() };
-        if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await? {
+        if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
+            let error = error.into_failure()?;
             // The chunk may have been dropped meanwhile. The next chunk report finds the copy.
             tracing::info!(chunk = %id, node = hex(node), %error, "a replica was created but not counted");
             manager.jobs.add(Job::Delete { node, chunk: id }, false);
@@ -357,7 +358,8 @@ async fn drop_replica(
 
     let relied = relied.iter().map(|node| node.get()).collect();
     let drop = v1::DropReplica { chunk: id.get(), node: node.get(), relied };
-    if let Err(error) = manager.leader.master.system(system::Op::DropReplica(drop)).await? {
+    if let Err(error) = manager.leader.master.system(system::Op::DropReplica(drop)).await {
+        let error = error.into_failure()?;
         tracing::info!(chunk = %id, node = hex(node), %error, "a replica was not dropped");
         return Ok(false);
     }

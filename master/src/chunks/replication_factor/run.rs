@@ -5,15 +5,14 @@
 
 use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner};
 use crate::chunks::convert;
-use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;
-use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
 use dfs_proto::limits::REVIEW_FILES;
 use dfs_proto::v1::{self, Wish, system};
-use dfs_proto::{ChunkId, FsError, InodeNo};
+use dfs_proto::{ChunkId, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,12 +35,12 @@ impl BackgroundJob for ReplicationUpdater {
             match pass(&manager, &mut settled).await {
                 Ok(Pass { done: 0, left }) if left > 0 => pause = (pause * 2).min(BACKOFF_MAX),
                 Ok(_) => pause = TICK,
-                Err(JobError::NotLeading) => return,
-                Err(JobError::Store(error)) => {
+                Err(LeaderError::NotLeading(_)) => return,
+                Err(LeaderError::Store(error)) => {
                     store_failed("reading pending replication changes", &error);
                     pause = (pause * 2).min(BACKOFF_MAX);
                 }
-                Err(JobError::Refused(error)) => {
+                Err(LeaderError::Failed(error)) => {
                     tracing::warn!(%error, "pending replication changes will be retried");
                     pause = (pause * 2).min(BACKOFF_MAX);
                 }
@@ -59,7 +58,7 @@ struct Pass {
     left: usize,
 }
 
-async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobError<FsError>> {
+async fn pass(manager: &ChunkManager, settled: &mut bool) -> LeaderResult<Pass> {
     let mut pass = Pass::default();
     let mut after = InodeNo(0);
     loop {
@@ -92,10 +91,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobErr
 }
 
 /// Checks files and updates their chunks.
-async fn update_files(
-    manager: &ChunkManager,
-    files: &[PendingChange],
-) -> Result<PlanOutcome, JobError<FsError>> {
+async fn update_files(manager: &ChunkManager, files: &[PendingChange]) -> LeaderResult<PlanOutcome> {
     let kv = manager.kv();
     let mut planner = ReplicationPlanner::of(files);
     while let Some(todo) = planner.next(&*kv).await? {
@@ -111,7 +107,7 @@ async fn update_files(
 
 /// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are
 /// found again.
-async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), JobError<FsError>> {
+async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> LeaderResult {
     let chunks: Vec<_> = wishes.iter().map(|wish| ChunkId(wish.chunk)).collect();
     propose(manager, system::Op::SetWishes(v1::SetWishes { wishes })).await?;
     for chunk in chunks {
@@ -120,6 +116,6 @@ async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), JobError<F
     Ok(())
 }
 
-async fn propose(manager: &ChunkManager, op: system::Op) -> Result<(), JobError<FsError>> {
-    manager.leader.master.system(op).await?.map(drop).map_err(JobError::Refused)
+async fn propose(manager: &ChunkManager, op: system::Op) -> LeaderResult {
+    manager.leader.master.system(op).await.map(drop)
 }

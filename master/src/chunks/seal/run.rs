@@ -8,12 +8,12 @@ use crate::chunks::repair;
 use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
 use crate::chunks::replicas::{cut_one, read};
 use crate::chunks::seal_and_check_queue::Job;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{NODE_DEAD_MS, SEAL_WAIT_MS};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, order, system, system_answer};
-use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, NodeId};
+use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
         action = match action {
             Action::Fence => {
                 let fence = v1::FenceChunk { chunk: id.get() };
-                match manager.leader.master.system(system::Op::FenceChunk(fence)).await? {
+                match manager.leader.master.system(system::Op::FenceChunk(fence)).await {
                     Ok(system_answer::Body::Fenced(_)) => {
                         // No commit can be prepared from here on. One that is confirmed meanwhile is
                         // committed by the time the chunk is read.
@@ -60,6 +60,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                         let Some(chunk) = read(manager, id) else { return Ok(false) };
                         sealing.on(Event::Fenced(chunk, prepared))
                     }
+                    Err(LeaderError::NotLeading(lost)) => return Err(lost),
                     refused => refuse(&mut sealing, id, "fencing", &refused),
                 }
             }
@@ -88,7 +89,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                     nodes: nodes.iter().map(|node| node.get()).collect(),
                 };
 
-                match manager.leader.master.system(system::Op::SealedChunk(sealed)).await? {
+                match manager.leader.master.system(system::Op::SealedChunk(sealed)).await {
                     Ok(_) => {
                         // An unlisted stray would otherwise keep its replica until its next chunk report.
                         let strays =
@@ -105,6 +106,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                         repair::consider(manager, id);
                         sealing.on(Event::Sealed)
                     }
+                    Err(LeaderError::NotLeading(lost)) => return Err(lost),
                     refused => {
                         refuse(&mut sealing, id, "sealing", &refused);
                         // Perhaps a prepared commit was confirmed meanwhile.
@@ -148,7 +150,7 @@ fn refuse(
     sealing: &mut Sealing,
     chunk: ChunkId,
     what: &str,
-    answer: &Result<system_answer::Body, FsError>,
+    answer: &LeaderResult<system_answer::Body>,
 ) -> Action {
     tracing::debug!(%chunk, ?answer, what, "a seal command failed");
     sealing.on(Event::Refused)
@@ -327,6 +329,7 @@ async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteL
 mod tests {
     use super::*;
     use crate::chunks::reconcile::{Report, evaluate};
+    use dfs_proto::FsError;
     use dfs_proto::v1::ErrorCode;
 
     #[test]

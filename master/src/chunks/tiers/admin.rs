@@ -1,9 +1,9 @@
 //! The operator's commands for tiers: add or update, remove, back up, adopt.
 
 use super::{TierState, change, change_one, marker};
-use crate::chunks::job_error::JobResult;
 use crate::chunks::manager::ChunkManager;
 use crate::encryption::{WrappingKey, random_key};
+use crate::leader::LeaderResult;
 use crate::state::feature_level;
 use crate::state::forms::tiers;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ fn invalid(cause: &str) -> FsError {
     FsError::new(ErrorCode::ErrorInvalid, cause)
 }
 
-pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<ChangeTierReply> {
+pub async fn run(manager: &ChunkManager, command: TierCommand) -> LeaderResult<ChangeTierReply> {
     feature_level::require(manager.leader.master.level()?, FeatureLevel::V6, FEATURE)?;
     let name = check_tier_name(&command.name).map_err(invalid)?;
     let row = tiers::read(&*manager.kv())?;
@@ -73,7 +73,7 @@ pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<Chan
     Ok(ChangeTierReply { last_backup: row.last_backup })
 }
 
-async fn add(manager: &ChunkManager, command: TierCommand) -> JobResult<u32> {
+async fn add(manager: &ChunkManager, command: TierCommand) -> LeaderResult<u32> {
     let name = command.name;
     let settings = command.settings.unwrap_or_default();
     let keys = command.keys.unwrap_or_default();

@@ -3,10 +3,10 @@
 pub mod admin;
 pub mod sweep;
 
-use super::job_error::JobError;
 use super::manager::ChunkManager;
-use crate::chunks::job_error::{JobResult, repeat};
+use crate::chunks::job_error::repeat;
 use crate::encryption::WrappingKey;
+use crate::leader::LeaderResult;
 use crate::leader::supervisor::BackgroundJob;
 use crate::state::forms::tiers;
 use bytes::Bytes;
@@ -89,12 +89,6 @@ impl Tiers {
     }
 }
 
-impl From<FsError> for JobError<FsError> {
-    fn from(error: FsError) -> Self {
-        Self::Refused(error)
-    }
-}
-
 fn keys(manager: &ChunkManager, tier: &TierRow) -> FsResult<BucketKeys> {
     let wrapped = WrappedKey { id: tier.id, wrapped: tier.wrapped_keys.clone(), created: None };
     let keys = WrappingKey::of_cluster(&manager.leader.master.key)
@@ -132,12 +126,15 @@ pub fn announce(manager: &ChunkManager, sent: &mut u64) -> Option<TierAccessList
     Some(TierAccessList { tiers: row.tiers.iter().map(access).collect() })
 }
 
-async fn propose(manager: &ChunkManager, op: tier_step::Op) -> JobResult {
-    Ok(manager.leader.master.system(system::Op::TierStep(TierStep { op: Some(op) })).await?.map(drop)?)
+async fn propose(manager: &ChunkManager, op: tier_step::Op) -> LeaderResult {
+    manager.leader.master.system(system::Op::TierStep(TierStep { op: Some(op) })).await.map(drop)
 }
 
 /// Changes the tiers' row.
-async fn change<T>(manager: &ChunkManager, edit: impl FnOnce(&mut TiersRow) -> FsResult<T>) -> JobResult<T> {
+async fn change<T>(
+    manager: &ChunkManager,
+    edit: impl FnOnce(&mut TiersRow) -> FsResult<T>,
+) -> LeaderResult<T> {
     let _changing = manager.tiers.changing.lock().await;
     let mut row = tiers::read(&*manager.kv())?;
     let result = edit(&mut row)?;
@@ -150,7 +147,7 @@ pub async fn change_one<T>(
     manager: &ChunkManager,
     id: u32,
     edit: impl FnOnce(&mut TierRow, &mut u64) -> T,
-) -> JobResult<T> {
+) -> LeaderResult<T> {
     change(manager, |row| {
         let tier = row
             .tiers
@@ -185,7 +182,7 @@ impl BackgroundJob for TierProbe {
     }
 }
 
-async fn probe(manager: &ChunkManager, tier: &TierRow) -> JobResult {
+async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
     if tier.owner == 0 {
         change_one(manager, tier.id, |tier, _| tier.owner = manager.leader.master.env.random().max(1))
             .await?;

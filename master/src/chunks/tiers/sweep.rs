@@ -1,8 +1,8 @@
 //! The deletion of chunks' objects. Every decision follows committed state that no later command reverses.
 
 use super::propose;
-use crate::chunks::job_error::JobResult;
 use crate::chunks::manager::ChunkManager;
+use crate::leader::LeaderResult;
 use crate::state::forms::tiers;
 use dfs_bucket::Bucket;
 use dfs_bucket::chunk_objects::{ChunkObjects, chunk_of, directory};
@@ -22,7 +22,7 @@ async fn delete(bucket: &Bucket, names: &[String]) -> FsResult<()> {
 
 /// Deletes the objects of dropped chunks that no backup in a bucket needs, and then their rows. A removed
 /// tier has no `bucket`: its objects stay with its backups, and only the rows go.
-pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -> JobResult {
+pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -> LeaderResult {
     let mut after = 0;
     loop {
         let mut page = tiers::dropped(&*manager.kv(), id, after, PAGE)?;
@@ -63,7 +63,7 @@ pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -
 }
 
 /// Lists this cluster's objects, and deletes those of abandoned uploads.
-pub async fn abandoned(manager: &ChunkManager, tier: &TierRow, bucket: &Bucket) -> JobResult {
+pub async fn abandoned(manager: &ChunkManager, tier: &TierRow, bucket: &Bucket) -> LeaderResult {
     // An upload that was under way in the restored backup may be part of a newer one.
     let keeps_newer = !manager.leader.master.cluster()?.newer.is_empty();
     for owner in Vec::from_iter(tier.owners().filter(|owner| *owner == tier.owner || !keeps_newer)) {

@@ -165,7 +165,8 @@ impl Namespace {
     /// False: the log has refused it.
     async fn log_contest(&self, contest: Contest) -> Result<bool, NotLeading> {
         let command = self.dormancy_step(Op::Contest(contest.clone()));
-        if let Err(error) = self.leader.master.system(command).await? {
+        if let Err(error) = self.leader.master.system(command).await {
+            let error = error.into_failure()?;
             tracing::warn!(ino = contest.ino, %error, "a lock cannot be taken from a dormant session yet");
             return Ok(false);
         }

@@ -1,5 +1,6 @@
 //! The job that removes the records of dormant sessions, and logs the time that passes for them.
 
+use crate::leader::LeaderError;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
 use dfs_proto::v1::dormancy_step::{Op, Remove};
@@ -36,7 +37,11 @@ impl BackgroundJob for DormancyUpkeep {
             };
 
             let command = namespace.dormancy_step(Op::Remove(removal.clone()));
-            let Ok(logged) = master.system(command).await else { return };
+            let logged = master.system(command).await;
+            if matches!(logged, Err(LeaderError::NotLeading(_))) {
+                return;
+            }
+
             logged_at = now;
             if let Err(error) = logged {
                 if let Some(suppressed) = REFUSED.now() {

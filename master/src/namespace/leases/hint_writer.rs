@@ -1,8 +1,8 @@
 //! The lease hint writer: the job that proposes the queued changes of lease hints.
 
 use super::table::Kind;
-use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;
 use crate::state::lease_hints::HintBuckets;
@@ -76,9 +76,10 @@ impl BackgroundJob for HintWriter {
             }
 
             let note = v1::NoteLeases { notes: notes.into_values().collect() };
-            let Ok(noted) = namespace.leader.master.system(system::Op::NoteLeases(note)).await else {
+            let noted = namespace.leader.master.system(system::Op::NoteLeases(note)).await;
+            if matches!(noted, Err(LeaderError::NotLeading(_))) {
                 return;
-            };
+            }
 
             if let Err(error) = &noted {
                 tracing::error!(%error, "writing lease hints");

@@ -1,7 +1,7 @@
 //! Admission of a synchronous mutation with respect to write barriers: it raises one, needs a pass, or
 //! neither.
 
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderResult, store_failed};
 use crate::namespace::link::SessionLink;
 use crate::namespace::recall_guard;
 use crate::namespace::write_barrier::{Barrier, Pass};
@@ -25,7 +25,7 @@ pub async fn admit(
     cred: &Cred,
     seq: u64,
     earlier: &[v1::EarlierSession],
-) -> Result<FsResult<Admission>, NotLeading> {
+) -> LeaderResult<Admission> {
     let needs_pass = match op {
         Op::Tree(v1::TreeChange { ino, op: Some(change) }) if Barrier::is_needed(change) => {
             super::ended(link, earlier).await;
@@ -34,15 +34,13 @@ pub async fn admit(
             let outcome = dry_run(link, op, cred);
             let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
 
-            return Ok(match outcome {
-                _ if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) => {
-                    Ok(Admission::default())
-                }
-                Ok(()) => Barrier::raise(&link.namespace, InodeNo(*ino), change)
-                    .await?
-                    .map(|barrier| Admission { barrier: Some(barrier), _pass: None }),
-                Err(error) => Err(error),
-            });
+            if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) {
+                return Ok(Admission::default());
+            }
+            outcome?;
+
+            let barrier = Barrier::raise(&link.namespace, InodeNo(*ino), change).await?;
+            return Ok(Admission { barrier: Some(barrier), _pass: None });
         }
         Op::Rename(rename) => rename.parent != rename.new_parent,
         Op::SetAttr(set) => set.size.is_some(),
@@ -51,10 +49,10 @@ pub async fn admit(
     };
 
     let inos = || op.inodes().into_iter().copied().map(InodeNo).collect();
-    Ok(Ok(Admission {
+    Ok(Admission {
         barrier: None,
         _pass: if needs_pass { Some(Pass::take(&link.namespace, inos()).await) } else { None },
-    }))
+    })
 }
 
 /// Applies a mutation without storing the result, so that only a caller with the permission can make writers

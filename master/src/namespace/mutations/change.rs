@@ -3,17 +3,17 @@
 
 use super::admission::Admission;
 use super::name_locks::Turn;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
 use crate::namespace::link::SessionLink;
 use crate::namespace::quotas;
 use crate::namespace::recall_guard::see;
 use crate::namespace::tables::SessionTables;
 use crate::state::{self, Applied};
+use dfs_proto::InodeNo;
 use dfs_proto::operation::Cost;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Answer, Command, mutation};
-use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -89,12 +89,9 @@ impl Change {
         op: &mutation::Op,
         behind: Option<&v1::Behind>,
         names_wanted: Names,
-        admitted: FsResult<Admission>,
-    ) -> Result<FsResult<Self>, NotLeading> {
-        let admission = match admitted {
-            Ok(admission) => admission,
-            Err(error) => return Ok(Err(error)),
-        };
+        admitted: LeaderResult<Admission>,
+    ) -> LeaderResult<Self> {
+        let admission = admitted?;
         let resized = op.describe().changes.filter(|_| {
             op.describe().execution.cost == Cost::ManyRows || matches!(op, mutation::Op::Fallocate(_))
         });
@@ -140,22 +137,20 @@ impl Change {
                 None => state::touched(&*link.namespace.kv(), op),
             };
 
-            let inos = match touched {
-                Ok(inos) => inos,
-                Err(error) => return Ok(Err(store_failed("computing the footprint of a mutation", &error))),
-            };
+            let inos =
+                touched.map_err(|error| store_failed("computing the footprint of a mutation", &error))?;
             let known = claimed.len();
             claimed.extend(hidden.into_iter().chain(inos));
 
             if claimed.len() == known && change.claim.is_some() != claimed.is_empty() {
                 change.seen = link.namespace.tables().leases.clock();
-                return Ok(Ok(change));
+                return Ok(change);
             }
 
             change.claim(claimed.iter().copied().collect()).await?;
             if change.parents.is_empty() {
                 change.seen = link.namespace.tables().leases.clock();
-                return Ok(Ok(change));
+                return Ok(change);
             }
         }
     }

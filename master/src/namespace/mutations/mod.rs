@@ -129,11 +129,11 @@ pub async fn mutate(
             let admitted = if behind.is_some() {
                 Ok(admission::Admission::default())
             } else {
-                Box::pin(admission::admit(&link, op, &cred, seq, &earlier)).await?
+                Box::pin(admission::admit(&link, op, &cred, seq, &earlier)).await
             };
-            match Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await? {
+            match Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await {
                 Ok(change) => change,
-                Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
+                Err(error) => return Ok(Done::Reply(reply(seq, failed(error.into_failure()?)))),
             }
         }
     };

@@ -1,0 +1,28 @@
+//! Why a conversion failed. `dfs status` and `dfs jobs` show these texts.
+
+use crate::chunks::nodes::OrderError;
+use crate::chunks::rewrite::RewriteError;
+use crate::leader::NotLeading;
+use std::io;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConvertError {
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error(transparent)]
+    Store(#[from] io::Error),
+    #[error("a conversion needs {needed} chunk daemons with {space}, and {available} are available")]
+    NoPlace { needed: usize, space: &'static str, available: usize },
+    #[error("no chunk id could be reserved")]
+    NoChunkId,
+    #[error("no chunk daemon serves the data")]
+    NoSource,
+    #[error("{address}: {source}")]
+    Order { address: String, source: OrderError },
+    #[error("the stored fragments differ from those that were verified")]
+    FragmentsDiffer,
+    #[error("a replica could not be built; the leader's log names the daemon")]
+    Replica(#[source] RewriteError),
+    #[error("the data key, the tier or the chunk daemons changed meanwhile")]
+    Outdated,
+}
