@@ -63,7 +63,7 @@ mount -o loop "$WORK/image" "$DATA" || fail "the copy of the disk cannot be moun
 start "$WORK/second"
 for ((i = 1; i <= count; i++)); do echo "d$i"; done | sort >"$WORK/wanted"
 dfs ls / | sort >"$WORK/there"
-[[ -z $(comm -23 "$WORK/wanted" "$WORK/there") ]] || fail "lost: $(comm -23 "$WORK/wanted" "$WORK/there" | tr '\n' ' ')"
+prints_nothing comm -23 "$WORK/wanted" "$WORK/there" || fail "lost: $(comm -23 "$WORK/wanted" "$WORK/there" | tr '\n' ' ')"
 count=$((count + 1))
 # The last client did not say goodbye: what it may have cached waits until its session has expired.
 make 60 || fail "no directory after the restart: $(cat "$WORK/refused")"

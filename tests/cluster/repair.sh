@@ -96,7 +96,7 @@ sums >"$WORK/rotten"
 clean
 if dfs fsck "${KEY[@]}" --deep >"$WORK/fsck" 2>&1; then fail "fsck --deep saw no damage"; fi
 (($(grep -c 'is damaged' "$WORK/fsck") == ${#rotten[@]})) || { cat "$WORK/fsck"; fail "not all damage was found"; }
-mended() { [[ -z $(sums | grep -xFf "$WORK/rotten" || true) ]]; }
+mended() { [[ $(sums | grep -cxFf "$WORK/rotten") == 0 ]]; }
 clean --deep --repair
 mended || fail "fsck --repair did not wait until all was mended: $(dfs status)"
 umount "$MNT"
@@ -113,7 +113,7 @@ for i in {1..6}; do head -c 100K /dev/urandom | dfs put - "/removed$i"; done
 dfs rm /removed{1..6}
 (($(files chunkd-4) > 0)) || fail "chunkd-4 has nothing to be drained of"
 dfs node drain "${KEY[@]}" --wait 90 "$(node chunkd-4)" || fail "not emptied: $(dfs node ls)"
-[[ $(files chunkd-4) == 0 ]] || fail "$(files chunkd-4) files are left"
+prints_nothing find "$(data chunkd-4)/chunks" -name '*.chunk' || fail "$(files chunkd-4) files are left"
 right || fail "a file changed"
 clean
 dfs node undrain "${KEY[@]}" "$(node chunkd-4)"

@@ -37,7 +37,7 @@ for version in 0 2 4294967295; do
 done
 
 step "an identity as the first version wrote it"
-! grep -q group "$M/IDENTITY" || fail "a group that was never restored has a number: $(cat "$M/IDENTITY")"
+prints_nothing sed -n /group/p "$M/IDENTITY" || fail "a group that was never restored has a number: $(cat "$M/IDENTITY")"
 up
 right
 
