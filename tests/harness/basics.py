@@ -52,10 +52,11 @@ def run(*command, check=True, timeout=300, text=True, **more):
     return done
 
 
-def refused(status, pattern, *command, **more):
+def refused(status, pattern, *command, may_print=False, **more):
     """The command must exit with the status and print one matching line of errors, which is returned."""
     done = run(*command, check=False, **more)
     assert done.returncode == status, done
+    assert may_print or not done.stdout, done
     assert done.stderr.count("\n") == 1, done
     assert re.search(pattern, done.stderr), done
     return done.stderr.strip()

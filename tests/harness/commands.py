@@ -30,6 +30,17 @@ class Commands:
     def status(self):
         return self.json("status")
 
+    def wait_shown(self, pattern):
+        """Waits until the text of `dfs status` matches."""
+
+        def text():
+            return self.dfs("--timeout", 2, "status", check=False).stdout
+
+        assert poll(lambda: re.search(pattern, text())), f"the status does not show {pattern}:\n{text()}"
+
+    def slices(self, path):
+        return self.json("stat", "--chunks", path)[0]["slices"]
+
     def leader(self):
         return next(f"master-{master['id']}" for master in self.status()["masters"] if master["leader"])
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -71,7 +72,23 @@ class Cluster(Commands):
             values |= {"masters": addresses, "data": [self.data(name)], "host": name}
         write_settings(self.config(name), values | (changes or {}))
 
+    def configure_extra_master(self, name, changes=None):
+        """Writes the settings of a master that is not in the group, and knows no peer."""
+        number = int(name.removeprefix("master-"))
+        self.address[name] = f"127.0.0.1:{7100 + number}"
+        values = {"id": number, "listen": self.address[name], "cluster_key_file": self.key}
+        values |= {"data": self.data(name), "reserve": "4MiB"}
+        write_settings(self.config(name), values | (changes or {}))
+
+    def wipe(self, name):
+        assert name not in self.processes, f"{name} is running"
+        shutil.rmtree(self.data(name))
+
     # ---- processes ----
+
+    def command(self, name, programs=None):
+        """A server's command line."""
+        return [f"{programs or self.programs}/dfs-{name.split('-')[0]}", "--config", self.config(name)]
 
     def spawn(self, name, command):
         assert name not in self.processes, f"{name} is running already"
@@ -94,8 +111,16 @@ class Cluster(Commands):
 
     def start(self, *names, programs=None):
         for name in names:
-            program = f"{programs or self.programs}/dfs-{name.split('-')[0]}"
-            self.spawn(name, [program, "--config", self.config(name)])
+            self.spawn(name, self.command(name, programs))
+
+    def restart(self, *names, programs=None):
+        """Restarts servers one after the other, each when the cluster is ready again."""
+        for name in names:
+            self.stop(name)
+            logged = len(self.log(name))
+            self.start(name, programs=programs)
+            self.wait_logged(name, "attached to the master" if name in self.chunkds else "serving", logged)
+            self.wait_ready()
 
     def up(self):
         self.start(*self.masters, *self.chunkds)
@@ -163,15 +188,20 @@ class Cluster(Commands):
 
         self.wait_for("every master has caught up", lambda: all(map(has_caught_up, self.status()["masters"])))
 
-    def wait_logged(self, name, pattern):
+    def wait_logged(self, name, pattern, offset=0):
         """Returns the match. The process may exit."""
-        return wait_for(f"{name} logs {pattern}", lambda: re.search(pattern, self.log(name)))
+        return wait_for(f"{name} logs {pattern}", lambda: re.search(pattern, self.log(name)[offset:]))
 
     # ---- observing ----
 
     def log(self, name):
         """Its complete lines, from all its starts."""
         return (self.logs / f"{name}.log").read_text().rpartition("\n")[0]
+
+    def node_id(self, name):
+        """A chunk daemon's id, as messages show it."""
+        number = re.search(r"(?m)^node = (\d+)$", (self.data(name) / "IDENTITY").read_text())[1]
+        return f"{int(number):016x}"
 
     def get(self, name, path="metrics"):
         return fetch(f"http://127.0.0.1:{self.metrics_ports[name]}/{path}")
