@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs in the guest of ../old_kernel.sh: starts a cluster with two mounts, and prints a RESULT line for each step. The host judges them.
-. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# Runs in the guest of ../test_old_kernel.py: starts a cluster with two mounts, and prints a RESULT line for
+# each step. The host judges them.
+. "$(dirname "${BASH_SOURCE[0]}")/../../../cluster/lib.sh"
 . "$ROOT/settings"
 STEP_SECONDS=600
 SECOND=$WORK/second
@@ -44,14 +45,23 @@ TOML
 }
 
 run_unittest() { # STEP FILE TEST…
-    local status=0 failures skipped mounts=("$MNT" "$SECOND")
-    # It makes its own mounts.
-    [[ $1 != takeover ]] || mounts=()
-    WORK=$WORK timeout --kill-after=10 "$STEP_SECONDS" python3 -B "$ROOT/tests/cluster/$2" "${mounts[@]}" "${@:3}" 2>&1 | tee "$LOG" || status=$?
+    local status=0 failures skipped
+    timeout --kill-after=10 "$STEP_SECONDS" python3 -B "$ROOT/tests/$2" "$MNT" "$SECOND" "${@:3}" 2>&1 |
+        tee "$LOG" || status=$?
     sed -i -E '/^(Ran [0-9]+ test|OK|FAILED \()/!d' "$LOG"
     failures=$(($(count 'failures=[0-9]+') + $(count 'errors=[0-9]+')))
     skipped=$(count 'skipped=[0-9]+')
     report "$1" $(($(count '^Ran [0-9]+') - failures - skipped)) "$failures" "$skipped" "$status"
+}
+
+# These tests start their own cluster.
+run_takeover() {
+    local status=0
+    PYTHONPATH=$ROOT/python timeout --kill-after=10 "$STEP_SECONDS" python3 -B -m pytest \
+        --disable-plugin-autoload "$ROOT/tests/scenarios/mount/test_takeover.py" \
+        -k 'lock_waiters or caches_stay_coherent or open_files' 2>&1 | tee "$LOG" || status=$?
+    sed -i '$!d' "$LOG"
+    report takeover "$(count '[0-9]+ passed')" "$(count '[0-9]+ failed')" "$(count '[0-9]+ skipped')" "$status"
 }
 
 step "guest: Linux $(uname -r), mount options: ${DFS_MOUNT_OPTIONS:-none}"
@@ -68,10 +78,10 @@ for name in $DFS_GUEST_STEPS; do
     step "guest: $name"
     case $name in
         pjdfstest) run_pjdfstest ;;
-        coherence) run_unittest "$name" coherence.py "${coherence_tests[@]}" ;;
-        handoff) run_unittest "$name" old_kernel/invalidation.py Handoff ;;
-        mount_points) run_unittest "$name" old_kernel/invalidation.py MountPoints ;;
-        takeover) run_unittest "$name" takeover.py -k lock_waiters -k caches_stay_coherent -k open_files ;;
+        coherence) run_unittest "$name" cluster/coherence.py "${coherence_tests[@]}" ;;
+        handoff) run_unittest "$name" scenarios/mount/old_kernel/invalidation.py Handoff ;;
+        mount_points) run_unittest "$name" scenarios/mount/old_kernel/invalidation.py MountPoints ;;
+        takeover) run_takeover ;;
     esac
 done
 step "guest: stopping the cluster"

@@ -1,5 +1,5 @@
 #!/busybox sh
-# Process 1 of the guest that ../old_kernel.sh boots. If it fails, the kernel panics and qemu exits.
+# Process 1 of the guest that ../virtual_machine.py boots. If it fails, the kernel panics and qemu exits.
 # shellcheck shell=dash
 set -eu
 
@@ -22,7 +22,7 @@ done </modules/order
 exec >/dev/ttyS1 2>&1 </dev/null
 /busybox stty -F /dev/ttyS1 -opost
 status=0
-PATH=/usr/bin:/usr/sbin DFS_BIN_DIR=/dfs/bin /dfs/tests/cluster/old_kernel/guest.sh || status=$?
+PATH=/usr/bin:/usr/sbin DFS_BIN_DIR=/dfs/bin /dfs/tests/scenarios/mount/old_kernel/guest.sh || status=$?
 echo "EXIT $status"
 # stty waits until the port has sent everything.
 /busybox stty -F /dev/ttyS1 -opost
