@@ -1,6 +1,6 @@
 //! Delegation: an admin acts as another identity, under that identity's rule and name.
 
-use super::admin::{identities, invalid};
+use super::admin::invalid;
 use super::{Admin, FileSystem};
 use crate::{Client, ClientConfig};
 use bytes::Bytes;
@@ -40,10 +40,7 @@ impl Admin {
     }
 
     async fn ask_delegation(&self, identity: u64, public_key: Bytes) -> FsResult<DelegateReply> {
-        self.call(DelegateRequest { identity, public_key }, |channel, request| async move {
-            identities(channel).delegate(request).await
-        })
-        .await
+        self.call(DelegateRequest { identity, public_key }).await
     }
 
     async fn certify(

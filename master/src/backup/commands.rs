@@ -12,28 +12,19 @@ use super::{file, inventory, quorum_recovery, restore_check};
 use crate::encryption::WrappingKey;
 use crate::storage::identity;
 use crate::{Config, StartError};
+use dfs_admin::{Answer, Policy, Request};
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect_master};
-use dfs_proto::limits::{BACKUP_PROGRESS_MS, MESSAGE_MAX};
-use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{
-    BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, ForgetNewerRequest, StatusReply,
-    StatusRequest,
+    BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketKeys, BucketLocation,
+    ForgetNewerRequest,
 };
-use dfs_proto::v1::{BucketKeys, BucketLocation};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
-
-/// How long a master may take to name the leader, or to execute a command.
-const ANSWER: Duration = Duration::from_secs(10);
-/// How often a command is signed and sent, and the pause between two attempts.
-const SIGN_ATTEMPTS: usize = 5;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+use tonic::Streaming;
 
 fn failed(text: impl std::fmt::Display) -> StartError {
     StartError::Failed(text.to_string().replace('\n', " "))
@@ -67,28 +58,18 @@ pub async fn backup_and_keep(
 
     let keys = config.encryption.source.load(env).await?;
     let draft = Draft::new(env, out)?;
-    let begin = async |mut master: AdminClient<Channel>, now_ms, proof| {
-        let parts = match keep_s {
-            Some(keep_s) => master.backup_and_keep(BackupAndKeepRequest { keep_s, now_ms, proof }).await,
-            None => master.backup(BackupRequest { now_ms, proof }).await,
-        };
-        let parts = parts.map_err(|status| match status.code() {
-            Code::Unimplemented => {
-                Status::failed_precondition("this master is too old for --keep: upgrade it")
-            }
-            _ => status,
-        })?;
-        Ok((now_ms, parts.into_inner()))
+    let Answer { reply: mut parts, leader: address, signed_ms } = match keep_s {
+        Some(keep_s) => {
+            call_leader(env, config, BackupAndKeepRequest { keep_s, ..Default::default() }).await?
+        }
+        None => call_leader(env, config, BackupRequest::default()).await?,
     };
-
-    let purpose = keep_s.map_or(("backup", 0), |keep_s| ("backup and keep", keep_s));
-    let (address, (now_ms, mut parts)) = order(env, config, purpose, begin).await?;
     let mut at = 0;
 
     // It appears only on a terminal, and disappears when it is dropped.
     let progress = indicatif::ProgressBar::new_spinner();
     while let Some(part) = next_part(&mut parts, &address).await? {
-        if !config.key.verify(PART, &part_bytes(now_ms, at, part.last, &part.data), &part.proof) {
+        if !config.key.verify(PART, &part_bytes(signed_ms, at, part.last, &part.data), &part.proof) {
             return Err(failed(format!(
                 "{address}: a part of the backup has an invalid signature: check the cluster key"
             )));
@@ -318,86 +299,28 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
 /// # Errors
 /// `Failed` when no leader does it.
 pub async fn forget_newer(env: &Env, config: &Config) -> Result<String, StartError> {
-    let forget = async |mut master: AdminClient<Channel>, now_ms, proof| {
-        master.forget_newer(ForgetNewerRequest { now_ms, proof }).await
-    };
-    order(env, config, ("forget newer", 0), forget).await?;
+    call_leader(env, config, ForgetNewerRequest::default()).await?;
     Ok("chunks made after the backup are being deleted".to_owned())
 }
 
-/// Sends a signed command to the leader; `call` gets the time and the signature. Returns the leader's address
-/// and the response.
-async fn order<T>(
+/// Signs a request with the cluster key, and sends it to the leader. The search begins at this master.
+async fn call_leader<R: Request>(
     env: &Env,
     config: &Config,
-    (what, number): (&str, u64),
-    call: impl AsyncFn(AdminClient<Channel>, u64, bytes::Bytes) -> Result<T, Status>,
-) -> Result<(String, T), StartError> {
-    let mut tries = 0;
-    loop {
-        let Leader { address, challenge, client } = leader(env, config).await?;
-        let now_ms = env.clock.system_ms();
-        let proof = config.key.proof(what, number, now_ms, challenge).to_vec().into();
-        tries += 1;
+    request: R,
+) -> Result<Answer<R::Reply>, StartError> {
+    let mut masters = vec![config.advertised().to_owned()];
+    masters.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
+    let client =
+        dfs_admin::Client::new(env.clone(), masters, Policy::Maintenance).with_key(Some(config.key.clone()));
 
-        match timeout(ANSWER, call(client, now_ms, proof)).await {
-            Ok(Ok(answer)) => return Ok((address, answer)),
-            // The leader changed, or another caller sent the same command in the same millisecond: sign it
-            // again.
-            Ok(Err(status))
-                if matches!(status.code(), Code::Unauthenticated | Code::Aborted)
-                    && tries < SIGN_ATTEMPTS =>
-            {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Ok(Err(status)) => return Err(failed(format!("{address}: {}", status.message()))),
-            Err(_) => return Err(failed(format!("{address}: no answer within {ANSWER:?}"))),
+    client.exchange(request).await.map_err(|error| match error {
+        dfs_admin::Error::NoLeader(search) => {
+            let causes: Vec<_> = search.failures.iter().map(ToString::to_string).collect();
+            failed(format!("no master leads ({})", causes.join("; ")))
         }
-    }
-}
-
-/// The leader, and the challenge that signatures must cover while it leads.
-struct Leader {
-    address: String,
-    challenge: u64,
-    client: AdminClient<Channel>,
-}
-
-/// Finds the leader by asking the configured masters.
-async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
-    let mut todo = vec![config.advertised().to_owned()];
-    todo.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
-    // A master may name another one, which is asked next. Each is asked once.
-    todo.reverse();
-
-    let mut asked = Vec::new();
-    let mut causes = Vec::new();
-    while let Some(address) = todo.pop() {
-        if asked.contains(&address) {
-            continue;
-        }
-
-        asked.push(address.clone());
-        match timeout(ANSWER, ask(env, &address)).await {
-            Ok(Ok((status, client))) if !status.cluster_id.is_empty() => {
-                return Ok(Leader { address, challenge: status.challenge, client });
-            }
-            Ok(Ok((status, _))) => todo.push(status.leader),
-            Ok(Err(cause)) => causes.push(cause),
-            Err(_) => causes.push(format!("{address}: no answer within {ANSWER:?}")),
-        }
-    }
-
-    Err(failed(format!("no master leads ({})", causes.join("; "))))
-}
-
-/// Fetches a master's status. Only the leader reports its cluster id.
-async fn ask(env: &Env, address: &str) -> Result<(StatusReply, AdminClient<Channel>), String> {
-    let channel = connect_master(env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
-    let mut client = AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-    let status = client.status(StatusRequest { sessions: false }).await;
-    let status = status.map_err(|status| format!("{address}: {}", status.message()))?.into_inner();
-    Ok((status, client))
+        error => failed(error),
+    })
 }
 
 #[cfg(test)]
