@@ -50,6 +50,27 @@ impl CliError {
     }
 }
 
+impl From<dfs_admin::Error> for CliError {
+    fn from(error: dfs_admin::Error) -> Self {
+        match error.code() {
+            Some(tonic::Code::InvalidArgument) => Self::Usage(error.to_string()),
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+impl From<dfs_admin::NoLeader> for CliError {
+    fn from(error: dfs_admin::NoLeader) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<dfs_admin::JoinError> for CliError {
+    fn from(error: dfs_admin::JoinError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
 /// Prints an error as one line, whatever names it contains. A closed standard error is ignored.
 pub fn print_error(line: &str) {
     let line = format!("dfs: {}\n", format::name(line.as_bytes()));

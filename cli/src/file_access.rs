@@ -1,11 +1,9 @@
 //! Cluster access for file commands: a connected client with the invoking user's credentials, and path
 //! resolution.
 
-use crate::Result;
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, reason};
-use crate::format;
-use crate::typed_path::Needs;
+use crate::{Result, format};
 use dfs_client::v1::{Attr, Cred, DirEntry, Kind};
 use dfs_client::{Client, ClientConfig, InodeNo};
 use dfs_env::Env;
@@ -104,16 +102,6 @@ impl Remote {
         self.client.shutdown().await.about("closing the session")
     }
 
-    /// Resolves a path as the user typed it. Its last name may be missing, the directories above it not.
-    pub async fn walk(&self, path: &[u8], last: Last) -> Result<Place> {
-        self.find(path, last, Needs::Parent).await?.ok_or_else(|| missing(path))
-    }
-
-    /// As [`Remote::walk`]; `None`: a directory above it is missing.
-    pub async fn find(&self, path: &[u8], last: Last, needs: Needs) -> Result<Option<Place>> {
-        self.resolve(&Box::pin(self.absolute(path, needs)).await?, path, last).await
-    }
-
     /// Walks a path from the cluster's root. `typed`: the path for messages.
     pub async fn resolve(&self, path: &[u8], typed: &[u8], last: Last) -> Result<Option<Place>> {
         let shown = || format::name(typed);
@@ -173,35 +161,6 @@ impl Remote {
             return Err(CliError::failed(shown(), reason(&ErrorCode::ErrorNotDir.into())));
         }
         Ok(Some(place))
-    }
-
-    /// What is at a path.
-    pub async fn existing(&self, path: &[u8], last: Last) -> Result<(Place, Attr)> {
-        let place = self.find(path, last, Needs::Entry).await?.ok_or_else(|| missing(path))?;
-        let attr = *place.existing()?;
-        Ok((place, attr))
-    }
-
-    /// Where a file is, or can be made: not where "name/" asks for a directory that is not there.
-    pub async fn file_place(&self, path: &[u8]) -> Result<Place> {
-        let place = self.walk(path, Last::Follow).await?;
-        if place.attr.is_none() && path.ends_with(b"/") { Err(missing(path)) } else { Ok(place) }
-    }
-
-    /// Where something named `name` goes when the user says `target`: into it if it is a directory, else
-    /// there.
-    pub async fn destination(&self, target: &[u8], name: &[u8]) -> Result<Place> {
-        let place = self.file_place(target).await?;
-        if place.is_dir() { self.walk(&join(target, name), Last::Follow).await } else { Ok(place) }
-    }
-
-    /// Whether `target` is a directory to put the sources into. Several sources need one.
-    pub async fn is_target_dir(&self, sources: usize, target: &[u8]) -> Result<bool> {
-        let is_dir = self.walk(target, Last::Follow).await?.is_dir();
-        if sources > 1 && !is_dir {
-            return Err(CliError::failed(format::name(target), "several sources need an existing directory"));
-        }
-        Ok(is_dir)
     }
 
     /// Everything in a directory with its attributes, sorted by name.

@@ -1,7 +1,8 @@
 //! Value formatting for tables and JSON: modes, times, sizes and names.
 
-use dfs_client::v1::{Attr, Kind, Timestamp};
+use dfs_client::v1::{Actor, Attr, Kind, Timestamp};
 use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// A name or path for people: bytes that are not UTF-8 and control characters are escaped, so that no name
 /// can move the cursor.
@@ -184,6 +185,49 @@ pub fn name_json(bytes: &[u8]) -> Value {
     }
 }
 
+pub fn duration(seconds: u64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds)).to_string()
+}
+
+/// A time in UTC; None for 0.
+pub fn utc_time_if_set(ms: u64) -> Option<String> {
+    (ms != 0).then(|| utc_time(Some(Timestamp::from_system(UNIX_EPOCH + Duration::from_secs(ms / 1000)))))
+}
+
+/// UTC, to the second.
+pub fn utc_seconds(stamp: Option<Timestamp>) -> String {
+    utc_time(stamp).split('.').next().map(|time| format!("{time}Z")).unwrap_or_default()
+}
+
+/// Text as one field of a line: quoted if it could be taken for several, or for an escape.
+pub fn field(bytes: &[u8]) -> String {
+    let is_plain = |text: &&str| {
+        !text.contains(|one: char| one.is_whitespace() || "\"\\".contains(one)) && name(bytes) == *text
+    };
+    match std::str::from_utf8(bytes).ok().filter(is_plain) {
+        Some("") => "-".to_owned(),
+        Some(text) => text.to_owned(),
+        None => {
+            let escaped: Vec<u8> = bytes
+                .iter()
+                .flat_map(|byte| b"\"\\".contains(byte).then_some(b'\\').into_iter().chain([*byte]))
+                .collect();
+            format!("\"{}\"", name(&escaped))
+        }
+    }
+}
+
+/// The identity, uid and address.
+pub fn actor_cells(actor: Option<&Actor>) -> [String; 3] {
+    let Actor { identity, address, uid } = actor.cloned().unwrap_or_default();
+    [identity, uid.map(|uid| uid.to_string()).unwrap_or_default(), address].map(|text| field(text.as_bytes()))
+}
+
+/// A chunk daemon's id.
+pub fn node_id(node: u64) -> String {
+    format!("{node:016x}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,5 +271,11 @@ mod tests {
         assert_eq!(name(b"a\x1b[2J\n\xffb"), "a\\u{1b}[2J\\n\\xffb");
         assert_eq!(name("grüße".as_bytes()), "grüße");
         assert_eq!(name_json(b"\xff"), json!([255]));
+    }
+
+    #[test]
+    fn a_name_cannot_forge_a_field_or_a_line() {
+        assert_eq!(field("/a/é".as_bytes()), "/a/é");
+        assert_eq!(field(b"/a\" error=x\n\\n\x1b\xff"), r#""/a\" error=x\n\\n\u{1b}\xff""#);
     }
 }

@@ -1,7 +1,12 @@
 //! `dfs`: the command-line tool for file access without a mount, and for cluster administration.
 
+mod admin;
+mod arguments;
+mod cluster_status;
 mod commands;
+mod context;
 mod current_dir;
+mod each;
 mod error;
 mod file_access;
 mod format;

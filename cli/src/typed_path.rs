@@ -6,10 +6,11 @@
 
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, print_error};
-use crate::file_access::{Last, Remote, components, join, missing};
+use crate::file_access::{Last, Place, Remote, components, join, missing};
 use crate::{Result, format, mount_table};
 use dfs_client::InodeNo;
 use dfs_client::mount_ioctl::{IDENTIFY, IDENTITY_LEN, InodeIdentity};
+use dfs_client::v1::Attr;
 use dfs_proto::limits::PATH_MAX;
 use std::ffi::OsStr;
 use std::os::fd::AsRawFd;
@@ -39,6 +40,45 @@ impl Needs {
 }
 
 impl Remote {
+    /// Resolves a path as the user typed it. Its last name may be missing, the directories above it not.
+    pub async fn walk(&self, path: &[u8], last: Last) -> Result<Place> {
+        self.find(path, last, Needs::Parent).await?.ok_or_else(|| missing(path))
+    }
+
+    /// As [`Remote::walk`]; `None`: a directory above it is missing.
+    pub async fn find(&self, path: &[u8], last: Last, needs: Needs) -> Result<Option<Place>> {
+        self.resolve(&Box::pin(self.absolute(path, needs)).await?, path, last).await
+    }
+
+    /// What is at a path.
+    pub async fn existing(&self, path: &[u8], last: Last) -> Result<(Place, Attr)> {
+        let place = self.find(path, last, Needs::Entry).await?.ok_or_else(|| missing(path))?;
+        let attr = *place.existing()?;
+        Ok((place, attr))
+    }
+
+    /// Where a file is, or can be made: not where "name/" asks for a directory that is not there.
+    pub async fn file_place(&self, path: &[u8]) -> Result<Place> {
+        let place = self.walk(path, Last::Follow).await?;
+        if place.attr.is_none() && path.ends_with(b"/") { Err(missing(path)) } else { Ok(place) }
+    }
+
+    /// Where something named `name` goes when the user says `target`: into it if it is a directory, else
+    /// there.
+    pub async fn destination(&self, target: &[u8], name: &[u8]) -> Result<Place> {
+        let place = self.file_place(target).await?;
+        if place.is_dir() { self.walk(&join(target, name), Last::Follow).await } else { Ok(place) }
+    }
+
+    /// Whether `target` is a directory to put the sources into. Several sources need one.
+    pub async fn is_target_dir(&self, sources: usize, target: &[u8]) -> Result<bool> {
+        let is_dir = self.walk(target, Last::Follow).await?.is_dir();
+        if sources > 1 && !is_dir {
+            return Err(CliError::failed(format::name(target), "several sources need an existing directory"));
+        }
+        Ok(is_dir)
+    }
+
     pub async fn absolute(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
         // An empty path must stay invalid.
         if path.is_empty() || path.starts_with(b"/") {

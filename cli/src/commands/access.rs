@@ -1,15 +1,13 @@
 //! `dfs access`: identities, their credentials, and the certificate authority.
 
-use super::Context;
-use super::admin_request::to_leader;
+use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::Last;
 use crate::output::table;
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, arguments, format};
 use dfs_client::v1::change_authority_request::Change;
-use dfs_client::v1::identities_client::IdentitiesClient;
-use dfs_client::v1::{self, Cred, IdentityRow, Role, Timestamp};
+use dfs_client::v1::{self, Cred, IdentityRow, Role};
 use dfs_env::tls::Credential;
 use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::private_file::PrivateFile;
@@ -19,15 +17,10 @@ use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use std::time::Duration;
 
 /// How long another command waits for the renewal of its credential.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
-const LIFETIME_MAX_YEARS: u64 = 100;
-/// Enough for the list of all identities.
-const REPLY_MAX: usize = 512 << 20;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -81,7 +74,7 @@ pub struct Create {
     #[arg(long, conflicts_with_all = ["path", "read_only", "user", "root_squash"])]
     admin: bool,
     /// End the identity after this time, as in 30d (default: never)
-    #[arg(long, value_name = "DURATION", value_parser = lifetime_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = arguments::lifetime_ms)]
     expires: Option<u64>,
     /// The credential file to create
     #[arg(long, value_name = "FILE")]
@@ -98,44 +91,13 @@ fn user(text: &str) -> std::result::Result<Cred, &'static str> {
     parse().ok_or("expected a user and a group by number, as in 1000:1000")
 }
 
-pub fn lifetime_ms(text: &str) -> std::result::Result<u64, String> {
-    let ms =
-        humantime::parse_duration(text.trim()).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
-    ms.filter(|ms| (1000..=LIFETIME_MAX_YEARS * 366 * 86_400_000).contains(ms)).ok_or_else(|| {
-        format!("expected a duration from 1s to {LIFETIME_MAX_YEARS}y, such as 90m, 12h or 30d")
-    })
-}
-
-/// A time in UTC; None for 0.
-pub fn time(ms: u64) -> Option<String> {
-    (ms != 0)
-        .then(|| format::utc_time(Some(Timestamp::from_system(UNIX_EPOCH + Duration::from_secs(ms / 1000)))))
-}
-
-/// Calls the leader's Identities service.
-pub async fn call<T>(
-    context: &Context,
-    call: impl AsyncFn(IdentitiesClient<Channel>) -> std::result::Result<Response<T>, Status>,
-) -> Result<T> {
-    to_leader(context, async |channel, _| {
-        match call(IdentitiesClient::new(channel).max_decoding_message_size(REPLY_MAX)).await {
-            Err(status) if status.code() == Code::Unimplemented => Err(Status::failed_precondition(
-                "this master does not support identities: upgrade dfs-master",
-            )),
-            result => result.map(Response::into_inner),
-        }
-    })
-    .await
-}
-
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Create(args) => create(context, args).await,
         Command::Ls => list(context).await,
         Command::Key { name } => {
             let request = v1::AccessKeyRequest { name };
-            let v1::AccessKey { access_key, secret_key } =
-                call(context, async |mut leader| leader.get_access_key(request.clone()).await).await?;
+            let v1::AccessKey { access_key, secret_key } = context.admin()?.call(request).await?;
             if context.output.json {
                 return context.output.value(&json!({"access_key": access_key, "secret_key": secret_key}));
             }
@@ -143,8 +105,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Command::Revoke { name } => {
             let request = v1::RevokeIdentityRequest { name: name.clone() };
-            let revoked =
-                call(context, async |mut leader| leader.revoke(request.clone()).await).await?.revoked > 0;
+            let revoked = context.admin()?.call(request).await?.revoked > 0;
             let line = format!("{name} was revoked{}", if revoked { "" } else { " before" });
             context.output.summary(&json!({"name": name, "revoked": revoked}), &line)
         }
@@ -200,7 +161,7 @@ async fn create(context: &Context, args: Create) -> Result {
         lifetime_ms: expires.unwrap_or(0),
     };
 
-    let issued = call(context, async |mut leader| leader.create(request.clone()).await).await?;
+    let issued = context.admin()?.call(request).await?;
     Credential::new(issued, key)
         .and_then(|credential| file.commit(credential.to_text().as_bytes()))
         .about(out.display())?;
@@ -213,7 +174,7 @@ async fn create(context: &Context, args: Create) -> Result {
 
 async fn list(context: &Context) -> Result {
     let v1::ListIdentitiesReply { mut identities, now_ms } =
-        call(context, async |mut leader| leader.list(v1::ListIdentitiesRequest {}).await).await?;
+        context.admin()?.call(v1::ListIdentitiesRequest {}).await?;
     identities.sort_by_key(|row| (row.name.clone(), row.created_ms));
 
     let state = |row: &IdentityRow| match row.revoked_ms {
@@ -231,7 +192,7 @@ async fn list(context: &Context) -> Result {
                 .map(|user| json!({"uid": user.uid, "gid": user.gid, "groups": user.groups}));
             json!({"name": row.name, "role": row.role().name(), "state": state(row), "path": format::name_json(&path(row)),
                    "read_only": row.read_only, "root_squash": row.root_squash, "user": user,
-                   "created": time(row.created_ms), "expires": time(row.expires_ms), "revoked": time(row.revoked_ms)})
+                   "created": format::utc_time_if_set(row.created_ms), "expires": format::utc_time_if_set(row.expires_ms), "revoked": format::utc_time_if_set(row.revoked_ms)})
         };
         return context.output.value(&Value::Array(identities.iter().map(object).collect()));
     }
@@ -241,7 +202,7 @@ async fn list(context: &Context) -> Result {
         let limits =
             [user.as_deref(), row.read_only.then_some("read-only"), row.root_squash.then_some("root-squash")];
         let limits: Vec<_> = limits.into_iter().flatten().collect();
-        let expires = time(row.expires_ms).unwrap_or_else(|| "never".to_owned());
+        let expires = format::utc_time_if_set(row.expires_ms).unwrap_or_else(|| "never".to_owned());
 
         vec![
             row.name.clone(),
@@ -280,7 +241,7 @@ async fn change_authority(context: &Context, change: Change, force: bool) -> Res
         let request = v1::ChangeAuthorityRequest { change: change.into(), force };
         // The caller must not lock itself out.
         renew(context).await?;
-        call(context, async |mut leader| leader.change_authority(request).await).await
+        context.admin()?.call(request).await.map_err(CliError::from)
     };
     send(change).await?;
 

@@ -1,7 +1,7 @@
 //! `dfs alerts`: lists and clears intrusion alerts.
 
-use super::Context;
-use super::admin_request::{KeyFile, monitor, signed};
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::output::table;
 use crate::{Result, format};
 use dfs_client::v1::{Alert, ClearAlertRequest, ListAlertsRequest, Timestamp};
@@ -29,22 +29,15 @@ enum Command {
 pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
     let needs_key = matches!(command, Some(Command::Clear { delete_snapshot: true, .. }));
     let key = if needs_key { Some(key.read(context)?) } else { key.key(context)? };
-    let reply = signed(context, key, async |channel, by| match command {
-        None => {
-            monitor(channel)
-                .list_alerts(ListAlertsRequest { now_ms: by.now_ms(), proof: by.sign("list alerts", 0) })
-                .await
-        }
-        Some(Command::Clear { id, delete_snapshot }) => {
-            let proof =
-                by.sign(if delete_snapshot { "clear alert and delete snapshot" } else { "clear alert" }, id);
-            monitor(channel)
-                .clear_alert(ClearAlertRequest { id, delete_snapshot, now_ms: by.now_ms(), proof })
-                .await
-        }
-    });
+    let admin = context.admin()?.with_key(key);
 
-    let alerts = reply.await?.into_inner().alerts;
+    let reply = match command {
+        None => admin.call(ListAlertsRequest::default()).await?,
+        Some(Command::Clear { id, delete_snapshot }) => {
+            admin.call(ClearAlertRequest { id, delete_snapshot, ..Default::default() }).await?
+        }
+    };
+    let alerts = reply.alerts;
     match command {
         Some(Command::Clear { id, .. }) => {
             context.output.summary(&json!({"id": id, "open": false}), &format!("alert {id} is closed"))
@@ -69,7 +62,7 @@ fn row(alert: &Alert) -> Vec<String> {
         (false, _) => "closed",
     };
 
-    let [identity, uid, address] = super::audit::actor_cells(alert.actor.as_ref());
+    let [identity, uid, address] = format::actor_cells(alert.actor.as_ref());
     vec![
         alert.id.to_string(),
         format::local_time(Some(Timestamp::from_millis(alert.raised_ms))),

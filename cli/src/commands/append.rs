@@ -1,12 +1,11 @@
 //! `dfs append`: appends a local file or standard input to a file in the cluster.
 
-use super::Context;
-use crate::Result;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::Remote;
-use crate::format;
 use crate::transfer::upload::fill;
 use crate::transfer::{Progress, STEP};
+use crate::{Result, format};
 use dfs_client::v1::{Create, Kind};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
 use serde_json::json;

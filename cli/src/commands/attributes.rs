@@ -1,6 +1,7 @@
 //! What `dfs chmod` and `dfs chown` share: changing the attributes of files and trees.
 
-use super::{Context, Each};
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote, join};
 use crate::{Result, format};

@@ -1,7 +1,8 @@
 //! `dfs cat`: writes files to standard output.
 
-use super::{Context, Each};
 use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
 use crate::output::Output;

@@ -1,6 +1,6 @@
 //! `dfs cd` and `dfs pwd`.
 
-use super::Context;
+use crate::context::Context;
 use crate::error::About;
 use crate::file_access::{Last, Remote, join, missing};
 use crate::typed_path::{Needs, normalized};

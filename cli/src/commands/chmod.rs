@@ -1,8 +1,8 @@
 //! `dfs chmod`: changes permissions, with the octal and symbolic modes of POSIX.
 
-use super::Context;
 use super::attributes::Targets;
 use crate::Result;
+use crate::context::Context;
 use crate::file_access::{Last, Remote};
 use dfs_client::v1::{Attr, Kind, SetAttr};
 

@@ -1,8 +1,8 @@
 //! `dfs chown`: changes owners and groups.
 
-use super::Context;
 use super::attributes::Targets;
 use crate::Result;
+use crate::context::Context;
 use crate::file_access::{Last, Remote};
 use dfs_client::v1::{Attr, Kind, SetAttr};
 use nix::unistd::{Group, User};

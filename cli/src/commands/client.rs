@@ -1,11 +1,10 @@
 //! `dfs client`: evicts a client session.
 
-use super::Context;
-use super::admin_request::KeyFile;
-use super::status::becomes;
 use crate::Result;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::CliError;
-use dfs_client::v1::EvictRequest;
+use dfs_client::v1::{EvictRequest, StatusRequest};
 use serde_json::json;
 use std::time::Duration;
 
@@ -27,16 +26,12 @@ pub enum Command {
 
 pub async fn run(context: &Context, command: Command) -> Result {
     let Command::Evict { session, key, wait } = command;
-    key.order(context, async |mut master, by| {
-        let now_ms = by.now_ms();
-        let signature = by.sign("evict", session);
-        master.evict(EvictRequest { session, now_ms, proof: signature }).await
-    })
-    .await?;
+    context.signing_admin(&key)?.call(EvictRequest { session, ..Default::default() }).await?;
 
-    let ended = becomes(context, true, Duration::from_secs(wait), |status| {
-        Ok(status.sessions.iter().all(|other| other.session != session))
-    });
+    let ended =
+        context.wait_for_status(StatusRequest { sessions: true }, Duration::from_secs(wait), |status| {
+            Ok(status.sessions.iter().all(|other| other.session != session))
+        });
     if !ended.await? {
         let text = format!("session {session} was evicted, but did not end within {wait} s");
         return Err(CliError::Failed(text));

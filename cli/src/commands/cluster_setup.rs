@@ -1,12 +1,10 @@
 //! `dfs cluster init`, `token` and `join`: a secure cluster without hand-written settings.
 
-use super::{Context, access};
-use crate::Result;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::machine_files::{self, MachineFiles, MasterSecrets, SETTINGS_DIR};
-use dfs_client::v1::identities_client::IdentitiesClient;
-use dfs_client::v1::{self, JoinReply, JoinRequest, Role};
-use dfs_env::rpc::{Tuning, connect_master, root_cause, without_address};
+use crate::{Result, arguments, format};
+use dfs_client::v1::{self, JoinRequest, Role};
 use dfs_env::tls::Credential;
 use dfs_env::tls::authority::Authorities;
 use dfs_env::tls::credential::PrivateKey;
@@ -18,13 +16,9 @@ use serde_json::json;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
 
-/// How long a join looks for the leader unless `--timeout` says otherwise, and how long one master may take.
+/// How long a join looks for the leader, unless `--timeout` is given.
 const JOIN_TIMEOUT_S: u64 = 20;
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The most that is read of a token on standard input.
 const INPUT_MAX: u64 = 8192;
 
@@ -47,7 +41,7 @@ pub struct Token {
     #[arg(long, value_parser = ["master", "chunkd", "client"])]
     role: String,
     /// How long the token is valid, at most 7d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = access::lifetime_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = arguments::lifetime_ms)]
     expires: u64,
 }
 
@@ -96,8 +90,8 @@ pub fn init(context: &Context, args: &Init) -> Result {
 pub async fn token(context: &Context, args: Token) -> Result {
     let role = Role::named(&args.role).unwrap_or(Role::Machine);
     let request = v1::CreateJoinTokenRequest { role: role.into(), lifetime_ms: args.expires };
-    let reply = access::call(context, async |mut leader| leader.create_join_token(request).await).await?;
-    let expires = access::time(reply.expires_ms).unwrap_or_default();
+    let reply = context.admin()?.call(request).await?;
+    let expires = format::utc_time_if_set(reply.expires_ms).unwrap_or_default();
     if !context.output.json {
         context.output.text(&format!("{}\n", reply.token))?;
     }
@@ -123,7 +117,9 @@ pub async fn join(context: &Context, args: Join) -> Result {
         role: token.role.into(),
     };
 
-    let reply = send_join(context, &token, &request).await?;
+    let limit = Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
+    let reply = dfs_admin::join(&context.env, &token, &request, limit).await?;
+
     let mut issued = reply.certificates.unwrap_or_default();
     let mut more = String::new();
     if token.role == Role::Master {
@@ -146,43 +142,6 @@ pub async fn join(context: &Context, args: Join) -> Result {
     let credential = Credential::new(issued, key).about("the leader's response")?;
     files.write_credential(&credential)?;
     report(context, &files, &credential, &more)
-}
-
-/// Tries the token's masters in turn, and follows their redirects.
-async fn send_join(context: &Context, token: &JoinToken, request: &JoinRequest) -> Result<JoinReply> {
-    let network = context.env.clone().with_pinned_authority(token.authority);
-    let end = Instant::now() + Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
-    let mut masters = token.masters.iter().cloned().cycle();
-    let mut leader = None;
-    loop {
-        let address: String = leader.take().or_else(|| masters.next()).unwrap_or_default();
-        let attempt = async {
-            let channel = connect_master(&network, &address, Tuning::default()).await.map_err(|error| {
-                let code = if error.kind() == io::ErrorKind::PermissionDenied {
-                    Code::PermissionDenied
-                } else {
-                    Code::Unavailable
-                };
-                Status::new(code, without_address(&error, &address))
-            })?;
-            IdentitiesClient::new(channel).join(request.clone()).await.map(tonic::Response::into_inner)
-        };
-
-        let status = match timeout(RESPONSE_TIMEOUT, attempt).await {
-            Ok(Ok(reply)) if reply.leader.is_empty() => return Ok(reply),
-            Ok(Ok(reply)) => {
-                Status::unavailable(format!("it does not lead, and names {}", leader.insert(reply.leader)))
-            }
-            Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("no answer"),
-        };
-        if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
-            || Instant::now() >= end
-        {
-            return Err(CliError::failed(address, root_cause(&status)));
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
 }
 
 /// Prints what was written, and what the operator does next.

@@ -1,21 +1,19 @@
 //! Shell completions and man pages, generated from the command line's definition.
 
-use super::Cli;
 use crate::Result;
 use crate::error::About;
 use crate::output::Output;
-use clap::CommandFactory;
 use clap_complete::Shell;
 use serde_json::json;
 use std::path::Path;
 
-pub fn script(output: Output, shell: Shell) -> Result {
+pub fn script(output: Output, mut command: clap::Command, shell: Shell) -> Result {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "dfs", &mut script);
+    clap_complete::generate(shell, &mut command, "dfs", &mut script);
     let script = String::from_utf8_lossy(&script);
     if output.json { output.value(&json!({ "script": script })) } else { output.text(&script) }
 }
 
-pub fn man_pages(dir: &Path) -> Result {
-    clap_mangen::generate_to(Cli::command(), dir).about(dir.display())
+pub fn man_pages(command: clap::Command, dir: &Path) -> Result {
+    clap_mangen::generate_to(command, dir).about(dir.display())
 }

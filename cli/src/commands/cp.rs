@@ -1,7 +1,8 @@
 //! `dfs cp`: copies inside the cluster. A copy refers to the chunks of its source until either file is
 //! changed.
 
-use super::{Context, Each};
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Place, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;

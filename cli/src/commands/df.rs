@@ -1,17 +1,17 @@
 //! `dfs df`: shows used and free space.
 
-use super::Context;
 use super::storage;
-use crate::Result;
+use crate::context::Context;
 use crate::error::About;
 use crate::output::table;
+use crate::{Result, arguments};
 use dfs_client::v1::FsStats;
 use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]
-    sizes: super::Sizes,
+    sizes: arguments::Sizes,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {

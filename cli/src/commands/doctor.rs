@@ -1,10 +1,10 @@
 //! `dfs doctor`: checks this machine and its connection to the cluster. It changes nothing.
 
-use super::{Context, access, cluster, status};
+use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, format, machine, mount_table};
-use dfs_client::v1::{Role, StatusReply};
+use crate::{Result, cluster_status, format, machine, mount_table};
+use dfs_client::v1::{Role, StatusReply, StatusRequest};
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;
@@ -168,10 +168,12 @@ impl Report {
         let is_admin = subject.as_ref().is_none_or(|subject| subject.role == Role::Admin);
         let asked_ms = context.env.clock.system_ms();
         let answer = if is_admin {
-            status::ask_once(&config, &network, false)
+            context
+                .admin()?
+                .status(StatusRequest::default())
                 .await
                 .map(Some)
-                .map_err(|failure| (failure.refused, failure.cause))
+                .map_err(|failure| (failure.is_refused(), failure.to_string()))
         } else {
             context
                 .with_remote(async |_| Ok(None))
@@ -193,7 +195,7 @@ impl Report {
         };
 
         if let Some(subject) = subject {
-            let until = access::time(subject.expires_ms).unwrap_or_default();
+            let until = format::utc_time_if_set(subject.expires_ms).unwrap_or_default();
             self.otherwise_ok(
                 "credential",
                 &format!("{} ({}), with a certificate until {until}", subject.name, subject.role.name()),
@@ -211,7 +213,7 @@ impl Report {
 
         self.clocks(
             &status,
-            status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
+            cluster_status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
         );
         self.ports(
             "master",
@@ -275,7 +277,7 @@ impl Report {
         for blocker in &status.upgrade_blockers {
             self.warn("versions", blocker, "upgrade or start that server");
         }
-        if cluster::upgrade_available(status) {
+        if cluster_status::is_upgrade_available(status) {
             self.warn(
                 "versions",
                 &format!("feature level {} is available", status.max_level),

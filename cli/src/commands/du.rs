@@ -1,9 +1,10 @@
 //! `dfs du`: shows the recursive usage counters of directories.
 
-use super::{Context, Each};
+use crate::context::Context;
+use crate::each::Each;
 use crate::file_access::{Last, Remote};
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, arguments, format};
 use dfs_client::InodeNo;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, Kind, TreeUsage, Usage};
@@ -13,7 +14,7 @@ use std::ffi::OsString;
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]
-    sizes: super::Sizes,
+    sizes: arguments::Sizes,
     /// Default: the current directory. With several paths, --json prints a list
     #[arg(value_name = "PATH")]
     paths: Vec<OsString>,

@@ -1,8 +1,8 @@
 //! `dfs fsck`: runs the online consistency check and, optionally, the repair.
 
-use super::Context;
-use super::admin_request::KeyFile;
 use crate::Result;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::CliError;
 use dfs_client::v1::{FsckReply, FsckRequest};
 use serde_json::json;
@@ -25,17 +25,10 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let deep = args.deep;
     let repair = args.repair;
-    let purpose = if repair { "fsck repair" } else { "fsck" };
+
     let progress = context.output.activity("checking the metadata");
-    let mut stream = args
-        .key
-        .order(context, async |mut master, by| {
-            let now_ms = by.now_ms();
-            let signature = by.sign(purpose, 0);
-            master.fsck(FsckRequest { deep, now_ms, proof: signature, repair }).await
-        })
-        .await?
-        .into_inner();
+    let request = FsckRequest { deep, repair, ..Default::default() };
+    let mut stream = context.signing_admin(&args.key)?.call(request).await?;
 
     let mut problems = Vec::new();
     let mut repaired = Vec::new();

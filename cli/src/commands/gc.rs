@@ -1,12 +1,10 @@
 //! `dfs gc`: reports reclaimable space and starts the compaction of sparse chunks.
 
-use super::Context;
-use super::admin_request::KeyFile;
-use super::status::becomes;
-use crate::Result;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::CliError;
-use crate::format;
-use dfs_client::v1::{GcReply, GcRequest};
+use crate::{Result, arguments, format};
+use dfs_client::v1::{GcReply, GcRequest, StatusRequest};
 use serde_json::json;
 use std::time::Duration;
 
@@ -16,7 +14,7 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Wait until the compaction is done, at most this long (default: 1d)
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1d", conflicts_with = "dry_run", value_parser = super::seconds::<0, 604_800>)]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1d", conflicts_with = "dry_run", value_parser = arguments::seconds::<0, 604_800>)]
     wait: Option<u64>,
     #[command(flatten)]
     key: KeyFile,
@@ -26,26 +24,19 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let dry_run = args.dry_run;
     let progress = context.output.activity("scanning the chunks");
-    let reply = args
-        .key
-        .order(context, async |mut master, by| {
-            let now_ms = by.now_ms();
-            let signature = by.sign("gc", 0);
-            master.gc(GcRequest { dry_run, now_ms, proof: signature }).await
-        })
-        .await?
-        .into_inner();
+    let reply = context.signing_admin(&args.key)?.call(GcRequest { dry_run, ..Default::default() }).await?;
 
     if let Some(seconds) = args.wait {
-        let is_done = becomes(context, false, Duration::from_secs(seconds), |status| {
-            let left = status.compaction.unwrap_or_default();
-            progress.set_message(format!(
-                "compacting: {} chunks left, {} to reclaim",
-                left.waiting,
-                format::size(left.waiting_bytes)
-            ));
-            Ok(left.waiting + left.running == 0)
-        });
+        let is_done =
+            context.wait_for_status(StatusRequest::default(), Duration::from_secs(seconds), |status| {
+                let left = status.compaction.unwrap_or_default();
+                progress.set_message(format!(
+                    "compacting: {} chunks left, {} to reclaim",
+                    left.waiting,
+                    format::size(left.waiting_bytes)
+                ));
+                Ok(left.waiting + left.running == 0)
+            });
         if !is_done.await? {
             return Err(CliError::Failed(format!(
                 "the compaction is not done after {seconds} s; it continues"

@@ -1,12 +1,12 @@
 //! `dfs get`: downloads files and trees.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name};
-use crate::format;
 use crate::transfer::download::Download;
 use crate::transfer::{Options, Progress};
+use crate::{Result, format};
 use dfs_client::v1::Kind;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};

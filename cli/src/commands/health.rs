@@ -1,13 +1,13 @@
 //! `dfs health`: the cluster's state as one line and an exit status.
 
-use super::{Context, status};
+use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, format};
 use dfs_proto::monitor::health::{Health, problems};
 use serde_json::json;
 
 pub async fn run(context: &Context) -> Result {
-    let (problems, open_alerts) = match status::ask(context, false).await {
+    let (problems, open_alerts) = match context.status().await {
         Ok(status) => (problems(&status), Some(status.open_alerts)),
         Err(CliError::Failed(cause)) => (vec![(Health::Unavailable, cause)], None),
         Err(error) => return Err(error),

@@ -1,13 +1,12 @@
 //! `dfs keys`: enables encryption at rest, rotates its keys, and shows the data under each key.
 
-use super::Context;
-use super::admin_request::KeyFile;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::output::table;
 use crate::{Result, format};
 use dfs_client::v1::keys_request::Action;
 use dfs_client::v1::{KeyUsage, KeysReply, KeysRequest};
 use serde_json::{Value, json};
-use tonic::{Code, Status};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -41,18 +40,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Ls { key } => (Action::List, key),
     };
 
-    let reply = key.order(context, async |mut master, by| {
-        let request =
-            KeysRequest { action: action.into(), now_ms: by.now_ms(), proof: by.sign("keys", action as u64) };
-        master.keys(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => Status::failed_precondition(
-                "this master is too old for encryption at rest: upgrade its dfs-master",
-            ),
-            _ => status,
-        })
-    });
+    let request = KeysRequest { action: action.into(), ..Default::default() };
+    let reply = context.signing_admin(&key)?.call(request).await?;
 
-    let reply = reply.await?.into_inner();
     let KeysReply { current, wrapping_key, wrapping_key_source: source, changed, .. } = &reply;
     let outcome = match action {
         _ if context.output.json => return context.output.value(&to_json(&reply)),

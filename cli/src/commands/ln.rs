@@ -1,6 +1,7 @@
 //! `dfs ln`: makes hard and symbolic links.
 
-use super::{Context, Each};
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join, missing};
 use crate::transfer::temporary_name;

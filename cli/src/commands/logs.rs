@@ -1,14 +1,14 @@
 //! `dfs logs`: merges the recent log lines of all servers. It asks each one directly, so it also works
 //! without a leader.
 
-use super::Context;
-use super::admin_request::{KeyFile, RequestSigner, cause};
-use super::status::ask_once;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::output::json_line;
 use crate::{Result, format};
+use dfs_admin::Signer;
 use dfs_client::v1::logs_client::LogsClient;
-use dfs_client::v1::{LogLine, ReadLogReply, ReadLogRequest, StatusReply};
+use dfs_client::v1::{LogLine, ReadLogReply, ReadLogRequest, StatusReply, StatusRequest};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_telemetry::log_service::purpose;
@@ -81,7 +81,7 @@ impl Server {
             let reply = client
                 .read(ReadLogRequest { process: self.process, from: self.next, ..request.clone() })
                 .await;
-            let reply = reply.map_err(|status| cause(&status))?.into_inner();
+            let reply = reply.map_err(|status| dfs_admin::describe(&status).to_owned())?.into_inner();
             (self.client, self.process, self.next) = (Some(client), reply.process, reply.next);
             Ok(reply)
         };
@@ -106,7 +106,7 @@ type Member = (&'static str, String, String);
 fn members(status: StatusReply) -> Vec<Member> {
     let masters = status.masters.into_iter().map(|master| ("master", master.address, master.id.to_string()));
     masters
-        .chain(status.nodes.into_iter().map(|node| ("chunkd", node.address, format!("{:016x}", node.node))))
+        .chain(status.nodes.into_iter().map(|node| ("chunkd", node.address, format::node_id(node.node))))
         .collect()
 }
 
@@ -114,9 +114,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let network = context.network()?;
     let key = args.key.key(context)?;
-    let mut listed = match ask_once(&config, &network, false).await {
+    let admin = context.admin()?;
+
+    let mut listed = match admin.status(StatusRequest::default()).await {
         Ok(status) => members(status),
-        Err(failure) if failure.refused => return Err(CliError::Failed(failure.cause)),
+        Err(failure) if failure.is_refused() => return Err(failure.into()),
         Err(_) => {
             print_error("warning: no leader answers, so only the configured masters are known");
             config.masters.iter().map(|address| ("master", address.clone(), String::new())).collect()
@@ -135,11 +137,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
             servers.entry(address).or_insert_with(|| Server { role, ..Server::default() });
         }
 
-        let by = RequestSigner::new(context, key.clone(), 0);
+        let signer = Signer { key: key.as_ref(), now_ms: context.env.clock.system_ms(), challenge: 0 };
         let filter = args.set_level.clone().filter(|_| round == 1).unwrap_or_default();
         let request = ReadLogRequest {
-            now_ms: by.now_ms(),
-            proof: by.sign(&purpose(&filter), 0),
+            now_ms: signer.now_ms,
+            proof: signer.sign(&purpose(&filter), 0),
             filter,
             ..ReadLogRequest::default()
         };
@@ -171,7 +173,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
         sleep(POLL).await;
         if round.is_multiple_of(POLLS_PER_LIST)
-            && let Ok(Ok(status)) = timeout(RESPONSE_TIMEOUT, ask_once(&config, &network, false)).await
+            && let Ok(Ok(status)) = timeout(RESPONSE_TIMEOUT, admin.status(StatusRequest::default())).await
         {
             listed = members(status);
         }

@@ -1,10 +1,10 @@
 //! `dfs ls`: lists directories.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::file_access::{Last, Remote, join};
-use crate::format;
 use crate::output::table;
+use crate::{Result, arguments, format};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ pub struct Args {
     #[arg(short, long)]
     directory: bool,
     #[command(flatten)]
-    sizes: super::Sizes,
+    sizes: arguments::Sizes,
 }
 
 /// One line of a listing.

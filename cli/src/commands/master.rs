@@ -1,12 +1,13 @@
 //! `dfs master`: lists and changes the membership of the Raft group.
 
-use super::Context;
-use super::admin_request::KeyFile;
-use super::status::{ask, becomes, master_json, master_table};
-use crate::Result;
+use super::status::master_json;
+use crate::admin::KeyFile;
+use crate::cluster_status::master_table;
+use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, arguments};
 use dfs_client::v1::change_master_request::Change;
-use dfs_client::v1::{ChangeMasterReply, ChangeMasterRequest};
+use dfs_client::v1::{ChangeMasterRequest, StatusRequest};
 use serde_json::json;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub enum Command {
         #[command(flatten)]
         key: KeyFile,
         /// How long to wait for it to become a voter, in seconds; 0: do not wait
-        #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = super::seconds::<0, 604_800>)]
+        #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = arguments::seconds::<0, 604_800>)]
         wait: u64,
     },
     /// Remove a master from the Raft group; it need not be running
@@ -45,7 +46,7 @@ fn address(text: &str) -> std::result::Result<String, String> {
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Ls => {
-            let status = ask(context, false).await?;
+            let status = context.status().await?;
             if context.output.json {
                 context.output.value(&master_json(&status.masters))
             } else {
@@ -54,7 +55,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Command::Add { address, key, wait } => add(context, &address, &key, Duration::from_secs(wait)).await,
         Command::Remove { id, key } => {
-            let reply = order(context, &key, Change::Remove, id, "").await?;
+            let request = ChangeMasterRequest { change: Change::Remove.into(), id, ..Default::default() };
+            let reply = context.signing_admin(&key)?.call(request).await?;
+
             let line = if reply.known { "was removed" } else { "is not a member of the group" };
             context
                 .output
@@ -63,46 +66,22 @@ pub async fn run(context: &Context, command: Command) -> Result {
     }
 }
 
-async fn order(
-    context: &Context,
-    key: &KeyFile,
-    change: Change,
-    id: u64,
-    address: &str,
-) -> Result<ChangeMasterReply> {
-    let what = match change {
-        Change::Add => format!("add master {address}"),
-        Change::Remove | Change::None => "remove master".to_owned(),
-    };
-    let reply = key.order(context, async |mut master, by| {
-        let now_ms = by.now_ms();
-        let signature = by.sign(&what, id);
-        let address = address.to_owned();
-        master
-            .change_master(ChangeMasterRequest {
-                change: change.into(),
-                id,
-                address,
-                now_ms,
-                proof: signature,
-            })
-            .await
-    });
-    Ok(reply.await?.into_inner())
-}
-
 /// Has a master added, and waits until it votes.
 async fn add(context: &Context, address: &str, key: &KeyFile, wait: Duration) -> Result {
-    let reply = order(context, key, Change::Add, 0, address).await?;
+    let request =
+        ChangeMasterRequest { change: Change::Add.into(), address: address.to_owned(), ..Default::default() };
+    let reply = context.signing_admin(key)?.call(request).await?;
+
     let id = reply.id;
     let mut votes = reply.done;
     if !votes && !wait.is_zero() {
-        votes = becomes(context, false, wait, |status| {
-            let master = status.masters.iter().find(|master| master.id == id);
-            let removed = || CliError::Failed(format!("master {id} was removed meanwhile"));
-            master.map(|master| master.voter).ok_or_else(removed)
-        })
-        .await?;
+        votes = context
+            .wait_for_status(StatusRequest::default(), wait, |status| {
+                let master = status.masters.iter().find(|master| master.id == id);
+                let removed = || CliError::Failed(format!("master {id} was removed meanwhile"));
+                master.map(|master| master.voter).ok_or_else(removed)
+            })
+            .await?;
         if !votes {
             let text = format!("master {id} has not caught up within {wait:?}; it votes as soon as it has");
             return Err(CliError::Failed(text));

@@ -1,11 +1,11 @@
 //! `dfs mkdir`: creates directories.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError, reason};
 use crate::file_access::{Last, Remote, missing};
-use crate::format;
 use crate::typed_path::Needs;
+use crate::{Result, format};
 use dfs_client::v1::{Create, Kind};
 use dfs_proto::error::ErrorCode;
 use serde_json::json;

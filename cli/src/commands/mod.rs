@@ -1,7 +1,6 @@
 //! The command line of `dfs`, and the dispatch to one module for each subcommand.
 
 mod access;
-mod admin_request;
 mod alerts;
 mod append;
 mod attributes;
@@ -49,13 +48,10 @@ mod undo;
 mod versions;
 mod warm;
 
-use crate::Result;
-use crate::error::{CliError, print_error};
-use crate::file_access::Remote;
+use crate::context::Context;
 use crate::output::Output;
-use crate::{local, settings};
-use clap::{Parser, Subcommand};
-use dfs_client::ClientConfig;
+use crate::{Result, arguments, local};
+use clap::{CommandFactory, Parser, Subcommand};
 use dfs_env::Env;
 use std::path::PathBuf;
 
@@ -85,7 +81,7 @@ pub struct Cli {
     #[arg(short, long, global = true)]
     quiet: bool,
     /// How long to wait for the cluster, in seconds or as in 5m (default: 10 to connect, 60 for an operation)
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds::<1, 86_400>)]
+    #[arg(long, global = true, value_name = "SECONDS", value_parser = arguments::seconds::<1, 86_400>)]
     timeout: Option<u64>,
     /// Log to standard error
     #[arg(long, global = true)]
@@ -206,82 +202,6 @@ enum Command {
     ManPages { dir: PathBuf },
 }
 
-/// `--bytes`, and `-h` as in ls, df and du.
-#[derive(clap::Args, Debug)]
-#[command(disable_help_flag = true)]
-struct Sizes {
-    /// Show sizes in bytes
-    #[arg(short, long, overrides_with = "human_readable")]
-    bytes: bool,
-    /// Show sizes with units (the default)
-    #[arg(short, long, overrides_with = "bytes")]
-    human_readable: bool,
-    /// Print help
-    #[arg(long, action = clap::ArgAction::Help)]
-    help: Option<bool>,
-}
-
-impl Sizes {
-    fn format(&self, bytes: u64) -> String {
-        if self.bytes { bytes.to_string() } else { crate::format::size(bytes) }
-    }
-}
-
-/// Parses a number of seconds, or a duration with a unit.
-fn seconds<const MIN: u64, const MAX: u64>(text: &str) -> std::result::Result<u64, String> {
-    let seconds = dfs_env::settings::seconds(text)?;
-    if (MIN..=MAX).contains(&seconds) {
-        Ok(seconds)
-    } else {
-        Err(format!("{seconds} is not in {MIN}..={MAX} seconds"))
-    }
-}
-
-/// The global options and output settings that every command receives.
-pub struct Context {
-    pub env: Env,
-    pub output: Output,
-    masters: Option<String>,
-    credential: Option<PathBuf>,
-    config_file: Option<PathBuf>,
-    timeout_s: Option<u64>,
-}
-
-impl Context {
-    /// The settings: where the masters are, memory, time-outs.
-    pub fn config(&self) -> Result<ClientConfig> {
-        settings::load(
-            &self.env,
-            self.config_file.as_deref(),
-            self.masters.as_deref(),
-            self.credential.as_deref(),
-            self.timeout_s,
-        )
-    }
-
-    /// This machine, and the network as the settings say.
-    pub fn network(&self) -> Result<Env> {
-        self.config()?.secured(self.env.clone()).map_err(|error| CliError::Usage(error.to_string()))
-    }
-
-    /// As [`Context::with_remote`], and refuses a relative path that could also start in the shell's
-    /// directory.
-    async fn with_unambiguous_paths<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        self.with_remote(async |remote| work(&Remote { refuses_ambiguity: true, ..remote.clone() }).await)
-            .await
-    }
-
-    /// Connects, lets `work` work, and ends the session, which flushes.
-    async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        let remote = Remote::connect(self.env.clone(), self.config()?).await?;
-        let result = work(&remote).await;
-        let closed = remote.close().await;
-        let value = result?;
-        closed?;
-        Ok(value)
-    }
-}
-
 /// Runs the command that the command line names.
 pub async fn run(cli: Cli) -> Result {
     let output = Output { json: cli.json, quiet: cli.quiet };
@@ -324,8 +244,8 @@ pub async fn run(cli: Cli) -> Result {
         Command::Local(command) => return local::run(output, command),
         Command::Doctor => doctor::run(&context).await,
         Command::Bench(args) => bench::run(&context, args).await,
-        Command::Completions { shell } => return completions::script(output, shell),
-        Command::ManPages { dir } => return completions::man_pages(&dir),
+        Command::Completions { shell } => return completions::script(output, Cli::command(), shell),
+        Command::ManPages { dir } => return completions::man_pages(Cli::command(), &dir),
         Command::Stat(args) => stat::run(&context, args).await,
         Command::Set(args) => set::run(&context, args).await,
         Command::Tier(command) => tier::run(&context, command).await,
@@ -367,54 +287,12 @@ pub async fn run(cli: Cli) -> Result {
     Ok(())
 }
 
-/// Processes several arguments: reports each error at once and continues with the next argument.
-struct Each {
-    failed: bool,
-}
-
-impl Each {
-    fn new() -> Self {
-        Self { failed: false }
-    }
-
-    /// Takes note of one result. What ends the whole command is handed on.
-    fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Ok(value) => Ok(Some(value)),
-            Err(CliError::Failed(line)) => {
-                print_error(&line);
-                self.failed = true;
-                Ok(None)
-            }
-            Err(CliError::Reported) => {
-                self.failed = true;
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    fn end(self) -> Result {
-        if self.failed { Err(CliError::Reported) } else { Ok(()) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_well_formed() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn one_error_of_several_is_remembered_and_interrupts_end_everything() {
-        let mut each = Each::new();
-        assert_eq!(each.note(Ok(1)).expect("noted"), Some(1));
-        assert_eq!(each.note::<()>(Err(CliError::Reported)).expect("noted"), None);
-        assert!(matches!(each.note::<()>(Err(CliError::Interrupted)), Err(CliError::Interrupted)));
-        assert_eq!(each.end().expect_err("failed").status(), 1);
     }
 }

@@ -1,11 +1,11 @@
 //! `dfs mv`: renames and moves files and directories.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join};
-use crate::format;
 use crate::typed_path::Needs;
+use crate::{Result, format};
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

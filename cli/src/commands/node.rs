@@ -1,12 +1,13 @@
 //! `dfs node`: lists, drains and removes chunk daemons.
 
-use super::Context;
-use super::admin_request::KeyFile;
-use super::status::{ask, becomes, chunks, node_json, node_table};
-use crate::Result;
+use super::status::node_json;
+use crate::admin::KeyFile;
+use crate::cluster_status::{node_table, reported_chunks};
+use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, arguments};
 use dfs_client::v1::change_node_request::Change;
-use dfs_client::v1::{ChangeNodeRequest, NodeStatus};
+use dfs_client::v1::{ChangeNodeRequest, NodeStatus, StatusRequest};
 use serde_json::json;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub enum Command {
         #[command(flatten)]
         node: Node,
         /// Wait until it is empty, at most this long (default: 7d)
-        #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "7d", value_parser = super::seconds::<0, 604_800>)]
+        #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "7d", value_parser = arguments::seconds::<0, 604_800>)]
         wait: Option<u64>,
     },
     /// Use a drained chunk daemon again
@@ -46,7 +47,7 @@ pub struct Node {
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Ls => {
-            let status = ask(context, false).await?;
+            let status = context.status().await?;
             if context.output.json {
                 context.output.value(&node_json(&status.nodes))
             } else {
@@ -79,22 +80,9 @@ fn print_state(context: &Context, number: u64, state: &str) -> Result {
 
 /// Has the master change a daemon; its number.
 async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
-    let what = match change {
-        Change::Drain => "drain node",
-        Change::Undrain => "undrain node",
-        Change::Remove | Change::None => "remove node",
-    };
-
-    let number = find(&ask(context, false).await?.nodes, &node.name)?;
-    let order = async |mut master: dfs_client::v1::admin_client::AdminClient<_>,
-                       by: super::admin_request::RequestSigner| {
-        let now_ms = by.now_ms();
-        let signature = by.sign(what, number);
-        master
-            .change_node(ChangeNodeRequest { node: number, change: change.into(), now_ms, proof: signature })
-            .await
-    };
-    node.key.order(context, order).await?;
+    let number = find(&context.status().await?.nodes, &node.name)?;
+    let request = ChangeNodeRequest { node: number, change: change.into(), ..Default::default() };
+    context.signing_admin(&node.key)?.call(request).await?;
     Ok(number)
 }
 
@@ -127,9 +115,9 @@ fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
 async fn emptied(context: &Context, number: u64, wait: Duration) -> Result {
     let mut left = None;
     let progress = context.output.activity("draining");
-    let empty = becomes(context, false, wait, |status| {
+    let empty = context.wait_for_status(StatusRequest::default(), wait, |status| {
         // One that was removed meanwhile has none either.
-        left = status.nodes.iter().find(|node| node.node == number).map_or(Some(0), chunks);
+        left = status.nodes.iter().find(|node| node.node == number).map_or(Some(0), reported_chunks);
         left.inspect(|left| progress.set_message(format!("draining: {left} chunks left")));
         Ok(left == Some(0))
     });

@@ -1,12 +1,12 @@
 //! `dfs put`: uploads files and trees.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, base_name};
-use crate::format;
 use crate::transfer::upload::Upload;
 use crate::transfer::{Options, Progress};
+use crate::{Result, format};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};

@@ -1,6 +1,7 @@
 //! `dfs quota`: sets, lists and removes the quotas of directories.
 
-use super::{Context, du};
+use super::du;
+use crate::context::Context;
 use crate::file_access::{Remote, join};
 use crate::output::table;
 use crate::{Result, format};

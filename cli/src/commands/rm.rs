@@ -1,11 +1,11 @@
 //! `dfs rm`: removes files and trees.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, ends_with_dot, join, missing};
-use crate::format;
 use crate::typed_path::Needs;
+use crate::{Result, format};
 use bytes::Bytes;
 use dfs_client::v1::Kind;
 use dfs_client::{FsResult, InodeNo};

@@ -1,11 +1,12 @@
 //! `dfs set`: sets the storage policy of files and directories: replicas, erasure code, tier, chunk size,
 //! versions and trash.
 
-use super::{Context, Each, storage};
-use crate::Result;
+use super::storage;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, join};
-use crate::format;
+use crate::{Result, arguments, format};
 use dfs_client::v1::{ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
 use dfs_client::{ErrorCode, InodeNo};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
@@ -35,7 +36,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     tier: Option<String>,
     /// With --erasure or --tier: only once a file has not been modified for so long, such as 7d
-    #[arg(long, value_name = "TIME", requires = "form", value_parser = super::seconds::<0, { storage::DELAY_MAX_S }>)]
+    #[arg(long, value_name = "TIME", requires = "form", value_parser = arguments::seconds::<0, { arguments::DELAY_MAX_S }>)]
     after: Option<u64>,
     /// With --tier: keep the data on the chunk daemons too
     #[arg(long, requires = "tier")]
@@ -49,7 +50,7 @@ pub struct Args {
     chunk_size: Option<u64>,
     /// Keep the last N contents of each file; 0 deletes all versions. Always applies to everything below a
     /// directory
-    #[arg(long, value_name = "N", value_parser = super::snapshot::keep())]
+    #[arg(long, value_name = "N", value_parser = arguments::keep_count())]
     versions: Option<u32>,
     /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as
     /// its parent directory
@@ -182,7 +183,7 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
     if args.replicas.max(args.min_replicas) <= Some(1) {
         return;
     }
-    let Ok(status) = super::status::ask(context, false).await else { return };
+    let Ok(status) = context.status().await else { return };
 
     let usable = status.nodes.iter().filter(|node| node.state != "dead" && !node.draining).count();
     let (wanted, effect) = match (args.min_replicas, args.replicas) {

@@ -1,11 +1,12 @@
 //! `dfs snapshot`: takes, lists, compares, restores, locks, schedules and deletes snapshots of directories.
 
-use super::{Context, undo};
+use super::undo;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, arguments, format};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dfs_client::InodeNo;
@@ -14,7 +15,7 @@ use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
 use dfs_proto::limits::NAME_MAX;
-use dfs_proto::tree::{KEEP_MAX, SNAPSHOTS_DIR};
+use dfs_proto::tree::SNAPSHOTS_DIR;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -82,21 +83,17 @@ pub struct Named {
 pub struct ScheduleArgs {
     dir: OsString,
     /// Take a snapshot every hour and keep the newest N; 0: take none
-    #[arg(long, value_name = "N", value_parser = keep())]
+    #[arg(long, value_name = "N", value_parser = arguments::keep_count())]
     hourly: Option<u32>,
     /// The same every day, at midnight UTC
-    #[arg(long, value_name = "N", value_parser = keep())]
+    #[arg(long, value_name = "N", value_parser = arguments::keep_count())]
     daily: Option<u32>,
     /// The same every Monday
-    #[arg(long, value_name = "N", value_parser = keep())]
+    #[arg(long, value_name = "N", value_parser = arguments::keep_count())]
     weekly: Option<u32>,
     /// Remove the schedule; its snapshots stay
     #[arg(long, conflicts_with_all = ["hourly", "daily", "weekly"])]
     off: bool,
-}
-
-pub fn keep() -> impl TypedValueParser<Value = u32> {
-    clap::value_parser!(u32).range(..=i64::from(KEEP_MAX))
 }
 
 fn name() -> impl TypedValueParser<Value = Bytes> {

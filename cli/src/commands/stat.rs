@@ -1,11 +1,11 @@
 //! `dfs stat`: shows a file's attributes and, optionally, its slices and chunks.
 
 use super::storage;
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote};
-use crate::format;
+use crate::{Result, format};
 use dfs_client::v1::{Attr, ChunkAccess, GetSlices, Kind, Layout, Slice, answer, query};
 use dfs_client::{InodeNo, OpenFlags};
 use dfs_proto::limits::LAYOUT_SLICES_MAX;

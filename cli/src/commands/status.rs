@@ -1,35 +1,21 @@
 //! `dfs status`: queries the leader for the cluster's state and formats it.
 
-use super::{Context, backup, cluster};
-use crate::Result;
+use super::backup;
+use crate::cluster_status::{is_upgrade_available, master_table, node_table, own_clock_warning};
+use crate::context::Context;
 use crate::error::CliError;
-use crate::format;
 use crate::output::table;
-use dfs_client::ClientConfig;
-use dfs_client::v1::admin_client::AdminClient;
-use dfs_client::v1::{MasterStatus, NodeStatus, SessionStatus, StatusReply, StatusRequest};
-use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect_master, root_cause};
+use crate::{Result, format};
+use dfs_client::v1::{
+    ConversionStatus, MasterStatus, NodeStatus, SessionStatus, StatusReply, StatusRequest, StorageStatus,
+    Timestamp,
+};
 use dfs_proto::FeatureLevel;
 use dfs_proto::access::Authentication;
-use dfs_proto::time::skew_warning;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-use tonic::Code;
-
-/// The delay between polls for a leader or for an awaited state, and before a further master is queried in
-/// parallel with an unresponsive one.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
-
-/// How long one master may take to answer unless `--timeout` says otherwise.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const OPEN: &str = "the cluster is open: any process that reaches a master can act as any user (see `authentication` in master.toml)";
 
@@ -46,8 +32,7 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     if let Some(wanted) = args.ready {
         // A readiness check reports the current state and does not retry.
-        let status = ask_once(&context.config()?, &context.network()?, false).await;
-        let status = status.map_err(|silence| CliError::Failed(silence.cause))?;
+        let status = context.admin()?.status(StatusRequest::default()).await?;
         let up = status.nodes.iter().filter(|node| node.state == "up").count();
         return if up >= wanted {
             Ok(())
@@ -57,7 +42,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 
     let asked_ms = context.env.clock.system_ms();
-    let mut status = ask(context, args.clients).await?;
+    let mut status = context.status_with(StatusRequest { sessions: args.clients }).await?;
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
     if status.authentication != Authentication::Required.name() {
         status.warnings.push(OPEN.to_owned());
@@ -67,168 +52,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
     } else {
         context.output.text(&human(&status))
     }
-}
-
-/// The warning about this machine's clock. The leader read its own between `asked_ms` and `answered_ms`; only
-/// the offset that this interval cannot explain counts.
-pub fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<String> {
-    let nearest_ms = leader_ms.max(asked_ms).min(answered_ms);
-    skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
-}
-
-/// Why no master returned the cluster's status.
-pub struct StatusUnavailable {
-    /// A master lives, so there may be a leader soon.
-    electing: bool,
-    /// The credential was refused, so a retry cannot help.
-    pub refused: bool,
-    pub cause: String,
-}
-
-/// Asks the leader. While masters live and none of them leads, one is waited for, as long as a connection may
-/// take.
-pub async fn ask(context: &Context, sessions: bool) -> Result<StatusReply> {
-    let config = context.config()?;
-    let network = context.network()?;
-    let end = Instant::now() + config.connect_timeout;
-    loop {
-        match ask_once(&config, &network, sessions).await {
-            Ok(status) => return Ok(status),
-            Err(silence) if silence.electing && Instant::now() < end => sleep(RETRY_INTERVAL).await,
-            Err(silence) => return Err(CliError::Failed(silence.cause)),
-        }
-    }
-}
-
-/// Whether the cluster becomes what `is_so` looks for within `wait`. An error of `is_so` ends the waiting.
-pub async fn becomes(
-    context: &Context,
-    sessions: bool,
-    wait: Duration,
-    mut is_so: impl FnMut(&StatusReply) -> Result<bool>,
-) -> Result<bool> {
-    let end = Instant::now() + wait;
-    loop {
-        // What was just ordered may show a moment later.
-        sleep(RETRY_INTERVAL).await;
-        let late = Instant::now() >= end;
-        match ask(context, sessions).await {
-            Ok(status) => {
-                let so = is_so(&status)?;
-                if so || late {
-                    return Ok(so);
-                }
-            }
-            Err(error) if late || matches!(error, CliError::Usage(_)) => return Err(error),
-            // Masters may be away for a while.
-            Err(_) => {}
-        }
-    }
-}
-
-/// Asks the leader, wherever the first master that answers says it is. One that is frozen holds up nobody:
-/// the next is asked beside it.
-pub async fn ask_once(
-    config: &ClientConfig,
-    network: &Env,
-    sessions: bool,
-) -> std::result::Result<StatusReply, StatusUnavailable> {
-    let bound = config.operation_timeout.unwrap_or(RESPONSE_TIMEOUT).min(RESPONSE_TIMEOUT);
-    let end = Instant::now() + bound;
-    let ask = |address: String| async move {
-        let answer = tokio::time::timeout(bound, one(network, &address, sessions)).await;
-        (address, answer)
-    };
-    let mut todo: VecDeque<String> = config.masters.iter().cloned().collect();
-    let mut asked: Vec<String> = Vec::new();
-    let mut answered: Vec<String> = Vec::new();
-    let mut asking = FuturesUnordered::new();
-
-    let mut causes: BTreeMap<String, String> = BTreeMap::new();
-    let mut electing = false;
-    let mut refusal = None;
-    loop {
-        let next = std::iter::from_fn(|| todo.pop_front()).find(|address| !asked.contains(address));
-        if let Some(address) = next {
-            asked.push(address.clone());
-            asking.push(ask(address));
-        }
-
-        let answer = tokio::select! {
-            biased;
-            answer = asking.next() => answer,
-            () = sleep(RETRY_INTERVAL), if Instant::now() < end => {
-                if todo.is_empty() {
-                    // The silent one may have led: the others may know a new leader by now.
-                    asked.retain(|address| !answered.contains(address));
-                    todo.extend(answered.drain(..));
-                }
-                continue;
-            }
-        };
-        let Some((address, answer)) = answer else { break };
-
-        answered.push(address.clone());
-        match answer {
-            Ok(Ok(status)) if !status.cluster_id.is_empty() => return Ok(status),
-            Ok(Ok(status)) if status.leader.is_empty() => {
-                electing = true;
-                let cause = format!("{address}: no leader is known");
-                causes.insert(address, cause);
-            }
-            Ok(Ok(status)) => {
-                electing = true;
-                // The leader goes first; the others stay for the case that it has just died.
-                causes.remove(&address);
-                todo.push_front(status.leader);
-            }
-            Ok(Err(silence)) => {
-                electing |= silence.electing;
-                refusal = refusal.or(silence.refused.then(|| silence.cause.clone()));
-                causes.insert(address, silence.cause);
-            }
-            Err(_) => {
-                let cause = format!("{address}: no answer within {bound:?}");
-                causes.insert(address, cause);
-            }
-        }
-    }
-
-    if let Some(cause) = refusal.filter(|_| !electing) {
-        return Err(StatusUnavailable { electing, refused: true, cause });
-    }
-
-    let mut causes: Vec<String> = causes.into_values().collect();
-    if causes.is_empty() {
-        causes.push("no master leads".to_owned());
-    }
-    Err(StatusUnavailable {
-        electing,
-        refused: false,
-        cause: format!("cannot reach the cluster: {}", causes.join("; ")),
-    })
-}
-
-async fn one(
-    network: &Env,
-    address: &str,
-    sessions: bool,
-) -> std::result::Result<StatusReply, StatusUnavailable> {
-    let channel =
-        connect_master(network, address, Tuning::default()).await.map_err(|error| StatusUnavailable {
-            electing: false,
-            refused: error.kind() == std::io::ErrorKind::PermissionDenied,
-            cause: error.to_string(),
-        })?;
-
-    let mut client = AdminClient::new(channel).max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX);
-    let reply = client.status(StatusRequest { sessions }).await;
-    reply.map(tonic::Response::into_inner).map_err(|status| {
-        let cause = format!("{address}: {}", root_cause(&status));
-        let refused = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
-        // It was there to be connected to.
-        StatusUnavailable { electing: status.code() == Code::Unavailable, refused, cause }
-    })
 }
 
 fn human(status: &StatusReply) -> String {
@@ -278,9 +101,9 @@ fn human(status: &StatusReply) -> String {
     if let Some(cache) = status.state_cache.filter(|cache| cache.watched >= CACHE_SHOWN) {
         text.push_str(&format!("cache     metadata cache hit rate {}%\n", cache.hits * 100 / cache.watched));
     }
-    text.extend(status.storage.as_ref().map(super::storage::status_lines));
-    text.push_str(&backup::status_line(status));
-    text.push_str(&cluster::level_lines(status));
+    text.extend(status.storage.as_ref().map(conversion_lines));
+    text.push_str(&backup_line(status));
+    text.push_str(&level_lines(status));
 
     if !status.history.is_empty() {
         text.push_str(&format!("history   {}\n", status.history));
@@ -303,22 +126,6 @@ fn human(status: &StatusReply) -> String {
     text
 }
 
-/// The masters, for people.
-pub fn master_table(masters: &[MasterStatus]) -> String {
-    let rows: Vec<Vec<String>> = masters
-        .iter()
-        .map(|master| {
-            let role = match (master.leader, master.voter) {
-                (true, _) => "leader",
-                (false, true) => "follower",
-                (false, false) => "learner",
-            };
-            vec![master.id.to_string(), master.address.clone(), role.to_owned(), master.matched.to_string()]
-        })
-        .collect();
-    table(&[">MASTER", "ADDRESS", "ROLE", ">LOG"], &rows)
-}
-
 /// A number for JSON: null where the leader reports none.
 fn known(number: u32) -> Option<u32> {
     (number > 0).then_some(number)
@@ -336,36 +143,6 @@ pub fn master_json(masters: &[MasterStatus]) -> Value {
         .collect()
 }
 
-/// How many chunks a daemon has. `None`: a new leader knows it, and has not heard from it yet.
-pub fn chunks(node: &NodeStatus) -> Option<u64> {
-    (node.total_bytes > 0).then_some(node.chunks)
-}
-
-/// The chunk daemons, for people.
-pub fn node_table(nodes: &[NodeStatus]) -> String {
-    let rows: Vec<Vec<String>> = nodes
-        .iter()
-        .map(|node| {
-            vec![
-                format!("{:016x}", node.node),
-                node.address.clone(),
-                node.host.clone(),
-                node.rack.clone(),
-                match (node.draining, chunks(node)) {
-                    (false, _) => node.state.clone(),
-                    (true, Some(0)) => format!("{}, drained", node.state),
-                    (true, _) => format!("{}, draining", node.state),
-                },
-                node.chunks.to_string(),
-                format::size(node.used_bytes),
-                format::size(node.free_bytes),
-                format::ago(node.last_seen_ms),
-            ]
-        })
-        .collect();
-    table(&["NODE", "ADDRESS", "HOST", "RACK", "STATE", ">CHUNKS", ">USED", ">FREE", "SEEN"], &rows)
-}
-
 /// The chunk daemons, for programs.
 pub fn node_json(nodes: &[NodeStatus]) -> Value {
     nodes
@@ -373,7 +150,7 @@ pub fn node_json(nodes: &[NodeStatus]) -> Value {
         .map(|node| {
             json!({
                 // As text: JSON numbers lose digits beyond 2^53 in many programs.
-                "node": format!("{:016x}", node.node), "address": node.address, "host": node.host,
+                "node": format::node_id(node.node), "address": node.address, "host": node.host,
                 "rack": node.rack, "state": node.state, "chunks": node.chunks, "total_bytes": node.total_bytes,
                 "used_bytes": node.used_bytes, "free_bytes": node.free_bytes, "last_seen_ms": node.last_seen_ms,
                 "draining": node.draining, "flawed": node.flawed, "max_level": known(node.max_level),
@@ -454,7 +231,7 @@ fn to_json(status: &StatusReply) -> Value {
         "surplus": status.surplus, "reviews": status.reviews,
         "waiting_seal": status.waiting_seal, "orphans": status.orphans, "warnings": status.warnings,
         "level": FeatureLevel::of(status.level).get(), "max_level": FeatureLevel::of(status.max_level).get(),
-        "upgrade_available": cluster::upgrade_available(status), "upgrade_blockers": status.upgrade_blockers,
+        "upgrade_available": is_upgrade_available(status), "upgrade_blockers": status.upgrade_blockers,
         "history": Some(&status.history).filter(|history| !history.is_empty()),
     });
     value["min_replicas"] = json!(known(status.min_replicas));
@@ -467,6 +244,49 @@ fn to_json(status: &StatusReply) -> Value {
     value["backups"] = backup::to_json(status);
     value["backup_held_bytes"] = json!(status.backup_held_bytes);
     value
+}
+
+fn conversion_lines(status: &StorageStatus) -> String {
+    let line = |(name, job): (&str, &Option<ConversionStatus>)| {
+        let job = job.as_ref().filter(|job| job.waiting_bytes + job.converted_bytes > 0)?;
+        Some(format!(
+            "{name:<9} {} converted, {} to do, {} conversions in progress\n",
+            format::size(job.converted_bytes),
+            format::size(job.waiting_bytes),
+            job.running
+        ))
+    };
+    [("erasure", &status.coding), ("tiering", &status.tiering)].into_iter().filter_map(line).collect()
+}
+
+/// The line of `dfs status` about backups; empty without any.
+fn backup_line(status: &StatusReply) -> String {
+    let last = status.backups.iter().filter_map(|hold| hold.until).max_by_key(Timestamp::key);
+    last.map_or_else(String::new, |until| {
+        let count = status.backups.len();
+        let bytes = format::size(status.backup_held_bytes);
+        format!(
+            "backups   {count}, holding {bytes} that no file uses, the last until {}\n",
+            format::utc_seconds(Some(until))
+        )
+    })
+}
+
+/// The lines of `dfs status` about the feature level.
+fn level_lines(status: &StatusReply) -> String {
+    let level = FeatureLevel::of(status.level);
+    let newest = status.max_level;
+    if is_upgrade_available(status) {
+        format!("level     {level}; level {newest} is available: run `dfs cluster upgrade`\n")
+    } else if status.level < newest {
+        let blockers: Vec<String> =
+            status.upgrade_blockers.iter().map(|line| format!("          {line}\n")).collect();
+        format!("level     {level}; level {newest} is not available yet:\n{}", blockers.concat())
+    } else if level < FeatureLevel::NEWEST {
+        format!("level     {level}; the leader supports no newer one\n")
+    } else {
+        format!("level     {level}\n")
+    }
 }
 
 #[cfg(test)]
@@ -482,20 +302,5 @@ mod tests {
         };
         let text = session_table(&[session]);
         assert!(text.lines().count() == 2 && !text.contains('\x1b'), "{text:?}");
-    }
-
-    #[test]
-    fn this_machines_clock_is_warned_of_but_a_slow_answer_is_not() {
-        let warning = |leader_ms| own_clock_warning(leader_ms, 1_000_000, 1_100_000);
-        assert_eq!([0, 940_001, 1_050_000, 1_159_999].map(warning), [None, None, None, None]);
-        assert!(warning(940_000).is_some_and(|line| line.contains("this machine is 60 s ahead of")));
-        assert!(warning(1_400_000).is_some_and(|line| line.contains("this machine is 300 s behind")));
-    }
-
-    #[test]
-    fn a_daemon_that_a_new_leader_has_not_heard_from_is_not_taken_for_empty() {
-        let node = |total_bytes| NodeStatus { total_bytes, draining: true, ..NodeStatus::default() };
-        assert_eq!((chunks(&node(0)), chunks(&node(1))), (None, Some(0)));
-        assert!(node_table(&[node(0)]).contains("draining") && node_table(&[node(1)]).contains("drained"));
     }
 }

@@ -1,12 +1,12 @@
 //! Storage forms for `df`, `stat`, `status`, `set` and `warm`: bytes by form, and the wait for conversions.
 
-use super::Context;
+use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::{Remote, join};
 use crate::output::table;
 use crate::{Result, format};
 use dfs_client::v1::tree_query::Topic;
-use dfs_client::v1::{Attr, ConversionStatus, FormUsage, Kind, StorageReport, StorageStatus};
+use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport, StorageStatus};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
 use futures::StreamExt;
 use serde_json::{Value, json};
@@ -18,8 +18,6 @@ pub const AT_ONCE: usize = 64;
 const POLL: Duration = Duration::from_millis(500);
 /// How long a wait goes on without progress, unless `--timeout` is given.
 const STALLED_S: u64 = 600;
-/// The longest delay in a policy: ten years.
-pub const DELAY_MAX_S: u64 = 3660 * 86_400;
 
 async fn query(remote: &Remote, ino: InodeNo, topic: Topic) -> FsResult<StorageReport> {
     Ok(remote.client.query_tree(&remote.cred, ino, topic, &[]).await?.storage.unwrap_or_default())
@@ -58,14 +56,10 @@ pub fn forms_json(forms: &[FormUsage]) -> Value {
     forms.iter().map(one).collect()
 }
 
-pub fn duration(seconds: u64) -> String {
-    humantime::format_duration(Duration::from_secs(seconds)).to_string()
-}
-
 /// Adds the policy, and a file's bytes by form, to the output of `dfs stat`.
 pub fn describe(attr: &Attr, report: &StorageReport, text: &mut String, value: &mut Value) {
     let after = |seconds: u32| {
-        if seconds == 0 { String::new() } else { format!(" after {}", duration(seconds.into())) }
+        if seconds == 0 { String::new() } else { format!(" after {}", format::duration(seconds.into())) }
     };
     if let Some(code) = attr.erasure {
         text.push_str(&format!("Policy: erasure code {code}{}\n", after(code.after_s)));
@@ -88,19 +82,6 @@ pub fn describe(attr: &Attr, report: &StorageReport, text: &mut String, value: &
         text.push_str(&forms_table(&report.forms, |bytes| bytes.to_string()));
         (value["forms"], value["pending_bytes"]) = (forms_json(&report.forms), json!(report.pending_bytes));
     }
-}
-
-pub fn status_lines(status: &StorageStatus) -> String {
-    let line = |(name, job): (&str, &Option<ConversionStatus>)| {
-        let job = job.as_ref().filter(|job| job.waiting_bytes + job.converted_bytes > 0)?;
-        Some(format!(
-            "{name:<9} {} converted, {} to do, {} conversions in progress\n",
-            format::size(job.converted_bytes),
-            format::size(job.waiting_bytes),
-            job.running
-        ))
-    };
-    [("erasure", &status.coding), ("tiering", &status.tiering)].into_iter().filter_map(line).collect()
 }
 
 pub fn add_status(status: &StorageStatus, value: &mut Value) {
@@ -182,7 +163,7 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
         } else if progress_at.elapsed().as_secs() >= bound {
             return Err(CliError::Failed(format!(
                 "no progress for {}, and {state}; the cluster keeps trying",
-                duration(bound)
+                format::duration(bound)
             )));
         }
 

@@ -3,10 +3,10 @@
 //! The kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root
 //! does, and dfs-mount returns from it when everything written through the mount is durable.
 
-use super::{Context, Each};
-use crate::Result;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::format;
+use crate::{Result, format};
 use serde_json::json;
 use std::fs::File;
 use std::io;

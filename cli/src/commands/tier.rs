@@ -1,17 +1,15 @@
 //! `dfs tier`: manages the buckets that cold data and metadata backups go to.
 
-use super::admin_request::KeyFile;
-use super::{Context, status, storage};
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, arguments, cluster_status, format};
 use dfs_env::bucket::BucketOptions;
 use dfs_proto::storage::check_tier_name;
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::tier_command::Action;
-use dfs_proto::v1::{
-    ChangeTierRequest, StorageStatus, TierBackup, TierCommand, TierSettings, TierStatus, Timestamp,
-};
+use dfs_proto::v1::{ChangeTierRequest, StatusRequest, StorageStatus, TierCommand, TierSettings, TierStatus};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -68,7 +66,7 @@ pub struct Options {
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     cache: Option<u64>,
     /// How often the metadata is backed up to the bucket; 0: only on request (default: 1h)
-    #[arg(long, value_name = "TIME", value_parser = super::seconds::<0, { storage::DELAY_MAX_S }>)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::seconds::<0, { arguments::DELAY_MAX_S }>)]
     backup_every: Option<u64>,
     /// How many backups stay in the bucket; the objects of deleted files stay while one needs them
     /// (default: 24)
@@ -79,7 +77,7 @@ pub struct Options {
 pub async fn run(context: &Context, command: Command) -> Result {
     let (action, Named { name, key }, options, done) = match command {
         Command::Ls => {
-            let status = status::ask(context, false).await?.storage.unwrap_or_default();
+            let status = context.status().await?.storage.unwrap_or_default();
             return if context.output.json {
                 context.output.value(&to_json(&status))
             } else {
@@ -101,7 +99,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
     if let Some(Options { url, mut bucket, bandwidth, cache, backup_every, backups_kept }) =
         options.map(|options| *options)
     {
-        let tiers = status::ask(context, false).await?.storage.unwrap_or_default().tiers;
+        let tiers = context.status().await?.storage.unwrap_or_default().tiers;
         let old = tiers
             .into_iter()
             .find(|tier| tier.name == name)
@@ -121,17 +119,10 @@ pub async fn run(context: &Context, command: Command) -> Result {
         (command.settings, command.keys) = (Some(settings), Some(keys));
     }
 
-    let reply = key.order(context, async |mut master, by| {
-        master
-            .change_tier(ChangeTierRequest {
-                command: Some(command.clone()),
-                now_ms: by.now_ms(),
-                proof: by.sign("tier", command.digest()),
-            })
-            .await
-    });
+    let request = ChangeTierRequest { command: Some(command), ..Default::default() };
+    let reply = context.signing_admin(&key)?.call(request).await?;
 
-    let last_backup = reply.await?.into_inner().last_backup;
+    let last_backup = reply.last_backup;
     let mut value = json!({"name": name});
     if action == Action::BackUp {
         value["backup"] = json!(await_backup(context, &name, last_backup).await?);
@@ -145,36 +136,27 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
     let mut newer = None;
     let mut term = None;
     let failed = |cause: &str| CliError::Failed(format!("tier {name}: {cause}"));
-    status::becomes(context, false, Duration::from_secs(wait), |status| {
-        let tier = status
-            .storage
-            .iter()
-            .flat_map(|storage| &storage.tiers)
-            .find(|tier| tier.name == name)
-            .ok_or_else(|| failed("it was removed"))?;
-        newer = tier.backups.last().map(|backup| backup.id).filter(|id| *id > earlier);
+    context
+        .wait_for_status(StatusRequest::default(), Duration::from_secs(wait), |status| {
+            let tier = status
+                .storage
+                .iter()
+                .flat_map(|storage| &storage.tiers)
+                .find(|tier| tier.name == name)
+                .ok_or_else(|| failed("it was removed"))?;
+            newer = tier.backups.last().map(|backup| backup.id).filter(|id| *id > earlier);
 
-        let shared = tier.awaits_adoption.then_some("a copy of this cluster uses it: see `dfs tier adopt`");
-        let cause = error(tier).or(shared).or((*term.get_or_insert(status.term) != status.term)
-            .then_some("the leader has changed: repeat the command"));
-        cause.filter(|_| newer.is_none()).map_or(Ok(newer.is_some()), |cause| Err(failed(cause)))
-    })
-    .await?;
+            let shared =
+                tier.awaits_adoption.then_some("a copy of this cluster uses it: see `dfs tier adopt`");
+            let cause = cluster_status::tier_error(tier)
+                .or(shared)
+                .or((*term.get_or_insert(status.term) != status.term)
+                    .then_some("the leader has changed: repeat the command"));
+            cause.filter(|_| newer.is_none()).map_or(Ok(newer.is_some()), |cause| Err(failed(cause)))
+        })
+        .await?;
 
-    newer.ok_or_else(|| failed(&format!("the backup is not complete after {}", storage::duration(wait))))
-}
-
-fn error(tier: &TierStatus) -> Option<&str> {
-    [&*tier.error, &*tier.upkeep_error].into_iter().find(|error| !error.is_empty())
-}
-
-fn state(tier: &TierStatus) -> &'static str {
-    match error(tier) {
-        Some(_) if tier.error.is_empty() => "failing",
-        Some(_) => "unreachable",
-        None if tier.awaits_adoption => "not adopted",
-        None => "up",
-    }
+    newer.ok_or_else(|| failed(&format!("the backup is not complete after {}", format::duration(wait))))
 }
 
 /// Its logical and stored bytes.
@@ -183,18 +165,18 @@ fn bytes(status: &StorageStatus, tier: &TierStatus) -> (u64, u64) {
     own.fold((0, 0), |(logical, stored), usage| (logical + usage.logical_bytes, stored + usage.tier_bytes))
 }
 
-fn taken(backup: &TierBackup) -> Option<Timestamp> {
-    Some(Timestamp { seconds: (backup.taken_ms / 1000).try_into().ok()?, nanos: 0 })
-}
-
 fn listing(status: &StorageStatus) -> String {
     let row = |tier: &TierStatus| {
         let location = tier.settings.clone().unwrap_or_default().location();
         let (logical, stored) = bytes(status, tier);
-        let backup =
-            tier.backups.last().map_or_else(|| "-".to_owned(), |backup| format::local_time(taken(backup)));
-        let state =
-            error(tier).map_or_else(|| state(tier).to_owned(), |error| format!("{}: {error}", state(tier)));
+        let backup = tier
+            .backups
+            .last()
+            .map_or_else(|| "-".to_owned(), |backup| format::local_time(cluster_status::backup_time(backup)));
+        let state = cluster_status::tier_error(tier).map_or_else(
+            || cluster_status::tier_state(tier).to_owned(),
+            |error| format!("{}: {error}", cluster_status::tier_state(tier)),
+        );
 
         vec![
             tier.name.clone(),
@@ -220,13 +202,13 @@ pub fn to_json(status: &StorageStatus) -> Value {
         let backups: Value = tier
             .backups
             .iter()
-            .map(|backup| json!({"id": backup.id, "taken": format::utc_time(taken(backup))}))
+            .map(|backup| json!({"id": backup.id, "taken": format::utc_time(cluster_status::backup_time(backup))}))
             .collect();
 
         let location = settings.location();
         json!({
             "name": tier.name, "url": location.to_string(), "endpoint": location.endpoint, "region": location.region,
-            "state": state(tier), "error": error(tier), "logical_bytes": logical, "stored_bytes": stored,
+            "state": cluster_status::tier_state(tier), "error": cluster_status::tier_error(tier), "logical_bytes": logical, "stored_bytes": stored,
             "bytes_per_second": settings.bytes_per_second, "cache_bytes": settings.cache_bytes,
             "backup_every_s": settings.backup_every_s, "backups_kept": settings.backups_kept, "backups": backups,
         })

@@ -1,6 +1,7 @@
 //! `dfs trash`: lists, restores and purges removed files.
 
-use super::{Context, undo};
+use super::undo;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, components, join};
 use crate::output::table;

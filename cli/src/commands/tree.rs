@@ -1,11 +1,10 @@
 //! `dfs tree`: shows a directory tree.
 
-use super::Context;
 use super::ls::nested;
-use crate::Result;
+use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::file_access::{Last, Remote, join};
-use crate::format;
+use crate::{Result, format};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
 use serde_json::Value;

@@ -1,7 +1,8 @@
 //! What the commands for snapshots, trash, versions and quotas share: requests by path, and the report of a
 //! restore.
 
-use super::{Context, Each};
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
 use crate::{Result, format};

@@ -1,6 +1,7 @@
 //! `dfs versions`: lists, reads and restores the earlier contents of a file.
 
-use super::{Context, cat};
+use super::cat;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote};
 use crate::output::table;

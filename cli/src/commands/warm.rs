@@ -1,9 +1,11 @@
 //! `dfs warm`: gives tiered files a local copy again, for a while.
 
-use super::{Context, Each, storage};
+use super::storage;
+use crate::context::Context;
+use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
-use crate::{Result, format};
+use crate::{Result, arguments, format};
 use dfs_client::InodeNo;
 use dfs_client::v1::{SetAttr, TierPolicy};
 use futures::StreamExt;
@@ -14,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// How long the data stays on the chunk daemons; it also stays in its tier
-    #[arg(long = "for", value_name = "TIME", default_value = "7d", value_parser = super::seconds::<1, { storage::DELAY_MAX_S }>)]
+    #[arg(long = "for", value_name = "TIME", default_value = "7d", value_parser = arguments::seconds::<1, { arguments::DELAY_MAX_S }>)]
     seconds: u64,
     /// Return at once, instead of when the data is back
     #[arg(long)]
@@ -52,7 +54,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     }
     context.output.summary(
         &json!({"files": count}),
-        &format!("{count} files with a tier policy are kept locally for {}", storage::duration(args.seconds)),
+        &format!("{count} files with a tier policy are kept locally for {}", format::duration(args.seconds)),
     )?;
     each.end()
 }

@@ -1,7 +1,8 @@
 //! The gateway of a home: its addresses, its start, and the sign-in link.
 
 use super::home::{Home, setting};
-use super::process::{Launcher, command, wait_until};
+use super::process::{Launcher, command};
+use crate::machine::wait_until;
 use crate::{Result, machine};
 use dfs_client::v1::AccessKey;
 use dfs_proto::access::access_key::{Grant, SIGN_IN_LIFETIME_MS};

@@ -8,9 +8,9 @@
 //! run/program      the `dfs` that started it, for `scripts/quickstart --down`
 //! ```
 
-use super::process::wait_until;
 use crate::Result;
 use crate::error::{About, CliError, print_error};
+use crate::machine::wait_until;
 use dfs_env::tls::private_file::PrivateFile;
 use nix::sys::stat::{Mode, umask};
 use std::collections::BTreeMap;

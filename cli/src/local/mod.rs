@@ -4,16 +4,17 @@
 mod gateway;
 mod home;
 mod mount;
+mod options;
 mod process;
 mod setup;
 
 use crate::error::{About, CliError, print_error};
-use crate::machine::{self, quoted};
+use crate::machine::{self, quoted, wait_until};
 use crate::output::Output;
 use crate::{Result, format};
-use clap::value_parser;
 use home::Home;
-use process::{Launcher, program, wait_until};
+use options::Up;
+use process::{Launcher, program};
 use serde_json::json;
 use setup::Shape;
 use std::path::PathBuf;
@@ -45,46 +46,6 @@ pub enum Command {
         #[arg(long)]
         force: bool,
     },
-}
-
-#[derive(clap::Args, Debug)]
-pub struct Up {
-    /// Default: /mnt/dfs, or mnt in the home if you may not write that
-    mountpoint: Option<PathBuf>,
-    /// The directory for settings, data, logs and process ids
-    #[arg(long, value_name = "DIR", default_value = ".dfs")]
-    home: PathBuf,
-    // It replaces the global option, so it has that option's type.
-    /// The number of masters (new home: 1)
-    #[arg(long, value_name = "N", value_parser = ["1", "3", "5", "7"])]
-    masters: Option<String>,
-    /// The number of chunk daemons; it can be raised later (new home: 3)
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=64))]
-    chunkds: Option<u32>,
-    /// The replication factor (new home: 3, or --chunkds if that is less)
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=9))]
-    replicas: Option<u32>,
-    /// The size of a chunk (new home: 64MiB)
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| dfs_proto::units::parse_bytes(text).map(|_| text.split_whitespace().collect::<String>()))]
-    chunk_size: Option<String>,
-    /// Use TLS also without authentication
-    #[arg(long)]
-    tls: bool,
-    /// Encrypt file data and backups at rest; keep a copy of wrapping.key in the home
-    #[arg(long)]
-    encrypt: bool,
-    /// No authentication: every user of this machine can act as any other
-    #[arg(long)]
-    open: bool,
-    /// Mount options, as in ro,noatime
-    #[arg(short = 'o', value_name = "OPTIONS")]
-    options: Option<String>,
-    /// Start only the servers
-    #[arg(long)]
-    no_mount: bool,
-    /// Start no console, S3 and WebDAV. A cluster without authentication never has them
-    #[arg(long, env = "DFS_NO_GATEWAY", value_parser = clap::builder::FalseyValueParser::new())]
-    no_gateway: bool,
 }
 
 pub fn run(output: Output, command: Command) -> Result {

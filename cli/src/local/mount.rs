@@ -1,8 +1,9 @@
 //! Mounts and unmounts a home. Another home may be mounted where this one was, and is left alone.
 
 use super::home::{Home, MOUNTPOINT_FILE};
-use super::process::{self, Launcher, MOUNT, Process, wait_until};
+use super::process::{self, Launcher, MOUNT, Process};
 use crate::error::{About, CliError};
+use crate::machine::wait_until;
 use crate::mount_table::{self, is_dfs_mount};
 use crate::{Result, machine};
 use nix::unistd::{AccessFlags, access, geteuid};

@@ -4,37 +4,25 @@
 //! home's.
 
 use super::home::Home;
-use super::setup::Environment;
 use crate::error::{About, CliError, print_error};
+use crate::machine::wait_until;
 use crate::{Result, machine, mount_table};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 pub const MOUNT: &str = "mount";
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a killed process may take to close its files.
 const EXIT_TIMEOUT_S: u64 = 30;
 /// How much of a log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 4096;
-
-/// Whether a condition holds within so many seconds.
-pub fn wait_until(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + Duration::from_secs(seconds);
-    while !condition() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
-}
 
 pub fn program(name: &str) -> Result<PathBuf> {
     machine::program(name).ok_or_else(|| {
@@ -150,6 +138,15 @@ pub fn stop(home: &Home, name: &str, seconds: u64) -> Result<bool> {
 
 pub fn record(home: &Home, name: &str, pid: impl std::fmt::Display) -> Result {
     home.write(home.pid_file(name), 0o644, format!("{pid}\n"))
+}
+
+/// What the processes of a home get in their environment.
+pub struct Environment {
+    pub has_gateway: bool,
+    /// The contents of `cluster.env`.
+    pub variables: BTreeMap<&'static str, String>,
+    /// By process name. They are not in the settings files, which the programs of 9fe006f must accept.
+    pub metrics_ports: BTreeMap<String, String>,
 }
 
 pub struct Launcher<'h> {

@@ -1,9 +1,9 @@
 //! Writes the settings, keys and credentials that a home lacks.
 
-use super::Up;
 use super::gateway::{self, GATEWAY, LISTENERS};
 use super::home::{Home, names, pairs, setting};
-use super::process::{self, MOUNT};
+use super::options::Up;
+use super::process::{self, Environment, MOUNT};
 use crate::error::{About, CliError, print_error};
 use crate::machine_files::{list, quoted};
 use crate::{Result, machine, settings};
@@ -91,15 +91,6 @@ fn authenticates(home: &Path) -> bool {
     names(home, "master")
         .iter()
         .any(|name| setting(home, name, "authentication").is_some_and(|mode| mode != "off".into()))
-}
-
-/// What the processes of a home get in their environment.
-pub struct Environment {
-    pub has_gateway: bool,
-    /// The contents of `cluster.env`.
-    pub variables: BTreeMap<&'static str, String>,
-    /// By process name. They are not in the settings files, which the programs of 9fe006f must accept.
-    pub metrics_ports: BTreeMap<String, String>,
 }
 
 pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {

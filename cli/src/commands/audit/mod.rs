@@ -3,13 +3,14 @@
 mod pages;
 mod verify;
 
-use super::Context;
-use super::admin_request::KeyFile;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use crate::error::{CliError, print_error};
+use crate::format::{actor_cells, field};
 use crate::output::json_line;
 use crate::typed_path::{self, Needs};
 use crate::{Result, format};
-use dfs_client::v1::{Actor, AuditRecord, ReadAuditRequest, Timestamp};
+use dfs_client::v1::{AuditRecord, ReadAuditRequest, Timestamp};
 use dfs_proto::monitor::chain;
 use pages::Pages;
 use serde_json::json;
@@ -151,31 +152,6 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     Ok(())
 }
 
-/// Text as one field of a line: quoted if it could be taken for several, or for an escape.
-fn field(bytes: &[u8]) -> String {
-    let is_plain = |text: &&str| {
-        !text.contains(|one: char| one.is_whitespace() || "\"\\".contains(one))
-            && format::name(bytes) == *text
-    };
-    match std::str::from_utf8(bytes).ok().filter(is_plain) {
-        Some("") => "-".to_owned(),
-        Some(text) => text.to_owned(),
-        None => {
-            let escaped: Vec<u8> = bytes
-                .iter()
-                .flat_map(|byte| b"\"\\".contains(byte).then_some(b'\\').into_iter().chain([*byte]))
-                .collect();
-            format!("\"{}\"", format::name(&escaped))
-        }
-    }
-}
-
-/// The identity, uid and address.
-pub fn actor_cells(actor: Option<&Actor>) -> [String; 3] {
-    let Actor { identity, address, uid } = actor.cloned().unwrap_or_default();
-    [identity, uid.map(|uid| uid.to_string()).unwrap_or_default(), address].map(|text| field(text.as_bytes()))
-}
-
 fn to_text(number: u64, time: Timestamp, record: &AuditRecord) -> String {
     let [identity, uid, address] = actor_cells(record.actor.as_ref());
     let time = format::log_time(time);
@@ -212,12 +188,6 @@ fn to_json(number: u64, time: Timestamp, record: &AuditRecord) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_name_cannot_forge_a_field_or_a_line() {
-        assert_eq!(field("/a/é".as_bytes()), "/a/é");
-        assert_eq!(field(b"/a\" error=x\n\\n\x1b\xff"), r#""/a\" error=x\n\\n\u{1b}\xff""#);
-    }
 
     #[test]
     fn paths_and_times_are_accepted_as_typed() {

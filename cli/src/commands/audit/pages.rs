@@ -1,8 +1,7 @@
 //! Reads the pages of the audit log from the leader, and resumes at the same record after a failover.
 
 use crate::Result;
-use crate::commands::Context;
-use crate::commands::admin_request::{monitor, signed};
+use crate::context::Context;
 use crate::error::CliError;
 use dfs_client::v1::{AuditPage, ReadAuditRequest};
 use dfs_proto::token::ClusterKey;
@@ -59,15 +58,7 @@ impl<'c> Pages<'c> {
     }
 
     async fn open(&self) -> Result<Streaming<AuditPage>> {
-        let opened = signed(self.context, self.key.clone(), async |channel, by| {
-            monitor(channel)
-                .read_audit(ReadAuditRequest {
-                    now_ms: by.now_ms(),
-                    proof: by.sign("read audit", 0),
-                    ..self.request.clone()
-                })
-                .await
-        });
-        Ok(opened.await?.into_inner())
+        let admin = self.context.admin()?.with_key(self.key.clone());
+        Ok(admin.call(self.request.clone()).await?)
     }
 }

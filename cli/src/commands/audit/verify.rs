@@ -3,7 +3,7 @@
 
 use super::pages::Pages;
 use crate::Result;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CliError;
 use dfs_client::v1::AuditState;
 use dfs_proto::monitor::chain::{Verifier, decode};

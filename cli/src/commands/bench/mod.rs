@@ -2,7 +2,7 @@
 
 mod workspace;
 
-use super::Context;
+use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, join};
 use crate::output::table;

@@ -3,12 +3,13 @@
 mod report;
 mod screen;
 
-use super::Context;
-use super::admin_request::{KeyFile, monitor, signed};
 use crate::Result;
+use crate::admin::KeyFile;
+use crate::context::Context;
 use dfs_client::v1::{TopReply, TopRequest};
 use dfs_proto::monitor::TOP_INTERVAL_MAX_MS;
 use std::io::IsTerminal;
+use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -30,17 +31,14 @@ fn interval(text: &str) -> std::result::Result<u64, &'static str> {
 }
 
 async fn measure(context: &Context, args: &Args) -> Result<TopReply> {
-    let reply = signed(context, args.key.key(context)?, async |channel, by| {
-        monitor(channel)
-            .top(TopRequest { interval_ms: args.interval, now_ms: by.now_ms(), proof: by.sign("top", 0) })
-            .await
-    });
-    Ok(reply.await?.into_inner())
+    let request = TopRequest { interval_ms: args.interval, ..Default::default() };
+    Ok(context.signing_admin(&args.key)?.call(request).await?)
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     if !args.once && !context.output.json && std::io::stdout().is_terminal() {
-        return screen::run(context, &args).await;
+        return screen::run(Duration::from_millis(args.interval), async || measure(context, &args).await)
+            .await;
     }
     let reply = measure(context, &args).await?;
     if context.output.json {

@@ -111,7 +111,7 @@ pub fn to_json(reply: &TopReply) -> Value {
     let daemon = |daemon: &DaemonLoad| {
         let load = daemon.load.unwrap_or_default();
         json!({
-            "node": format!("{:016x}", daemon.node), "address": daemon.address, "state": daemon.state, "slow": daemon.slow,
+            "node": format::node_id(daemon.node), "address": daemon.address, "state": daemon.state, "slow": daemon.slow,
             "queue": load.queue_thousandths as f64 / 1000.0, "read_micros": load.read_micros, "write_micros": load.write_micros,
             "read_bytes_per_second": load.read_bytes_per_second, "written_bytes_per_second": load.written_bytes_per_second,
         })

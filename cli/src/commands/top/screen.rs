@@ -1,9 +1,9 @@
 //! The live view.
 
-use super::{Args, measure, report};
-use crate::commands::Context;
+use super::report;
 use crate::error::{About, CliError};
 use crate::{Result, format};
+use dfs_client::v1::TopReply;
 use ratatui::crossterm::event::{self, KeyCode, KeyModifiers};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
@@ -67,23 +67,27 @@ impl View {
     }
 }
 
-pub async fn run(context: &Context, args: &Args) -> Result {
+pub async fn run(interval: Duration, measure: impl AsyncFn() -> Result<TopReply>) -> Result {
     let mut terminate = signal(SignalKind::terminate()).about("signals")?;
     let mut interrupt = signal(SignalKind::interrupt()).about("signals")?;
     let mut terminal = ratatui::try_init().about("the terminal")?;
     let result = tokio::select! {
-        result = show(context, args, &mut terminal) => result,
+        result = show(interval, measure, &mut terminal) => result,
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Err(CliError::Interrupted),
     };
     result.and(ratatui::try_restore().about("the terminal"))
 }
 
-async fn show(context: &Context, args: &Args, terminal: &mut DefaultTerminal) -> Result {
+async fn show(
+    interval: Duration,
+    measure: impl AsyncFn() -> Result<TopReply>,
+    terminal: &mut DefaultTerminal,
+) -> Result {
     let mut view = View { title: "measuring".to_owned(), tables: Vec::new(), only: None };
     let next = async |pause| {
         sleep(pause).await;
-        measure(context, args).await
+        measure().await
     };
     let mut measuring = Box::pin(next(Duration::ZERO));
     let mut due = None;
@@ -96,7 +100,7 @@ async fn show(context: &Context, args: &Args, terminal: &mut DefaultTerminal) ->
         tokio::select! {
             measured = &mut measuring => {
                 measuring.set(next(if measured.is_ok() { Duration::ZERO } else { RETRY }));
-                due = measured.is_ok().then(|| Instant::now() + Duration::from_millis(args.interval) + LATE);
+                due = measured.is_ok().then(|| Instant::now() + interval + LATE);
                 match measured {
                     Ok(reply) => (view.title, view.tables) = (report::total(&reply), report::tables(&reply).into()),
                     Err(CliError::Failed(cause)) if !view.tables.is_empty() => view.title = format::name(cause.as_bytes()),

@@ -1,0 +1,98 @@
+//! The admin client as commands use it: with their settings and key, and with waits for a state.
+
+use crate::Result;
+use crate::context::Context;
+use crate::error::CliError;
+use dfs_admin::{Client, Policy};
+use dfs_client::v1::{StatusReply, StatusRequest};
+use dfs_proto::token::ClusterKey;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DEFAULT_KEY_FILE: &str = "/etc/dfs/cluster.key";
+
+#[derive(clap::Args, Debug, Default)]
+pub struct KeyFile {
+    /// The cluster key; not needed with an admin credential
+    #[arg(long, global = true, value_name = "FILE", env = "DFS_CLUSTER_KEY_FILE", default_value = DEFAULT_KEY_FILE)]
+    cluster_key_file: PathBuf,
+}
+
+impl KeyFile {
+    /// The key to sign with. None: a credential replaces it.
+    pub fn key(&self, context: &Context) -> Result<Option<ClusterKey>> {
+        let is_implied = self.cluster_key_file.as_os_str() == DEFAULT_KEY_FILE;
+        let has_credential = is_implied && context.network()?.net.mutual_tls().is_some();
+        (!has_credential).then(|| self.read(context)).transpose()
+    }
+
+    pub fn read(&self, context: &Context) -> Result<ClusterKey> {
+        let shown = self.cluster_key_file.display();
+        let key =
+            context.env.disk.read(&self.cluster_key_file).map_err(|error| CliError::failed(&shown, error))?;
+        ClusterKey::new(&key).map_err(|error| CliError::failed(&shown, error))
+    }
+}
+
+impl Context {
+    /// An admin client that does not sign. It reads the credential now, so a renewal needs a new client.
+    pub fn admin(&self) -> Result<Client> {
+        let config = self.config()?;
+        let policy = Policy::Command { operation_timeout: config.operation_timeout };
+        Ok(Client::new(self.network()?, config.masters, policy))
+    }
+
+    /// An admin client that signs with the cluster key, unless a credential replaces it.
+    pub fn signing_admin(&self, key_file: &KeyFile) -> Result<Client> {
+        let key = key_file.key(self)?;
+        Ok(self.admin()?.with_key(key))
+    }
+
+    /// The leader's status, without the sessions.
+    pub async fn status(&self) -> Result<StatusReply> {
+        self.status_with(StatusRequest::default()).await
+    }
+
+    /// The leader's status. During an election it waits for up to the connect timeout.
+    pub async fn status_with(&self, request: StatusRequest) -> Result<StatusReply> {
+        let admin = self.admin()?;
+        let deadline = Instant::now() + self.config()?.connect_timeout;
+
+        loop {
+            match admin.status(request).await {
+                Err(search) if search.is_electing && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// Whether the status meets a condition within `limit`. An error of the condition ends the wait.
+    pub async fn wait_for_status(
+        &self,
+        request: StatusRequest,
+        limit: Duration,
+        mut condition: impl FnMut(&StatusReply) -> Result<bool>,
+    ) -> Result<bool> {
+        let deadline = Instant::now() + limit;
+
+        loop {
+            // The effect of a request may show only a moment later.
+            sleep(POLL_INTERVAL).await;
+
+            let is_last_poll = Instant::now() >= deadline;
+            match self.status_with(request).await {
+                Ok(status) => {
+                    let is_met = condition(&status)?;
+                    if is_met || is_last_poll {
+                        return Ok(is_met);
+                    }
+                }
+                Err(error) if is_last_poll || matches!(error, CliError::Usage(_)) => return Err(error),
+                // The masters may be unavailable for a while.
+                Err(_) => {}
+            }
+        }
+    }
+}
