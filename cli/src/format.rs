@@ -1,7 +1,6 @@
 //! Value formatting for tables and JSON: modes, times, sizes and names.
 
 use dfs_client::v1::{Actor, Attr, Kind, Timestamp};
-use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A name or path for people: bytes that are not UTF-8 and control characters are escaped, so that no name
@@ -148,43 +147,6 @@ pub fn ago(ms: u64) -> String {
     }
 }
 
-/// A file's attributes for programs.
-pub fn attr_json(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> Value {
-    let mut value = json!({
-        "path": name_json(path),
-        "ino": attr.ino, "kind": kind(attr.kind()), "mode": format!("{:04o}", attr.mode),
-        "uid": attr.uid, "gid": attr.gid, "nlink": attr.nlink, "size": attr.size, "blocks": attr.blocks,
-        "atime": utc_time(attr.atime), "mtime": utc_time(attr.mtime), "ctime": utc_time(attr.ctime),
-        "btime": utc_time(attr.btime), "version": attr.version,
-    });
-
-    if attr.replicas != 0 {
-        value["replicas"] = json!(attr.replicas);
-    }
-    if attr.min_replicas != 0 {
-        value["min_replicas"] = json!(attr.min_replicas);
-    }
-    if attr.versions != 0 {
-        value["versions"] = json!(attr.versions);
-    }
-
-    if attr.chunk_size != 0 {
-        value["chunk_size"] = json!(attr.chunk_size);
-    }
-    if let Some(target) = target {
-        value["target"] = name_json(target);
-    }
-    value
-}
-
-/// A name in JSON: text, or an array of bytes when it is not UTF-8, so that no name is lost.
-pub fn name_json(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!(bytes),
-    }
-}
-
 pub fn duration(seconds: u64) -> String {
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }
@@ -270,7 +232,6 @@ mod tests {
     fn no_name_can_move_the_cursor() {
         assert_eq!(name(b"a\x1b[2J\n\xffb"), "a\\u{1b}[2J\\n\\xffb");
         assert_eq!(name("grüße".as_bytes()), "grüße");
-        assert_eq!(name_json(b"\xff"), json!([255]));
     }
 
     #[test]

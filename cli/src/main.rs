@@ -10,6 +10,7 @@ mod each;
 mod error;
 mod file_access;
 mod format;
+mod json;
 mod local;
 mod machine;
 mod machine_files;

@@ -1,9 +1,10 @@
 //! Command output: tables, JSON, and progress bars, which appear only on a terminal.
 
 use crate::Result;
-use crate::error::About;
+use crate::error::{About, CliError};
 use dfs_telemetry::logging::escape_json;
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 use serde_json::Value;
 use std::io::{IsTerminal, Write};
 
@@ -24,12 +25,13 @@ impl Output {
     }
 
     /// Writes one JSON value and a newline.
-    pub fn value(self, value: &Value) -> Result {
-        self.text(&format!("{value:#}").lines().map(|line| escape_json(line) + "\n").collect::<String>())
+    pub fn value(self, value: &impl Serialize) -> Result {
+        let text = format!("{:#}", with_sorted_keys(value)?);
+        self.text(&text.lines().map(|line| escape_json(line) + "\n").collect::<String>())
     }
 
     /// What was done: JSON, or a line of text that a terminal gets unless `--quiet`.
-    pub fn summary(self, value: &Value, line: &str) -> Result {
+    pub fn summary(self, value: &impl Serialize, line: &str) -> Result {
         if self.json {
             self.value(value)
         } else if self.quiet || !std::io::stderr().is_terminal() {
@@ -79,8 +81,13 @@ impl Output {
 }
 
 /// One line of a JSON stream.
-pub fn json_line(value: &Value) -> String {
-    escape_json(&value.to_string()) + "\n"
+pub fn json_line(value: &impl Serialize) -> Result<String> {
+    Ok(escape_json(&with_sorted_keys(value)?.to_string()) + "\n")
+}
+
+/// Keys are printed in alphabetical order, whatever the order of a struct's fields.
+fn with_sorted_keys(value: &impl Serialize) -> Result<Value> {
+    serde_json::to_value(value).map_err(|error| CliError::failed("encoding JSON", error))
 }
 
 /// Rows under their headings, columns aligned. Headings that begin with `>` are aligned to the right.
@@ -132,5 +139,11 @@ mod tests {
         let rows = vec![vec!["a".to_owned(), "10".to_owned()], vec!["long".to_owned(), "5".to_owned()]];
         assert_eq!(table(&["NAME", ">SIZE"], &rows), "NAME  SIZE\na       10\nlong     5\n");
         assert_eq!(table(&["", ">"], &rows), "a     10\nlong   5\n");
+    }
+
+    #[test]
+    fn json_keys_are_sorted() {
+        let copied = crate::json::Copied { files: 1, bytes: 2, ok: true };
+        assert_eq!(json_line(&copied).unwrap(), "{\"bytes\":2,\"files\":1,\"ok\":true}\n");
     }
 }

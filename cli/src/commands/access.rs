@@ -5,7 +5,7 @@ use crate::error::{About, CliError, print_error};
 use crate::file_access::Last;
 use crate::output::table;
 use crate::typed_path::Needs;
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_authority_request::Change;
 use dfs_client::v1::{self, Cred, IdentityRow, Role};
 use dfs_env::tls::Credential;
@@ -13,7 +13,6 @@ use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_env::tls::renewal::Renewer;
 use dfs_proto::access::check_name;
-use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -99,7 +98,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             let request = v1::AccessKeyRequest { name };
             let v1::AccessKey { access_key, secret_key } = context.admin()?.call(request).await?;
             if context.output.json {
-                return context.output.value(&json!({"access_key": access_key, "secret_key": secret_key}));
+                return context.output.value(&json::AccessKey { access_key, secret_key });
             }
             context.output.text(&format!("access_key = {access_key}\nsecret_key = {secret_key}\n"))
         }
@@ -107,12 +106,12 @@ pub async fn run(context: &Context, command: Command) -> Result {
             let request = v1::RevokeIdentityRequest { name: name.clone() };
             let revoked = context.admin()?.call(request).await?.revoked > 0;
             let line = format!("{name} was revoked{}", if revoked { "" } else { " before" });
-            context.output.summary(&json!({"name": name, "revoked": revoked}), &line)
+            context.output.summary(&json::Revoked { name, revoked }, &line)
         }
         Command::Renew => {
             let renewed = renew(context).await?;
             let line = if renewed { "the credential was renewed" } else { "the credential is up to date" };
-            context.output.summary(&json!({"renewed": renewed}), line)
+            context.output.summary(&json::Renewed { renewed }, line)
         }
         Command::RotateCa => change_authority(context, Change::Rotate, false).await,
         Command::RetireCa { force } => change_authority(context, Change::Retire, force).await,
@@ -169,7 +168,7 @@ async fn create(context: &Context, args: Create) -> Result {
     let line = format!("{} is the credential of {name}; keep it private", out.display());
     context
         .output
-        .summary(&json!({"name": name, "role": role.name(), "credential": out.to_string_lossy()}), &line)
+        .summary(&json::NewIdentity { name, role: role.name(), credential: out.display().to_string() }, &line)
 }
 
 async fn list(context: &Context) -> Result {
@@ -185,16 +184,19 @@ async fn list(context: &Context) -> Result {
 
     let path = |row: &IdentityRow| if row.root == 0 { "/".into() } else { row.path.clone() };
     if context.output.json {
-        let object = |row: &IdentityRow| {
-            let user = row
-                .user
-                .as_ref()
-                .map(|user| json!({"uid": user.uid, "gid": user.gid, "groups": user.groups}));
-            json!({"name": row.name, "role": row.role().name(), "state": state(row), "path": format::name_json(&path(row)),
-                   "read_only": row.read_only, "root_squash": row.root_squash, "user": user,
-                   "created": format::utc_time_if_set(row.created_ms), "expires": format::utc_time_if_set(row.expires_ms), "revoked": format::utc_time_if_set(row.revoked_ms)})
+        let object = |row: &IdentityRow| json::Identity {
+            name: row.name.clone(),
+            role: row.role().name(),
+            state: state(row),
+            path: json::Name::new(&path(row)),
+            read_only: row.read_only,
+            root_squash: row.root_squash,
+            user: row.user.as_ref().map(json::User::from),
+            created: json::Time::if_set(row.created_ms),
+            expires: json::Time::if_set(row.expires_ms),
+            revoked: json::Time::if_set(row.revoked_ms),
         };
-        return context.output.value(&Value::Array(identities.iter().map(object).collect()));
+        return context.output.value(&identities.iter().map(object).collect::<Vec<_>>());
     }
 
     let cells = |row: &IdentityRow| {
@@ -247,7 +249,7 @@ async fn change_authority(context: &Context, change: Change, force: bool) -> Res
 
     let v1::ChangeAuthorityReply { authorities, waiting } = send(Change::None).await?;
     if context.output.json {
-        return context.output.value(&json!({"authorities": authorities, "waiting": waiting}));
+        return context.output.value(&json::Authorities { authorities, waiting });
     }
 
     context.output.text(&match (authorities, waiting.join(", ")) {

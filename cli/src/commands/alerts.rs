@@ -3,9 +3,8 @@
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::{Alert, ClearAlertRequest, ListAlertsRequest, Timestamp};
-use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -31,21 +30,17 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
     let key = if needs_key { Some(key.read(context)?) } else { key.key(context)? };
     let admin = context.admin()?.with_key(key);
 
-    let reply = match command {
-        None => admin.call(ListAlertsRequest::default()).await?,
-        Some(Command::Clear { id, delete_snapshot }) => {
-            admin.call(ClearAlertRequest { id, delete_snapshot, ..Default::default() }).await?
-        }
-    };
-    let alerts = reply.alerts;
-    match command {
-        Some(Command::Clear { id, .. }) => {
-            context.output.summary(&json!({"id": id, "open": false}), &format!("alert {id} is closed"))
-        }
-        None if context.output.json => context.output.value(&alerts.iter().map(to_json).collect()),
-        None if alerts.is_empty() => context.output.summary(&Value::Null, "no alerts"),
-        None => context.output.text(&table(&HEADINGS, &alerts.iter().map(row).collect::<Vec<_>>())),
+    if let Some(Command::Clear { id, delete_snapshot }) = command {
+        admin.call(ClearAlertRequest { id, delete_snapshot, ..Default::default() }).await?;
+        let cleared = json::AlertCleared { id, open: false };
+        return context.output.summary(&cleared, &format!("alert {id} is closed"));
     }
+
+    let alerts = admin.call(ListAlertsRequest::default()).await?.alerts;
+    if context.output.json || alerts.is_empty() {
+        return context.output.summary(&alerts.iter().map(to_json).collect::<Vec<_>>(), "no alerts");
+    }
+    context.output.text(&table(&HEADINGS, &alerts.iter().map(row).collect::<Vec<_>>()))
 }
 
 const HEADINGS: [&str; 10] =
@@ -77,12 +72,21 @@ fn row(alert: &Alert) -> Vec<String> {
     ]
 }
 
-fn to_json(alert: &Alert) -> Value {
+fn to_json(alert: &Alert) -> json::Alert {
     let actor = alert.actor.clone().unwrap_or_default();
-    let time = |ms| format::utc_time(Some(Timestamp::from_millis(ms)));
-    json!({
-        "id": alert.id, "time": time(alert.raised_ms), "until": time(alert.until_ms), "open": alert.open, "rule": alert.rule().name(),
-        "count": alert.count, "identity": Some(actor.identity).filter(|name| !name.is_empty()), "uid": actor.uid, "address": actor.address,
-        "path": format::name_json(&alert.path), "snapshot": snapshot(alert), "read_only": alert.read_only && alert.open,
-    })
+
+    json::Alert {
+        id: alert.id,
+        time: json::Time::from_millis(alert.raised_ms),
+        until: json::Time::from_millis(alert.until_ms),
+        open: alert.open,
+        rule: alert.rule().name(),
+        count: alert.count,
+        identity: json::if_set(&actor.identity),
+        uid: actor.uid,
+        address: actor.address,
+        path: json::Name::new(&alert.path),
+        snapshot: snapshot(alert).map(str::to_owned),
+        read_only: alert.read_only && alert.open,
+    }
 }

@@ -5,10 +5,9 @@ use crate::error::{About, CliError};
 use crate::file_access::Remote;
 use crate::transfer::upload::fill;
 use crate::transfer::{Progress, STEP};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::{Create, Kind};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -69,7 +68,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
             let (_, bytes, _) = progress.counts();
             context.output.summary(
-                &json!({"path": format::name_json(path), "bytes": bytes}),
+                &json::Appended { path: json::Name::new(path), bytes },
                 &format!("appended {}", format::size(bytes)),
             )
         })

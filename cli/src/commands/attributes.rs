@@ -4,11 +4,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote, join};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind, SetAttr};
 use futures::StreamExt;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -68,7 +67,7 @@ impl Targets {
             }
         }
 
-        context.output.summary(&json!({ "changed": changed }), &format!("changed {changed}"))?;
+        context.output.summary(&json::Changed { changed }, &format!("changed {changed}"))?;
         each.end()
     }
 }

@@ -4,9 +4,8 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, format};
-use dfs_client::v1::{BackupHold, ReleaseBackupRequest, StatusReply};
-use serde_json::{Value, json};
+use crate::{Result, format, json};
+use dfs_client::v1::{BackupHold, ReleaseBackupRequest};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -29,7 +28,9 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result {
     let status = context.status().await?;
     match command {
-        Command::Ls if context.output.json => context.output.value(&to_json(&status)),
+        Command::Ls if context.output.json => {
+            context.output.value(&json::list::<_, json::BackupHold>(&status.backups))
+        }
         Command::Ls => {
             let row = |hold: &BackupHold| {
                 vec![hold.id.to_string(), format::utc_seconds(hold.taken), format::utc_seconds(hold.until)]
@@ -47,13 +48,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
             for &id in &ids {
                 context.signing_admin(&key)?.call(ReleaseBackupRequest { id, ..Default::default() }).await?;
             }
-            context.output.summary(&json!({"released": ids}), &format!("backups released: {}", ids.len()))
+            let line = format!("backups released: {}", ids.len());
+            context.output.summary(&json::Released { released: ids }, &line)
         }
     }
-}
-
-/// The holds, for programs.
-pub fn to_json(status: &StatusReply) -> Value {
-    let one = |hold: &BackupHold| json!({"backup": hold.id, "taken": format::utc_time(hold.taken), "until": format::utc_time(hold.until)});
-    status.backups.iter().map(one).collect()
 }

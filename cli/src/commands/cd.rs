@@ -4,9 +4,8 @@ use crate::context::Context;
 use crate::error::About;
 use crate::file_access::{Last, Remote, join, missing};
 use crate::typed_path::{Needs, normalized};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -29,13 +28,13 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         remote.resolve(&join(&path, b""), typed, Last::Follow).await?.ok_or_else(|| missing(typed))?;
     remote.client.access(&remote.cred, InodeNo(place.existing()?.ino), SEARCH).await.about(place.shown())?;
     remote.current_dir.set(&path)?;
-    context.output.summary(&json!({ "path": format::name_json(&path) }), &format::name(&path))
+    context.output.summary(&json::Directory { path: json::Name::new(&path) }, &format::name(&path))
 }
 
 pub fn pwd(context: &Context, remote: &Remote) -> Result {
     let path = remote.current_dir.get()?;
     if context.output.json {
-        context.output.value(&json!({ "path": format::name_json(&path) }))
+        context.output.value(&json::Directory { path: json::Name::new(&path) })
     } else {
         context.output.text(&format!("{}\n", format::name(&path)))
     }

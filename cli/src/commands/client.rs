@@ -1,11 +1,10 @@
 //! `dfs client`: evicts a client session.
 
-use crate::Result;
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, json};
 use dfs_client::v1::{EvictRequest, StatusRequest};
-use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
@@ -37,7 +36,5 @@ pub async fn run(context: &Context, command: Command) -> Result {
         return Err(CliError::Failed(text));
     }
 
-    context
-        .output
-        .summary(&json!({"session": session, "ended": true}), &format!("session {session} has ended"))
+    context.output.summary(&json::Evicted { session, ended: true }, &format!("session {session} has ended"))
 }

@@ -1,13 +1,12 @@
 //! `dfs cluster`: raises the cluster's feature level. `cluster_setup.rs` has the other subcommands.
 
 use super::cluster_setup;
-use crate::Result;
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, json};
 use dfs_client::v1::{UpgradeReply, UpgradeRequest};
 use dfs_proto::FeatureLevel;
-use serde_json::json;
 use tonic::Code;
 
 #[derive(clap::Subcommand, Debug)]
@@ -56,9 +55,7 @@ async fn upgrade(context: &Context, key: &KeyFile) -> Result {
         format!("the cluster is at feature level {level} already")
     };
 
-    context
-        .output
-        .summary(&json!({"level": level, "previous_level": previous_level, "raised": raised}), &line)
+    context.output.summary(&json::Upgrade { level, previous_level, raised }, &line)
 }
 
 fn old_leader_error(leader: &str, level: u32) -> CliError {

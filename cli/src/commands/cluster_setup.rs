@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::machine_files::{self, MachineFiles, MasterSecrets, SETTINGS_DIR};
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::{self, JoinRequest, Role};
 use dfs_env::tls::Credential;
 use dfs_env::tls::authority::Authorities;
@@ -12,7 +12,6 @@ use dfs_proto::access::CERTIFICATE_LIFETIME_S;
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{address, limits};
-use serde_json::json;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -96,7 +95,8 @@ pub async fn token(context: &Context, args: Token) -> Result {
         context.output.text(&format!("{}\n", reply.token))?;
     }
     let line = format!("Run `dfs cluster join TOKEN` on one machine, before {expires}.");
-    context.output.summary(&json!({"token": reply.token, "role": args.role, "expires": expires}), &line)
+    let expires = json::Time::from_millis(reply.expires_ms / 1000 * 1000);
+    context.output.summary(&json::JoinToken { token: reply.token, role: args.role, expires }, &line)
 }
 
 pub async fn join(context: &Context, args: Join) -> Result {
@@ -159,8 +159,16 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
     let cluster = &credential.issued.cluster_id;
     let port = address::port(&files.advertise).filter(|_| is_server);
     if context.output.json {
-        return context.output.value(&json!({"cluster_id": cluster, "identity": credential.subject.name, "credential": files.credential(),
-            "settings": files.settings(), "files": files.written, "keep_safe": files.keys, "port": port, "start": start}));
+        return context.output.value(&json::Setup {
+            cluster_id: cluster.clone(),
+            identity: credential.subject.name.clone(),
+            credential: files.credential(),
+            settings: files.settings(),
+            files: files.written.clone(),
+            keep_safe: files.keys.clone(),
+            port,
+            start,
+        });
     }
 
     let lines = |paths: &[PathBuf]| {

@@ -6,11 +6,10 @@ use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Place, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::{Attr, Create, DirEntry, ErrorCode, Kind, SetAttr};
 use dfs_client::{FsError, FsResult, InodeNo, OpenFlags};
 use futures::StreamExt;
-use serde_json::json;
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -70,7 +69,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let files = copier.files.get();
     let bytes = copier.bytes.get();
     context.output.summary(
-        &json!({"files": files, "bytes": bytes, "ok": !each.failed}),
+        &json::Copied { files, bytes, ok: !each.failed },
         &format!("copied {files} file(s), {}", format::size(bytes)),
     )?;
     each.end()

@@ -4,9 +4,8 @@ use super::storage;
 use crate::context::Context;
 use crate::error::About;
 use crate::output::table;
-use crate::{Result, arguments};
+use crate::{Result, arguments, json};
 use dfs_client::v1::FsStats;
-use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -20,14 +19,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let stats = remote.client.statfs().await.about("df")?;
             let forms = storage::report(remote, dfs_client::InodeNo::ROOT).await.about("df")?.forms;
             let (own, other) = shares(&stats);
-if context.output.json {
-                return context.output.value(&json!({
-                    "cluster_id": remote.client.cluster_id(),
-                    "total_bytes": stats.total_bytes, "used_bytes": stats.used_bytes,
-                    "free_bytes": stats.free_bytes, "live_bytes": stats.live_bytes, "trash_bytes": stats.trash_bytes,
-                    "files": stats.files, "chunks": stats.chunks,
-                    "dfs_bytes": own, "other_bytes": other, "forms": storage::forms_json(&forms),
-                }));
+            if context.output.json {
+                return context.output.value(&json::Space {
+                    cluster_id: remote.client.cluster_id(),
+                    total_bytes: stats.total_bytes,
+                    used_bytes: stats.used_bytes,
+                    free_bytes: stats.free_bytes,
+                    live_bytes: stats.live_bytes,
+                    trash_bytes: stats.trash_bytes,
+                    files: stats.files,
+                    chunks: stats.chunks,
+                    dfs_bytes: own,
+                    other_bytes: other,
+                    forms: json::list(&forms),
+                });
             }
 
             let size = |bytes: u64| args.sizes.format(bytes);
@@ -39,10 +44,23 @@ if context.output.json {
                 percent(stats.used_bytes, stats.free_bytes),
                 size(stats.live_bytes),
                 stats.files.to_string(),
-                stats.chunks.to_string(), size(own), size(other),
+                stats.chunks.to_string(),
+                size(own),
+                size(other),
             ];
 
-            let headings = ["CLUSTER", ">SIZE", ">USED", ">FREE", ">USE%", ">FILE DATA", ">FILES", ">CHUNKS", ">BY DFS", ">BY OTHERS"];
+            let headings = [
+                "CLUSTER",
+                ">SIZE",
+                ">USED",
+                ">FREE",
+                ">USE%",
+                ">FILE DATA",
+                ">FILES",
+                ">CHUNKS",
+                ">BY DFS",
+                ">BY OTHERS",
+            ];
             context.output.text(&(table(&headings, &[row]) + &storage::forms_table(&forms, size)))
         })
         .await

@@ -2,15 +2,14 @@
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::json::Finding;
 use crate::output::table;
-use crate::{Result, cluster_status, format, machine, mount_table};
+use crate::{Result, cluster_status, format, json, machine, mount_table};
 use dfs_client::v1::{Role, StatusReply, StatusRequest};
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;
 use futures::StreamExt;
-use serde::Serialize;
-use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
@@ -22,14 +21,6 @@ const FAILED: &str = "failed";
 const NEW_CREDENTIAL: &str =
     "get a new credential with `dfs access create` or `dfs cluster join`, and name it in DFS_CREDENTIAL";
 const SET_CLOCK: &str = "on that machine and the masters, run: timedatectl set-ntp true";
-
-#[derive(Serialize)]
-struct Finding {
-    check: &'static str,
-    status: &'static str,
-    detail: String,
-    fix: Option<String>,
-}
 
 #[derive(Default)]
 struct Report(Vec<Finding>);
@@ -52,7 +43,7 @@ pub async fn run(context: &Context) -> Result {
     progress.finish_and_clear();
     let is_ok = report.0.iter().all(|finding| finding.status != FAILED);
     if context.output.json {
-        context.output.value(&json!({"ok": is_ok, "checks": report.0}))?;
+        context.output.value(&json::Diagnosis { ok: is_ok, checks: report.0 })?;
     } else {
         let mut rows = Vec::new();
         for Finding { check, status, detail, fix } in report.0 {

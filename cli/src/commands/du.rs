@@ -4,11 +4,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::file_access::{Last, Remote};
 use crate::output::table;
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, Kind, TreeUsage, Usage};
-use serde_json::{Value, json};
 use std::ffi::OsString;
 
 #[derive(clap::Args, Debug)]
@@ -35,7 +34,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
             directories.to_string(),
             format::name(path),
         ]);
-        values.push(to_json(path, &tree));
+        values.push(json::Usage::new(path, &tree));
     }
 
     match &values[..] {
@@ -43,20 +42,10 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         _ if !context.output.json => {
             context.output.text(&table(&[">SIZE", ">STORED", ">FILES", ">DIRECTORIES", "PATH"], &rows))?;
         }
-        [one] if args.paths.len() <= 1 => context.output.value(one)?,
-        all => context.output.value(&json!(all))?,
+        [one] if args.paths.len() <= 1 => context.output.value(&json::Usages::One(one))?,
+        all => context.output.value(&json::Usages::Several(all))?,
     }
     each.end()
-}
-
-pub fn to_json(path: &[u8], tree: &TreeUsage) -> Value {
-    let usage = tree.usage.unwrap_or_default();
-    let quota = tree.quota.unwrap_or_default();
-    json!({
-        "path": format::name_json(path),
-        "bytes": usage.bytes, "stored_bytes": usage.stored_bytes, "files": usage.files, "directories": usage.directories,
-        "quota_bytes": quota.bytes, "quota_files": quota.files, "trash_s": tree.trash_s,
-    })
 }
 
 async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {

@@ -1,11 +1,10 @@
 //! `dfs fsck`: runs the online consistency check and, optionally, the repair.
 
-use crate::Result;
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, json};
 use dfs_client::v1::{FsckReply, FsckRequest};
-use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -64,11 +63,18 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     let FsckReply { files, chunks, replicas, replicas_checked, away, lacking, .. } = last;
     if context.output.json {
-        context.output.value(&json!({
-            "files": files, "chunks": chunks, "replicas": replicas, "replicas_checked": replicas_checked,
-            "away": away, "lacking": lacking, "deep": deep, "problems": problems,
-            "repair": repair, "mended": repaired,
-        }))?;
+        context.output.value(&json::Fsck {
+            files,
+            chunks,
+            replicas,
+            replicas_checked,
+            away,
+            lacking,
+            deep,
+            problems: problems.clone(),
+            repair,
+            mended: repaired.clone(),
+        })?;
     } else {
         let text =
             format!("{files} files, {chunks} chunks, {replicas_checked} of {replicas} replicas checked\n");

@@ -3,9 +3,8 @@
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::{GcReply, GcRequest, StatusRequest};
-use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
@@ -46,13 +45,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     progress.finish_and_clear();
     if context.output.json {
-        let GcReply { dead_chunks, dead_bytes, half_dead_chunks, half_dead_bytes, copied_bytes, orphans } =
-            reply;
-        context.output.value(&json!({
-            "dry_run": dry_run, "dead_chunks": dead_chunks, "dead_bytes": dead_bytes,
-            "half_dead_chunks": half_dead_chunks, "half_dead_bytes": half_dead_bytes,
-            "copied_bytes": copied_bytes, "orphans": orphans,
-        }))
+        context.output.value(&json::Gc::new(&reply, dry_run))
     } else {
         context.output.text(&human(&reply, &args))
     }

@@ -6,9 +6,8 @@ use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name};
 use crate::transfer::download::Download;
 use crate::transfer::{Options, Progress};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::Kind;
-use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -66,7 +65,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let failed = each.failed || errors > 0;
             if !pipe {
                 context.output.summary(
-                    &json!({"files": files, "bytes": bytes, "ok": !failed}),
+                    &json::Copied { files, bytes, ok: !failed },
                     &format!("got {files} file(s), {}", format::size(bytes)),
                 )?;
             }

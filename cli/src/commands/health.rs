@@ -2,9 +2,8 @@
 
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_proto::monitor::health::{Health, problems};
-use serde_json::json;
 
 pub async fn run(context: &Context) -> Result {
     let (problems, open_alerts) = match context.status().await {
@@ -21,7 +20,7 @@ pub async fn run(context: &Context) -> Result {
 
     let mut notes: Vec<String> = problems.into_iter().map(|(_, text)| text).collect();
     let line = if context.output.json {
-        crate::output::json_line(&json!({"status": word, "problems": notes, "open_alerts": open_alerts}))
+        crate::output::json_line(&json::Health { status: word, problems: notes, open_alerts })?
     } else {
         notes.extend(
             open_alerts.filter(|open| *open > 0).map(|open| format!("open intrusion alerts: {open}")),

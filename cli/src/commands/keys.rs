@@ -3,10 +3,9 @@
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::keys_request::Action;
 use dfs_client::v1::{KeyUsage, KeysReply, KeysRequest};
-use serde_json::{Value, json};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -102,18 +101,22 @@ fn listing(reply: &KeysReply) -> String {
     format!("wrapping key {} ({})\n{keys}", reply.wrapping_key, reply.wrapping_key_source)
 }
 
-fn to_json(reply: &KeysReply) -> Value {
-    let one = |key: &KeyUsage| {
-        json!({
-            "id": key.id, "state": state(reply, key), "bytes": key.live_bytes, "stored_bytes": key.stored_bytes,
-            "chunks": key.chunks, "created": key.created.map(|time| format::utc_time(Some(time))),
-        })
+fn to_json(reply: &KeysReply) -> json::Keys {
+    let data_key = |key: &KeyUsage| json::DataKey {
+        id: key.id,
+        state: state(reply, key),
+        bytes: key.live_bytes,
+        stored_bytes: key.stored_bytes,
+        chunks: key.chunks,
+        created: key.created.map(json::Time::new),
     };
     let encrypted = reply.current != 0;
-    json!({
-        "encrypted": encrypted, "changed": reply.changed, "current": encrypted.then_some(reply.current),
-        "wrapping_key": encrypted.then_some(&reply.wrapping_key),
-        "wrapping_key_source": encrypted.then_some(&reply.wrapping_key_source),
-        "keys": reply.keys.iter().map(one).collect::<Vec<_>>(),
-    })
+    json::Keys {
+        encrypted,
+        changed: reply.changed,
+        current: encrypted.then_some(reply.current),
+        wrapping_key: encrypted.then(|| reply.wrapping_key.clone()),
+        wrapping_key_source: encrypted.then(|| reply.wrapping_key_source.clone()),
+        keys: reply.keys.iter().map(data_key).collect(),
+    }
 }

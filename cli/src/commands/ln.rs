@@ -6,10 +6,9 @@ use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join, missing};
 use crate::transfer::temporary_name;
 use crate::typed_path::{Needs, normalized};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Create, Kind};
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -42,7 +41,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         linked += u64::from(each.note(one(context, remote, &args, target, &link).await)?.is_some());
     }
 
-    context.output.summary(&json!({ "linked": linked }), &format!("linked {linked}"))?;
+    context.output.summary(&json::Linked { linked }, &format!("linked {linked}"))?;
     each.end()
 }
 

@@ -5,7 +5,7 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::output::json_line;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_admin::Signer;
 use dfs_client::v1::logs_client::LogsClient;
 use dfs_client::v1::{LogLine, ReadLogReply, ReadLogRequest, StatusReply, StatusRequest};
@@ -14,7 +14,6 @@ use dfs_env::rpc::{self, Tuning};
 use dfs_telemetry::log_service::purpose;
 use dfs_telemetry::logging::Filter;
 use futures::future::join_all;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -156,11 +155,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .collect();
 
         if args.set_level.is_some() && !args.follow {
-            let set = answered.iter().map(
-                |(role, address, reply)| json!({"role": role, "address": address, "filter": reply.filter}),
-            );
+            let set = answered.iter().map(|(role, address, reply)| json::LogFilter {
+                role,
+                address: (*address).to_owned(),
+                filter: reply.filter.clone(),
+            });
             context.output.summary(
-                &set.collect(),
+                &set.collect::<Vec<_>>(),
                 &format!("the log level of {} servers was changed", answered.len()),
             )?;
         } else {
@@ -182,15 +183,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
     Ok(())
 }
 
-fn print(context: &Context, replies: &[(&str, &str, ReadLogReply)], most: usize) -> Result {
+fn print(context: &Context, replies: &[(&'static str, &str, ReadLogReply)], most: usize) -> Result {
     let mut lines = Vec::new();
     for (role, address, reply) in replies {
         for LogLine { time, level, text } in &reply.lines[reply.lines.len().saturating_sub(most)..] {
             let at = time.unwrap_or_default();
             let line = if context.output.json {
-                json_line(
-                    &json!({"time": format::utc_time(*time), "role": role, "address": address, "level": level, "message": text}),
-                )
+                json_line(&json::LogLine {
+                    time: json::Time::new(*time),
+                    role,
+                    address: (*address).to_owned(),
+                    level: level.clone(),
+                    message: text.clone(),
+                })?
             } else {
                 format::name(
                     format!("{} {role} {address} {level:>5} {text}", format::log_time(at)).as_bytes(),

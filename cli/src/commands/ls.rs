@@ -4,10 +4,9 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::file_access::{Last, Remote, join};
 use crate::output::table;
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -56,7 +55,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 each.note(result)?;
             }
             if context.output.json {
-                context.output.value(&Value::Array(values))?;
+                context.output.value(&values)?;
             }
             each.end()
         })
@@ -71,7 +70,13 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    async fn path(&self, path: Vec<u8>, headed: bool, first: &mut bool, values: &mut Vec<Value>) -> Result {
+    async fn path(
+        &self,
+        path: Vec<u8>,
+        headed: bool,
+        first: &mut bool,
+        values: &mut Vec<json::File>,
+    ) -> Result {
         // As in ls: -l and -d show a symlink itself.
         let last = if self.args.long || self.args.directory { Last::Keep } else { Last::Follow };
         let (_, attr) = self.remote.existing(&path, last).await?;
@@ -121,12 +126,11 @@ impl Listing<'_> {
         heading: Option<&[u8]>,
         rows: &[Row],
         first: &mut bool,
-        values: &mut Vec<Value>,
+        values: &mut Vec<json::File>,
     ) -> Result {
         if self.context.output.json {
-            values.extend(
-                rows.iter().map(|row| format::attr_json(&row.path, &row.attr, row.target.as_deref())),
-            );
+            values
+                .extend(rows.iter().map(|row| json::File::new(&row.path, &row.attr, row.target.as_deref())));
             return Ok(());
         }
 
@@ -235,15 +239,6 @@ fn columns(names: &[String], width: usize) -> String {
     }
 
     text
-}
-
-/// What a directory's entries look like in JSON, nested. Shared with `tree`.
-pub fn nested(path: &[u8], attr: &Attr, children: &[Value]) -> Value {
-    let mut value = format::attr_json(path, attr, None);
-    if attr.kind() == Kind::Dir {
-        value["entries"] = json!(children);
-    }
-    value
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! `dfs master`: lists and changes the membership of the Raft group.
 
-use super::status::master_json;
 use crate::admin::KeyFile;
 use crate::cluster_status::master_table;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{Result, arguments};
+use crate::{Result, arguments, json};
 use dfs_client::v1::change_master_request::Change;
 use dfs_client::v1::{ChangeMasterRequest, StatusRequest};
-use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
@@ -48,7 +46,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Ls => {
             let status = context.status().await?;
             if context.output.json {
-                context.output.value(&master_json(&status.masters))
+                context.output.value(&json::list::<_, json::Master>(&status.masters))
             } else {
                 context.output.text(&master_table(&status.masters))
             }
@@ -59,9 +57,10 @@ pub async fn run(context: &Context, command: Command) -> Result {
             let reply = context.signing_admin(&key)?.call(request).await?;
 
             let line = if reply.known { "was removed" } else { "is not a member of the group" };
-            context
-                .output
-                .summary(&json!({"master": id, "removed": reply.known}), &format!("master {id} {line}"))
+            context.output.summary(
+                &json::MasterRemoved { master: id, removed: reply.known },
+                &format!("master {id} {line}"),
+            )
         }
     }
 }
@@ -89,5 +88,5 @@ async fn add(context: &Context, address: &str, key: &KeyFile, wait: Duration) ->
     }
 
     let line = if votes { "votes" } else { "is catching up" };
-    context.output.summary(&json!({"master": id, "voter": votes}), &format!("master {id} {line}"))
+    context.output.summary(&json::MasterAdded { master: id, voter: votes }, &format!("master {id} {line}"))
 }

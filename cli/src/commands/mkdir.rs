@@ -5,10 +5,9 @@ use crate::each::Each;
 use crate::error::{About, CliError, reason};
 use crate::file_access::{Last, Remote, missing};
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, json};
 use dfs_client::v1::{Create, Kind};
 use dfs_proto::error::ErrorCode;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -35,20 +34,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let mut each = Each::new();
-            let mut made = Vec::new();
+            let mut created = Vec::new();
             for path in &args.paths {
                 let path = path.clone().into_vec();
-                each.note(one(remote, &path, &args, &mut made).await)?;
+                each.note(one(remote, &path, &args, &mut created).await)?;
             }
             if context.output.json {
-                context.output.value(&json!({ "made": made }))?;
+                context.output.value(&json::Created { made: created })?;
             }
             each.end()
         })
         .await
 }
 
-async fn one(remote: &Remote, path: &[u8], args: &Args, made: &mut Vec<serde_json::Value>) -> Result {
+async fn one(remote: &Remote, path: &[u8], args: &Args, created: &mut Vec<json::Name>) -> Result {
     // "a/b/" names what "a/b" names, and "//" the root.
     let end = path.iter().rposition(|byte| *byte != b'/').map_or(path.len().min(1), |last| last + 1);
     let path = &path[..end];
@@ -58,11 +57,11 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, made: &mut Vec<serde_jso
         let common = path.iter().rev().zip(absolute.iter().rev()).take_while(|(a, b)| a == b).count();
         for at in (path.len() - common + 1..path.len()).filter(|at| path[*at] == b'/' && path[at - 1] != b'/')
         {
-            make(remote, &absolute[..absolute.len() + at - path.len()], &path[..at], None, true, made)
+            make(remote, &absolute[..absolute.len() + at - path.len()], &path[..at], None, true, created)
                 .await?;
         }
     }
-    make(remote, &absolute, path, args.mode, args.parents, made).await
+    make(remote, &absolute, path, args.mode, args.parents, created).await
 }
 
 /// Makes one directory whose parent is there.
@@ -72,7 +71,7 @@ async fn make(
     path: &[u8],
     mode: Option<u32>,
     may_exist: bool,
-    made: &mut Vec<serde_json::Value>,
+    created: &mut Vec<json::Name>,
 ) -> Result {
     let place = remote
         .resolve(absolute, path, if may_exist { Last::Follow } else { Last::Keep })
@@ -101,7 +100,7 @@ async fn make(
         Err(error) if error.code == ErrorCode::ErrorExists && may_exist => Ok(()),
         result => {
             result.about(place.shown())?;
-            made.push(format::name_json(path));
+            created.push(json::Name::new(path));
             Ok(())
         }
     }

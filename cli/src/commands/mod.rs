@@ -50,7 +50,7 @@ mod warm;
 
 use crate::context::Context;
 use crate::output::Output;
-use crate::{Result, arguments, local};
+use crate::{Result, arguments, json, local};
 use clap::{CommandFactory, Parser, Subcommand};
 use dfs_env::Env;
 use std::path::PathBuf;
@@ -200,6 +200,9 @@ enum Command {
     /// Write the man pages to a directory
     #[command(hide = true)]
     ManPages { dir: PathBuf },
+    /// Print the JSON Schema of each command's output
+    #[command(hide = true)]
+    JsonSchema,
 }
 
 /// Runs the command that the command line names.
@@ -246,6 +249,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Bench(args) => bench::run(&context, args).await,
         Command::Completions { shell } => return completions::script(output, Cli::command(), shell),
         Command::ManPages { dir } => return completions::man_pages(Cli::command(), &dir),
+        Command::JsonSchema => return output.value(&json::catalog::Catalog::generate()),
         Command::Stat(args) => stat::run(&context, args).await,
         Command::Set(args) => set::run(&context, args).await,
         Command::Tier(command) => tier::run(&context, command).await,

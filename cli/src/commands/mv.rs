@@ -5,8 +5,7 @@ use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join};
 use crate::typed_path::Needs;
-use crate::{Result, format};
-use serde_json::json;
+use crate::{Result, format, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -38,7 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 moved += u64::from(each.note(result)?.is_some());
             }
 
-            context.output.summary(&json!({"moved": moved}), &format!("moved {moved}"))?;
+            context.output.summary(&json::Moved { moved }, &format!("moved {moved}"))?;
             each.end()
         })
         .await

@@ -1,14 +1,12 @@
 //! `dfs node`: lists, drains and removes chunk daemons.
 
-use super::status::node_json;
 use crate::admin::KeyFile;
 use crate::cluster_status::{node_table, reported_chunks};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{Result, arguments};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
 use dfs_client::v1::{ChangeNodeRequest, NodeStatus, StatusRequest};
-use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
@@ -49,7 +47,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Ls => {
             let status = context.status().await?;
             if context.output.json {
-                context.output.value(&node_json(&status.nodes))
+                context.output.value(&json::list::<_, json::Node>(&status.nodes))
             } else {
                 context.output.text(&node_table(&status.nodes))
             }
@@ -72,10 +70,10 @@ pub async fn run(context: &Context, command: Command) -> Result {
     }
 }
 
-/// What has become of a daemon.
-fn print_state(context: &Context, number: u64, state: &str) -> Result {
-    let node = format!("{number:016x}");
-    context.output.summary(&json!({"node": node, "state": state}), &format!("chunk daemon {node} is {state}"))
+fn print_state(context: &Context, number: u64, state: &'static str) -> Result {
+    let node = format::node_id(number);
+    let line = format!("chunk daemon {node} is {state}");
+    context.output.summary(&json::NodeChange { node, state }, &line)
 }
 
 /// Has the master change a daemon; its number.

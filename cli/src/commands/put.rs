@@ -6,8 +6,7 @@ use crate::error::{About, CliError};
 use crate::file_access::{Remote, base_name};
 use crate::transfer::upload::Upload;
 use crate::transfer::{Options, Progress};
-use crate::{Result, format};
-use serde_json::json;
+use crate::{Result, format, json};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -58,7 +57,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
 
             context.output.summary(
-                &json!({"files": files, "bytes": bytes, "ok": result.is_ok() && errors == 0}),
+                &json::Copied { files, bytes, ok: result.is_ok() && errors == 0 },
                 &format!("put {files} file(s), {}", format::size(bytes)),
             )?;
             result?;

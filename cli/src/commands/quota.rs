@@ -1,15 +1,13 @@
 //! `dfs quota`: sets, lists and removes the quotas of directories.
 
-use super::du;
 use crate::context::Context;
 use crate::file_access::{Remote, join};
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Quota, TreeUsage};
 use dfs_proto::units::parse_bytes;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -43,13 +41,15 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let quota = tree.quota.get_or_insert_default();
             *quota = Quota { bytes: bytes.or(quota.bytes), files: files.or(quota.files) };
             remote.change_tree(dir, Op::SetQuota(*quota)).await?;
-            context.output.summary(&du::to_json(dir, &tree), table(&HEADINGS, &[row(dir, &tree)]).trim_end())
+            context
+                .output
+                .summary(&json::Usage::new(dir, &tree), table(&HEADINGS, &[row(dir, &tree)]).trim_end())
         }
         Command::Rm { dir } => {
             let dir = dir.as_bytes();
             remote.change_tree(dir, Op::SetQuota(Quota::default())).await?;
             context.output.summary(
-                &json!({ "path": format::name_json(dir) }),
+                &json::Directory { path: json::Name::new(dir) },
                 &format!("{} has no quota now", format::name(dir)),
             )
         }
@@ -62,9 +62,8 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
                 if tree.path.len() > 1 { join(dir, &tree.path[1..]) } else { dir.to_vec() }
             };
             if context.output.json {
-                return context
-                    .output
-                    .value(&trees.iter().map(|tree| du::to_json(&path(tree), tree)).collect());
+                let usages: Vec<_> = trees.iter().map(|tree| json::Usage::new(&path(tree), tree)).collect();
+                return context.output.value(&usages);
             }
 
             context

@@ -5,13 +5,12 @@ use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use bytes::Bytes;
 use dfs_client::v1::Kind;
 use dfs_client::{FsResult, InodeNo};
 use dfs_proto::error::ErrorCode;
 use futures::StreamExt;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -38,7 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             for path in &args.paths {
                 each.note(one(remote, path.as_bytes(), &args, &mut removed).await)?;
             }
-            context.output.summary(&json!({"removed": removed}), &format!("removed {removed}"))?;
+            context.output.summary(&json::Removed { removed }, &format!("removed {removed}"))?;
             each.end()
         })
         .await

@@ -6,13 +6,12 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, join};
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::{ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
 use dfs_client::{ErrorCode, InodeNo};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
 use dfs_proto::tree::TRASH_SECONDS_MAX;
 use dfs_proto::units::{format_bytes, parse_bytes};
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -139,7 +138,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 storage::wait(context, remote, awaited).await?;
             }
             if context.output.json {
-                context.output.value(&json!({ "changed": count }))?;
+                context.output.value(&json::Changed { changed: count })?;
             }
             if count > 0 {
                 warn_of_too_few_daemons(context, &args).await;

@@ -6,7 +6,7 @@ use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dfs_client::InodeNo;
@@ -16,7 +16,6 @@ use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::tree::SNAPSHOTS_DIR;
-use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -154,7 +153,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     remote.change_tree(dir.as_bytes(), change).await?;
 
     let path = path_of(dir.as_bytes(), &name);
-    let value = json!({ "name": format::name_json(&name), "path": format::name_json(&path) });
+    let value = json::SnapshotName { name: json::Name::new(&name), path: json::Name::new(&path) };
     context.output.summary(&value, &format!("{done} {}", format::name(&path)))
 }
 
@@ -190,14 +189,18 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
 
         let lock = locked_until.map_or("-".to_owned(), |_| format::local_time(locked_until));
         rows.push(vec![format::name(&name), format::local_time(created), format::size(exclusive), lock]);
-        values.push(json!({
-            "name": format::name_json(&name), "path": format::name_json(&path_of(dir, &name)), "created": format::utc_time(created),
-            "locked_until": locked_until.map(|_| format::utc_time(locked_until)), "scheduled": period != 0, "exclusive_bytes": exclusive,
-        }));
+        values.push(json::Snapshot {
+            name: json::Name::new(&name),
+            path: json::Name::new(&path_of(dir, &name)),
+            created: json::Time::new(created),
+            locked_until: locked_until.map(json::Time::new),
+            scheduled: period != 0,
+            exclusive_bytes: exclusive,
+        });
     }
 
     if context.output.json {
-        return context.output.value(&Value::Array(values));
+        return context.output.value(&values);
     }
     context.output.text(&table(&["NAME", "CREATED", ">EXCLUSIVE", "LOCKED UNTIL"], &rows))
 }
@@ -215,11 +218,9 @@ async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: O
     });
 
     if context.output.json {
-        return context.output.value(
-            &found
-                .map(|(path, _, word)| json!({ "path": format::name_json(path), "change": word }))
-                .collect(),
-        );
+        let differences =
+            found.map(|(path, _, change)| json::Difference { path: json::Name::new(path), change });
+        return context.output.value(&differences.collect::<Vec<_>>());
     }
 
     context.output.text(
@@ -295,9 +296,7 @@ async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Res
     }
 
     if context.output.json {
-        return context.output.value(
-            &json!({ "path": format::name_json(dir), "hourly": hourly, "daily": daily, "weekly": weekly }),
-        );
+        return context.output.value(&json::Schedule { path: json::Name::new(dir), hourly, daily, weekly });
     }
 
     context.output.text(&format!(

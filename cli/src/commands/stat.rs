@@ -5,11 +5,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote};
-use crate::{Result, format};
-use dfs_client::v1::{Attr, ChunkAccess, GetSlices, Kind, Layout, Slice, answer, query};
+use crate::{Result, format, json};
+use dfs_client::v1::{Attr, ChunkAccess, GetSlices, Kind, Layout, Slice, StorageReport, answer, query};
 use dfs_client::{InodeNo, OpenFlags};
 use dfs_proto::limits::LAYOUT_SLICES_MAX;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -38,14 +37,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
 
             if context.output.json {
-                context.output.value(&Value::Array(values))?;
+                context.output.value(&values)?;
             }
             each.end()
         })
         .await
 }
 
-async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Result<Value> {
+async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Result<json::Stat> {
     let last = if args.dereference { Last::Follow } else { Last::Keep };
     let (_, attr) = remote.existing(path, last).await?;
     let shown = format::name(path);
@@ -53,16 +52,17 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
         Kind::Symlink => Some(remote.client.readlink(InodeNo(attr.ino)).await.about(&shown)?),
         _ => None,
     };
-    let mut value = format::attr_json(path, &attr, target.as_deref());
+    let mut value = json::Stat {
+        file: json::File::new(path, &attr, target.as_deref()),
+        storage: json::FileStorage::default(),
+        slices: None,
+    };
     let mut text = human(path, &attr, target.as_deref());
 
     if attr.kind() == Kind::File || attr.erasure.is_some() || attr.tier.is_some() {
-        storage::describe(
-            &attr,
-            &storage::report(remote, InodeNo(attr.ino)).await.about(&shown)?,
-            &mut text,
-            &mut value,
-        );
+        let report = storage::report(remote, InodeNo(attr.ino)).await.about(&shown)?;
+        text.push_str(&storage_text(&attr, &report));
+        value.storage = storage_json(&attr, &report);
     }
 
     if args.chunks && attr.kind() == Kind::File {
@@ -73,7 +73,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
         remote.client.release(open).await.about(&shown)?;
         let (slices, chunks) = layout?;
         text.push_str(&layout_text(&slices, &chunks));
-        value["slices"] = layout_json(&slices, &chunks);
+        value.slices = Some(layout_json(&slices, &chunks));
     }
 
     if !context.output.json {
@@ -105,6 +105,44 @@ fn human(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> String {
         format::utc_time(attr.ctime),
         format::utc_time(attr.btime),
     )
+}
+
+/// The policy, and a file's bytes by form.
+fn storage_text(attr: &Attr, report: &StorageReport) -> String {
+    let after = |seconds: u32| {
+        if seconds == 0 { String::new() } else { format!(" after {}", format::duration(seconds.into())) }
+    };
+
+    let mut text = String::new();
+    if let Some(code) = attr.erasure {
+        text += &format!("Policy: erasure code {code}{}\n", after(code.after_s));
+    }
+    if let Some(policy) = attr.tier
+        && let Some(name) = report.tier_name(policy.tier)
+    {
+        let local = if policy.keep_local { ", also kept locally" } else { "" };
+        text += &format!("Policy: tier {name}{}{local}\n", after(policy.after_s));
+    }
+    if attr.kind() == Kind::File {
+        text += &storage::forms_table(&report.forms, |bytes| bytes.to_string());
+    }
+    text
+}
+
+fn storage_json(attr: &Attr, report: &StorageReport) -> json::FileStorage {
+    let tier_name = attr.tier.and_then(|policy| report.tier_name(policy.tier));
+    let tier = attr.tier.filter(|_| tier_name.is_some());
+    let is_file = attr.kind() == Kind::File;
+
+    json::FileStorage {
+        erasure: attr.erasure.map(|code| code.to_string()),
+        erasure_after_s: attr.erasure.map(|code| code.after_s),
+        tier: tier_name.map(str::to_owned),
+        tier_after_s: tier.map(|policy| policy.after_s),
+        keep_local: tier.map(|policy| policy.keep_local),
+        forms: is_file.then(|| json::list(&report.forms)),
+        pending_bytes: is_file.then_some(report.pending_bytes),
+    }
 }
 
 /// Every slice of a file and the chunks they lie in.
@@ -191,17 +229,22 @@ fn layout_text(slices: &[Slice], chunks: &BTreeMap<u64, ChunkAccess>) -> String 
     crate::output::table(&[">OFFSET", ">LENGTH", ">CHUNK", ">AT", "STATE", ">WANTED", "REPLICAS"], &rows)
 }
 
-fn layout_json(slices: &[Slice], chunks: &BTreeMap<u64, ChunkAccess>) -> Value {
+fn layout_json(slices: &[Slice], chunks: &BTreeMap<u64, ChunkAccess>) -> Vec<json::Slice> {
     slices
         .iter()
         .map(|slice| {
             let chunk = chunks.get(&slice.chunk);
-            json!({
-                "offset": slice.file_offset, "length": slice.length, "chunk": slice.chunk,
-                "chunk_offset": slice.chunk_offset, "sealed": chunk.is_some_and(|chunk| chunk.sealed),
-                "epoch": chunk.map(|chunk| chunk.epoch), "replicas": replicas(chunk),
-                "wanted_replicas": chunk.map(|chunk| chunk.wanted_replicas), "state": state(chunk),
-            })
+            json::Slice {
+                offset: slice.file_offset,
+                length: slice.length,
+                chunk: slice.chunk,
+                chunk_offset: slice.chunk_offset,
+                sealed: chunk.is_some_and(|chunk| chunk.sealed),
+                epoch: chunk.map(|chunk| chunk.epoch),
+                replicas: replicas(chunk),
+                wanted_replicas: chunk.map(|chunk| chunk.wanted_replicas),
+                state: state(chunk),
+            }
         })
         .collect()
 }

@@ -1,18 +1,13 @@
 //! `dfs status`: queries the leader for the cluster's state and formats it.
 
-use super::backup;
 use crate::cluster_status::{is_upgrade_available, master_table, node_table, own_clock_warning};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, format};
-use dfs_client::v1::{
-    ConversionStatus, MasterStatus, NodeStatus, SessionStatus, StatusReply, StatusRequest, StorageStatus,
-    Timestamp,
-};
+use crate::{Result, format, json};
+use dfs_client::v1::{ConversionStatus, SessionStatus, StatusReply, StatusRequest, StorageStatus, Timestamp};
 use dfs_proto::FeatureLevel;
 use dfs_proto::access::Authentication;
-use serde_json::{Value, json};
 
 /// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
@@ -48,7 +43,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         status.warnings.push(OPEN.to_owned());
     }
     if context.output.json {
-        context.output.value(&to_json(&status))
+        context.output.value(&json::Status::from(&status))
     } else {
         context.output.text(&human(&status))
     }
@@ -126,40 +121,6 @@ fn human(status: &StatusReply) -> String {
     text
 }
 
-/// A number for JSON: null where the leader reports none.
-fn known(number: u32) -> Option<u32> {
-    (number > 0).then_some(number)
-}
-
-/// The masters, for programs.
-pub fn master_json(masters: &[MasterStatus]) -> Value {
-    masters
-        .iter()
-        .map(|master| {
-            json!({"id": master.id, "address": master.address, "leader": master.leader, "voter": master.voter,
-                   "matched": master.matched, "max_level": known(master.max_level),
-                   "clock_offset_ms": master.clock_offset_ms})
-        })
-        .collect()
-}
-
-/// The chunk daemons, for programs.
-pub fn node_json(nodes: &[NodeStatus]) -> Value {
-    nodes
-        .iter()
-        .map(|node| {
-            json!({
-                // As text: JSON numbers lose digits beyond 2^53 in many programs.
-                "node": format::node_id(node.node), "address": node.address, "host": node.host,
-                "rack": node.rack, "state": node.state, "chunks": node.chunks, "total_bytes": node.total_bytes,
-                "used_bytes": node.used_bytes, "free_bytes": node.free_bytes, "last_seen_ms": node.last_seen_ms,
-                "draining": node.draining, "flawed": node.flawed, "max_level": known(node.max_level),
-                "clock_offset_ms": node.clock_offset_ms,
-            })
-        })
-        .collect()
-}
-
 fn session_table(sessions: &[SessionStatus]) -> String {
     let rows: Vec<Vec<String>> = sessions
         .iter()
@@ -195,55 +156,6 @@ fn session_table(sessions: &[SessionStatus]) -> String {
         ],
         &rows,
     )
-}
-
-fn to_json(status: &StatusReply) -> Value {
-    let sessions: Vec<Value> = status
-        .sessions
-        .iter()
-        .map(|session| {
-            json!({"session": session.session, "client": session.client, "host": session.host,
-                   "last_seen_ms": session.last_seen_ms, "opens": session.opens, "locks": session.locks,
-                   "leases": session.leases, "requests": session.requests, "dormant": session.dormant,
-                   "identity": Some(&session.identity).filter(|name| !name.is_empty()),
-                   "max_level": known(session.max_level), "clock_offset_ms": session.clock_offset_ms})
-        })
-        .collect();
-
-    let repair = status.repair.unwrap_or_default();
-    let repair = json!({"waiting": repair.waiting, "copying": repair.copying, "copied": repair.copied,
-                        "copied_bytes": repair.copied_bytes, "failed": repair.failed,
-                        "bytes_per_second": repair.bytes_per_second, "flawed": repair.flawed});
-    let compaction = status.compaction.unwrap_or_default();
-    let compaction = json!({"waiting": compaction.waiting, "waiting_bytes": compaction.waiting_bytes,
-                            "running": compaction.running, "compacted": compaction.compacted,
-                            "moved_bytes": compaction.moved_bytes, "failed": compaction.failed,
-                            "defragmented": compaction.defragmented});
-    let cache = status.state_cache.unwrap_or_default();
-    let cache = json!({"watched": cache.watched, "hits": cache.hits});
-
-    let mut value = json!({
-        "state_cache": cache, "compaction": compaction, "repair": repair, "cluster_id": status.cluster_id, "term": status.term, "applied": status.applied,
-        "snapshot": status.snapshot, "masters": master_json(&status.masters), "nodes": node_json(&status.nodes), "sessions": sessions,
-        "files": status.files, "chunks": status.chunks, "live_bytes": status.live_bytes,
-        "total_bytes": status.total_bytes, "free_bytes": status.free_bytes, "replicas": status.replicas,
-        "chunk_size": status.chunk_size, "under_replicated": status.under_replicated,
-        "surplus": status.surplus, "reviews": status.reviews,
-        "waiting_seal": status.waiting_seal, "orphans": status.orphans, "warnings": status.warnings,
-        "level": FeatureLevel::of(status.level).get(), "max_level": FeatureLevel::of(status.max_level).get(),
-        "upgrade_available": is_upgrade_available(status), "upgrade_blockers": status.upgrade_blockers,
-        "history": Some(&status.history).filter(|history| !history.is_empty()),
-    });
-    value["min_replicas"] = json!(known(status.min_replicas));
-    value["authentication"] =
-        json!(if status.authentication.is_empty() { "off" } else { &status.authentication });
-    value["lost_chunks"] = json!(status.lost_chunks);
-    value["unavailable_chunks"] = json!(status.unavailable_chunks);
-    value["open_alerts"] = json!(status.open_alerts);
-    super::storage::add_status(&status.storage.clone().unwrap_or_default(), &mut value);
-    value["backups"] = backup::to_json(status);
-    value["backup_held_bytes"] = json!(status.backup_held_bytes);
-    value
 }
 
 fn conversion_lines(status: &StorageStatus) -> String {

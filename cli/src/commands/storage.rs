@@ -1,4 +1,4 @@
-//! Storage forms for `df`, `stat`, `status`, `set` and `warm`: bytes by form, and the wait for conversions.
+//! Storage forms for `df`, `stat`, `set` and `warm`: bytes by form, and the wait for conversions.
 
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
@@ -6,10 +6,9 @@ use crate::file_access::{Remote, join};
 use crate::output::table;
 use crate::{Result, format};
 use dfs_client::v1::tree_query::Topic;
-use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport, StorageStatus};
+use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
 use futures::StreamExt;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -46,51 +45,6 @@ pub fn forms_table(forms: &[FormUsage], size: impl Fn(u64) -> String) -> String 
         })
         .collect();
     format!("\n{}", table(&["FORM", ">LOGICAL", ">ON DISKS", ">IN BUCKETS"], &rows))
-}
-
-pub fn forms_json(forms: &[FormUsage]) -> Value {
-    let one = |usage: &FormUsage| {
-        json!({"form": usage.name(), "logical_bytes": usage.logical_bytes, "local_bytes": usage.local_bytes,
-               "tier_bytes": usage.tier_bytes, "stored_bytes": usage.local_bytes + usage.tier_bytes})
-    };
-    forms.iter().map(one).collect()
-}
-
-/// Adds the policy, and a file's bytes by form, to the output of `dfs stat`.
-pub fn describe(attr: &Attr, report: &StorageReport, text: &mut String, value: &mut Value) {
-    let after = |seconds: u32| {
-        if seconds == 0 { String::new() } else { format!(" after {}", format::duration(seconds.into())) }
-    };
-    if let Some(code) = attr.erasure {
-        text.push_str(&format!("Policy: erasure code {code}{}\n", after(code.after_s)));
-        (value["erasure"], value["erasure_after_s"]) = (json!(code.to_string()), json!(code.after_s));
-    }
-
-    if let Some(policy) = attr.tier
-        && let Some(name) = report.tier_name(policy.tier)
-    {
-        text.push_str(&format!(
-            "Policy: tier {name}{}{}\n",
-            after(policy.after_s),
-            if policy.keep_local { ", also kept locally" } else { "" }
-        ));
-        (value["tier"], value["tier_after_s"], value["keep_local"]) =
-            (json!(name), json!(policy.after_s), json!(policy.keep_local));
-    }
-
-    if attr.kind() == Kind::File {
-        text.push_str(&forms_table(&report.forms, |bytes| bytes.to_string()));
-        (value["forms"], value["pending_bytes"]) = (forms_json(&report.forms), json!(report.pending_bytes));
-    }
-}
-
-pub fn add_status(status: &StorageStatus, value: &mut Value) {
-    for (name, job) in [("erasure", &status.coding), ("tiering", &status.tiering)] {
-        let job = job.clone().unwrap_or_default();
-        value[name] = json!({"waiting_bytes": job.waiting_bytes, "running": job.running, "converted": job.converted,
-            "converted_bytes": job.converted_bytes, "failed": job.failed, "error": Some(job.error).filter(|error| !error.is_empty())});
-    }
-    (value["forms"], value["tiers"]) = (forms_json(&status.forms), super::tier::to_json(status));
 }
 
 /// The regular files at and below a path, with what clients have buffered for them committed.

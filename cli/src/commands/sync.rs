@@ -6,8 +6,7 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::{Result, format};
-use serde_json::json;
+use crate::{Result, json};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -44,11 +43,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let limit = context.timeout_s.map(Duration::from_secs);
     for (point, synced) in all(wanted, limit, |point| File::open(point)?.sync_all()).await {
         if each.note(synced.about(point.display()))?.is_some() {
-            done.push(format::name_json(point.as_os_str().as_bytes()));
+            done.push(json::Name::new(point.as_os_str().as_bytes()));
         }
     }
 
-    context.output.summary(&json!({ "synced": done }), &format!("synced {} mount(s)", done.len()))?;
+    let line = format!("synced {} mount(s)", done.len());
+    context.output.summary(&json::Synced { synced: done }, &line)?;
     each.end()
 }
 

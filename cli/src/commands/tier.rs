@@ -4,13 +4,12 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, arguments, cluster_status, format};
+use crate::{Result, arguments, cluster_status, format, json};
 use dfs_env::bucket::BucketOptions;
 use dfs_proto::storage::check_tier_name;
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::{ChangeTierRequest, StatusRequest, StorageStatus, TierCommand, TierSettings, TierStatus};
-use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a backup may take, unless `--timeout` is given.
@@ -79,7 +78,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Ls => {
             let status = context.status().await?.storage.unwrap_or_default();
             return if context.output.json {
-                context.output.value(&to_json(&status))
+                context.output.value(&json::tiers(&status))
             } else {
                 context.output.text(&listing(&status))
             };
@@ -121,13 +120,13 @@ pub async fn run(context: &Context, command: Command) -> Result {
 
     let request = ChangeTierRequest { command: Some(command), ..Default::default() };
     let reply = context.signing_admin(&key)?.call(request).await?;
+    let backup = match action {
+        Action::BackUp => Some(await_backup(context, &name, reply.last_backup).await?),
+        _ => None,
+    };
 
-    let last_backup = reply.last_backup;
-    let mut value = json!({"name": name});
-    if action == Action::BackUp {
-        value["backup"] = json!(await_backup(context, &name, last_backup).await?);
-    }
-    context.output.summary(&value, &format!("tier {name} {done}"))
+    let line = format!("tier {name} {done}");
+    context.output.summary(&json::TierChange { name, backup }, &line)
 }
 
 /// Returns the id of a backup that began after `earlier`.
@@ -159,59 +158,21 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
     newer.ok_or_else(|| failed(&format!("the backup is not complete after {}", format::duration(wait))))
 }
 
-/// Its logical and stored bytes.
-fn bytes(status: &StorageStatus, tier: &TierStatus) -> (u64, u64) {
-    let own = status.forms.iter().filter(|usage| usage.tier == tier.name);
-    own.fold((0, 0), |(logical, stored), usage| (logical + usage.logical_bytes, stored + usage.tier_bytes))
-}
-
 fn listing(status: &StorageStatus) -> String {
     let row = |tier: &TierStatus| {
-        let location = tier.settings.clone().unwrap_or_default().location();
-        let (logical, stored) = bytes(status, tier);
-        let backup = tier
-            .backups
-            .last()
-            .map_or_else(|| "-".to_owned(), |backup| format::local_time(cluster_status::backup_time(backup)));
-        let state = cluster_status::tier_error(tier).map_or_else(
-            || cluster_status::tier_state(tier).to_owned(),
-            |error| format!("{}: {error}", cluster_status::tier_state(tier)),
-        );
-
+        let last_backup = tier.backups.last().map(cluster_status::backup_time);
+        let tier = json::Tier::new(status, tier);
         vec![
-            tier.name.clone(),
-            location.to_string(),
-            location.endpoint,
-            format::size(logical),
-            format::size(stored),
-            backup,
-            state,
+            tier.name,
+            tier.url,
+            tier.endpoint,
+            format::size(tier.logical_bytes),
+            format::size(tier.stored_bytes),
+            last_backup.map_or_else(|| "-".to_owned(), format::local_time),
+            tier.error.map_or_else(|| tier.state.to_owned(), |error| format!("{}: {error}", tier.state)),
         ]
     };
 
-    table(
-        &["TIER", "BUCKET", "ENDPOINT", ">LOGICAL", ">STORED", "LAST BACKUP", "STATE"],
-        &status.tiers.iter().map(row).collect::<Vec<_>>(),
-    )
-}
-
-pub fn to_json(status: &StorageStatus) -> Value {
-    let one = |tier: &TierStatus| {
-        let settings = tier.settings.clone().unwrap_or_default();
-        let (logical, stored) = bytes(status, tier);
-        let backups: Value = tier
-            .backups
-            .iter()
-            .map(|backup| json!({"id": backup.id, "taken": format::utc_time(cluster_status::backup_time(backup))}))
-            .collect();
-
-        let location = settings.location();
-        json!({
-            "name": tier.name, "url": location.to_string(), "endpoint": location.endpoint, "region": location.region,
-            "state": cluster_status::tier_state(tier), "error": cluster_status::tier_error(tier), "logical_bytes": logical, "stored_bytes": stored,
-            "bytes_per_second": settings.bytes_per_second, "cache_bytes": settings.cache_bytes,
-            "backup_every_s": settings.backup_every_s, "backups_kept": settings.backups_kept, "backups": backups,
-        })
-    };
-    status.tiers.iter().map(one).collect()
+    let rows: Vec<_> = status.tiers.iter().map(row).collect();
+    table(&["TIER", "BUCKET", "ENDPOINT", ">LOGICAL", ">STORED", "LAST BACKUP", "STATE"], &rows)
 }

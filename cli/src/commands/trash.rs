@@ -6,10 +6,9 @@ use crate::error::{About, CliError};
 use crate::file_access::{Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::history::Selection;
-use dfs_client::v1::{Timestamp, TrashEntry};
-use serde_json::{Value, json};
+use dfs_client::v1::TrashEntry;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -77,7 +76,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
         Command::Ls { .. } => {
             let entries = history.trash(&path).await.about(shown)?;
             if context.output.json {
-                return context.output.value(&entries.iter().map(to_json).collect());
+                return context.output.value(&json::list::<_, json::TrashEntry>(&entries));
             }
             context.output.text(&table(
                 &[">ID", "MODE", ">UID", ">SIZE", "REMOVED", "PATH"],
@@ -96,21 +95,9 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let keys: Vec<_> =
                 history.trash(&path).await.about(&shown)?.iter().filter_map(|entry| entry.key).collect();
             history.purge(&keys).await.about(shown)?;
-            context.output.summary(&json!({ "purged": keys.len() }), &format!("{} purged", keys.len()))
+            context.output.summary(&json::Purged { purged: keys.len() }, &format!("{} purged", keys.len()))
         }
     }
-}
-
-fn to_json(entry: &TrashEntry) -> Value {
-    let key = entry.key.unwrap_or_default();
-    let attr = entry.attr.unwrap_or_default();
-    let expires = entry
-        .deleted
-        .map(|time| Timestamp { seconds: time.seconds.saturating_add_unsigned(key.retention_s), ..time });
-    json!({
-        "id": key.number, "path": format::name_json(&entry.path), "kind": format::kind(attr.kind()), "size": attr.size,
-        "uid": attr.uid, "gid": attr.gid, "deleted": format::utc_time(entry.deleted), "expires": format::utc_time(expires),
-    })
 }
 
 fn row(entry: &TrashEntry) -> Vec<String> {

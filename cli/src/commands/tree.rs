@@ -1,13 +1,11 @@
 //! `dfs tree`: shows a directory tree.
 
-use super::ls::nested;
 use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::file_access::{Last, Remote, join};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
-use serde_json::Value;
 use std::ffi::OsString;
 
 /// How deep a tree is shown at most: a bound for the stack.
@@ -64,14 +62,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 impl Walk<'_> {
-    async fn below(&mut self, path: Vec<u8>, attr: Attr, indent: String, level: u32) -> Result<Value> {
+    async fn below(&mut self, path: Vec<u8>, attr: Attr, indent: String, level: u32) -> Result<json::Tree> {
         if attr.kind() != Kind::Dir || level > self.args.level.unwrap_or(u32::MAX) {
-            return Ok(nested(&path, &attr, &[]));
+            return Ok(json::Tree::new(&path, &attr, Vec::new()));
         }
         if level > DEPTH_MAX {
             print_error(&format!("{}: deeper than {DEPTH_MAX} levels: not shown", format::name(&path)));
             self.failed = true;
-            return Ok(nested(&path, &attr, &[]));
+            return Ok(json::Tree::new(&path, &attr, Vec::new()));
         }
 
         let mut entries = match self.remote.list(InodeNo(attr.ino), &path).await {
@@ -79,7 +77,7 @@ impl Walk<'_> {
             Err(CliError::Failed(line)) => {
                 print_error(&line);
                 self.failed = true;
-                return Ok(nested(&path, &attr, &[]));
+                return Ok(json::Tree::new(&path, &attr, Vec::new()));
             }
             Err(error) => return Err(error),
         };
@@ -120,6 +118,6 @@ impl Walk<'_> {
             }
         }
 
-        Ok(nested(&path, &attr, &children))
+        Ok(json::Tree::new(&path, &attr, children))
     }
 }

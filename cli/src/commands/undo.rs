@@ -5,12 +5,11 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::history::{History, Restored};
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{TreeReport, tree_change};
-use serde_json::json;
 
 impl Remote {
     pub(super) fn history(&self) -> History<'_> {
@@ -49,7 +48,7 @@ pub fn report(context: &Context, outcome: Restored) -> Result {
         .map(|(count, what)| format!(", {count} {what}"))
         .collect();
 
-    let value = json!({ "restored": restored, "removed": removed, "failed": failed, "older": older });
+    let value = json::Restored { restored, removed, failed, older };
     context.output.summary(&value, &format!("{restored} restored{}", notes.concat()))?;
     each.end()
 }

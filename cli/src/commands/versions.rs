@@ -5,11 +5,10 @@ use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote};
 use crate::output::table;
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, Kind, Snapshot};
-use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -57,7 +56,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 
     match &command {
         Command::Ls { .. } if context.output.json => {
-            context.output.value(&versions.iter().map(|version| to_json(version, &file)).collect())
+            context.output.value(&versions.iter().map(|version| to_json(version, &file)).collect::<Vec<_>>())
         }
         Command::Ls { .. } => {
             let rows: Vec<_> = versions.iter().map(|version| row(version, &file)).collect();
@@ -71,7 +70,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let (number, version) = choose(choice)?;
             remote.history().restore_version(InodeNo(file.ino), &version).await.about(place.shown())?;
             context.output.summary(
-                &json!({ "path": format::name_json(path), "number": number }),
+                &json::RestoredVersion { path: json::Name::new(path), number },
                 &format!("restored version {number}"),
             )
         }
@@ -84,12 +83,15 @@ fn is_current(version: &Snapshot, file: &Attr) -> bool {
         .is_some_and(|kept| (kept.btime, kept.mtime, kept.size) == (file.btime, file.mtime, file.size))
 }
 
-fn to_json(version: &Snapshot, file: &Attr) -> Value {
+fn to_json(version: &Snapshot, file: &Attr) -> json::Version {
     let attr = version.attr.unwrap_or_default();
-    json!({
-        "number": version.number, "size": attr.size, "current": is_current(version, file),
-        "mtime": format::utc_time(attr.mtime), "created": format::utc_time(version.created),
-    })
+    json::Version {
+        number: version.number,
+        size: attr.size,
+        current: is_current(version, file),
+        mtime: json::Time::new(attr.mtime),
+        created: json::Time::new(version.created),
+    }
 }
 
 fn row(version: &Snapshot, file: &Attr) -> Vec<String> {

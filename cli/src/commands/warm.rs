@@ -5,11 +5,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
-use crate::{Result, arguments, format};
+use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{SetAttr, TierPolicy};
 use futures::StreamExt;
-use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -53,7 +52,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         storage::wait(context, remote, warmed).await?;
     }
     context.output.summary(
-        &json!({"files": count}),
+        &json::Warmed { files: count },
         &format!("{count} files with a tier policy are kept locally for {}", format::duration(args.seconds)),
     )?;
     each.end()

@@ -3,7 +3,7 @@
 use super::home::{Home, setting};
 use super::process::{Launcher, command};
 use crate::machine::wait_until;
-use crate::{Result, machine};
+use crate::{Result, json, machine};
 use dfs_client::v1::AccessKey;
 use dfs_proto::access::access_key::{Grant, SIGN_IN_LIFETIME_MS};
 
@@ -44,16 +44,10 @@ pub fn sign_in_link(launcher: &Launcher<'_>) -> Option<String> {
     let variables = &launcher.environment.variables;
     let url = variables.get("DFS_CONSOLE_URL")?;
     let address = address(launcher.home, "console")?;
-    let key: serde_json::Value =
-        machine::output(command("dfs").ok()?.args(["--json", "access", "key", "admin"]).envs(variables))
-            .ok()?
-            .parse()
-            .ok()?;
-
-    let key = AccessKey {
-        access_key: key["access_key"].as_str()?.to_owned(),
-        secret_key: key["secret_key"].as_str()?.to_owned(),
-    };
+    let mut dfs = command("dfs").ok()?;
+    let output = machine::output(dfs.args(["--json", "access", "key", "admin"]).envs(variables)).ok()?;
+    let json::AccessKey { access_key, secret_key } = serde_json::from_str(&output).ok()?;
+    let key = AccessKey { access_key, secret_key };
     let ticket =
         key.ticket(Grant::SignIn(&address), dfs_env::Env::real().clock.system_ms() + SIGN_IN_LIFETIME_MS);
     Some(format!("{url}/sign-in?ticket={ticket}"))

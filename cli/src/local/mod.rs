@@ -11,11 +11,10 @@ mod setup;
 use crate::error::{About, CliError, print_error};
 use crate::machine::{self, quoted, wait_until};
 use crate::output::Output;
-use crate::{Result, format};
+use crate::{Result, json};
 use home::Home;
 use options::Up;
 use process::{Launcher, program};
-use serde_json::json;
 use setup::Shape;
 use std::path::PathBuf;
 use std::process::Command as Process;
@@ -115,10 +114,18 @@ fn report(output: Output, launcher: &Launcher<'_>, shape: &Shape, point: Option<
     let variables = &launcher.environment.variables;
     let sign_in = gateway::sign_in_link(launcher);
     if output.json {
-        let started: Vec<_> = launcher.started.iter().map(|(name, _)| name).collect();
-        let point = point.map(|point| format::name_json(point.as_os_str().as_encoded_bytes()));
-        return output.value(&json!({"home": dir, "mountpoint": point, "masters": masters, "chunkds": chunkds, "replicas": replicas,
-            "started": started, "environment": variables, "sign_in": sign_in}));
+        let started: Vec<_> = launcher.started.iter().map(|(name, _)| name.clone()).collect();
+        let point = point.map(|point| json::Name::new(point.as_os_str().as_encoded_bytes()));
+        return output.value(&json::LocalUp {
+            home: dir.clone(),
+            mountpoint: point,
+            masters: *masters,
+            chunkds: *chunkds,
+            replicas: *replicas,
+            started,
+            environment: variables.clone(),
+            sign_in,
+        });
     }
 
     let own = quoted(std::env::current_exe().about("finding this program")?);
@@ -160,7 +167,7 @@ fn down(output: Output, home: &Home, force: bool) -> Result {
 
     result?;
     if output.json {
-        return output.value(&json!({"home": home.dir, "unmounted": unmounted, "stopped": stopped}));
+        return output.value(&json::LocalDown { home: home.dir.clone(), unmounted, stopped });
     }
 
     let lines = unmounted

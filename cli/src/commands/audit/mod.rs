@@ -9,11 +9,10 @@ use crate::error::{CliError, print_error};
 use crate::format::{actor_cells, field};
 use crate::output::json_line;
 use crate::typed_path::{self, Needs};
-use crate::{Result, format};
+use crate::{Result, format, json};
 use dfs_client::v1::{AuditRecord, ReadAuditRequest, Timestamp};
 use dfs_proto::monitor::chain;
 use pages::Pages;
-use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -124,7 +123,6 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         ReadAuditRequest { from: args.from, since_ms, follow: args.follow, ..ReadAuditRequest::default() };
     let mut pages = Pages::new(context, key, request);
     let mut was_recording = true;
-    let line = if context.output.json { to_json } else { to_text };
 
     while let Some((page, from)) = pages.next().await? {
         if std::mem::replace(&mut was_recording, page.recording) && !page.recording {
@@ -142,9 +140,14 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let selected = (block.first..)
                 .zip(&block.records)
                 .filter(|(number, record)| Some(*number) >= from && args.selects(record));
-            text.extend(
-                selected.map(|(number, record)| line(number, Timestamp::from_millis(block.time_ms), record)),
-            );
+            let time = Timestamp::from_millis(block.time_ms);
+            for (number, record) in selected {
+                text += &if context.output.json {
+                    json_line(&json::AuditRecord::new(number, time, record))?
+                } else {
+                    to_text(number, time, record)
+                };
+            }
         }
         context.output.text(&text)?;
     }
@@ -172,17 +175,6 @@ fn to_text(number: u64, time: Timestamp, record: &AuditRecord) -> String {
         .map(|(key, value)| format!(" {key}={}", field(value)))
         .collect();
     format!("{number} {time} {identity} uid={uid} {address} {op} {path}{rest}\n")
-}
-
-fn to_json(number: u64, time: Timestamp, record: &AuditRecord) -> String {
-    let actor = record.actor.clone().unwrap_or_default();
-    let given = |bytes: &[u8]| (!bytes.is_empty()).then(|| format::name_json(bytes));
-    json_line(&json!({
-        "record": number, "time": format::utc_time(Some(time)), "identity": given(actor.identity.as_bytes()), "uid": actor.uid,
-        "address": actor.address, "op": record.op, "path": format::name_json(&record.path), "new_path": given(&record.new_path),
-        "ino": Some(record.ino).filter(|ino| *ino != 0), "detail": given(record.detail.as_bytes()), "error": given(record.error.as_bytes()),
-        "repeats": record.repeats,
-    }))
 }
 
 #[cfg(test)]

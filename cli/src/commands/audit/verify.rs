@@ -2,12 +2,11 @@
 //! earlier check.
 
 use super::pages::Pages;
-use crate::Result;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::{Result, json};
 use dfs_client::v1::AuditState;
 use dfs_proto::monitor::chain::{Verifier, decode};
-use serde_json::json;
 
 /// A number of records, and the hash of the log when it had that many.
 #[derive(Clone, Debug)]
@@ -59,9 +58,12 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
     let records = state.next.saturating_sub(state.first);
     let anchor = format!("{}:{}", state.next, hex::encode(&state.head));
     if context.output.json {
-        return context
-            .output
-            .value(&json!({"intact": true, "first": state.first, "records": records, "anchor": anchor}));
+        return context.output.value(&json::AuditVerified {
+            intact: true,
+            first: state.first,
+            records,
+            anchor,
+        });
     }
     context.output.text(&format!("the audit log is intact: {records} records, anchor {anchor}\n"))
 }

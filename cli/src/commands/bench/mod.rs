@@ -8,9 +8,8 @@ use crate::file_access::{Last, join};
 use crate::output::table;
 use crate::transfer::{STEP, Stop};
 use crate::typed_path::{Needs, normalized};
-use crate::{Result, format, mount_table};
+use crate::{Result, format, json, mount_table};
 use dfs_client::FileSystem;
-use serde_json::json;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -64,17 +63,14 @@ async fn run_in(context: &Context, args: &Args, workspace: Workspace) -> Result 
     removed?;
 
     if context.output.json {
-        return context.output.value(
-            &rates
-                .iter()
-                .map(|(test, rate, unit)| json!({"test": test, "rate": rate, "unit": unit}))
-                .collect(),
-        );
+        return context.output.value(&rates);
     }
 
     let rows: Vec<_> = rates
         .iter()
-        .map(|(test, rate, unit)| vec![(*test).to_owned(), format!("{rate:.0}"), (*unit).to_owned()])
+        .map(|json::Measurement { test, rate, unit }| {
+            vec![(*test).to_owned(), format!("{rate:.0}"), (*unit).to_owned()]
+        })
         .collect();
     let method = format!(
         "One stream of {}, {} files of 4K. Writes include a final sync; reads may hit caches.",
@@ -92,12 +88,7 @@ enum Operation {
     Remove,
 }
 
-/// Each test's name, rate and unit.
-async fn measure(
-    context: &Context,
-    args: &Args,
-    workspace: &Workspace,
-) -> Result<Vec<(&'static str, f64, &'static str)>> {
+async fn measure(context: &Context, args: &Args, workspace: &Workspace) -> Result<Vec<json::Measurement>> {
     let mut data = vec![0; STEP];
     let mut rates = Vec::new();
     rand::fill(&mut data[..]);
@@ -134,11 +125,11 @@ async fn measure(
         if matches!(operation, Operation::Write | Operation::Remove) {
             workspace.sync().await.about(test)?;
         }
-        rates.push((
+        rates.push(json::Measurement {
             test,
-            f64::from(files) * blocks as f64 / began.elapsed().as_secs_f64(),
-            if is_stream { "MiB/s" } else { "files/s" },
-        ));
+            rate: f64::from(files) * blocks as f64 / began.elapsed().as_secs_f64(),
+            unit: if is_stream { "MiB/s" } else { "files/s" },
+        });
     }
 
     // An empty file holds no space in the trash.

@@ -3,9 +3,9 @@
 mod report;
 mod screen;
 
-use crate::Result;
 use crate::admin::KeyFile;
 use crate::context::Context;
+use crate::{Result, json};
 use dfs_client::v1::{TopReply, TopRequest};
 use dfs_proto::monitor::TOP_INTERVAL_MAX_MS;
 use std::io::IsTerminal;
@@ -42,7 +42,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     let reply = measure(context, &args).await?;
     if context.output.json {
-        return context.output.value(&report::to_json(&reply));
+        return context.output.value(&json::Top::from(&reply));
     }
     context.output.text(&format!("{}\n\n{}", report::total(&reply), report::tables(&reply).join("\n")))
 }

@@ -1,0 +1,104 @@
+//! JSON of identities, credentials and join tokens.
+
+use super::values::{Name, Time};
+use dfs_client::v1::Cred;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// An identity and its limits.
+#[derive(Serialize, JsonSchema)]
+pub struct Identity {
+    /// Its name.
+    pub name: String,
+    /// `admin`, `machine`, `user`, `chunkd` or `master`.
+    pub role: &'static str,
+    /// `active`, `expired` or `revoked`.
+    pub state: &'static str,
+    /// The directory that it sees as `/`.
+    pub path: Name,
+    /// Whether its changes are refused.
+    pub read_only: bool,
+    /// Whether user and group 0 are mapped to nobody.
+    pub root_squash: bool,
+    /// The user that all its requests run as, if any.
+    pub user: Option<User>,
+    /// When it was created, if known.
+    pub created: Option<Time>,
+    /// When it ends. Null: never.
+    pub expires: Option<Time>,
+    /// When it was revoked, if it was.
+    pub revoked: Option<Time>,
+}
+
+/// A user with its groups.
+#[derive(Serialize, JsonSchema)]
+pub struct User {
+    /// The user.
+    pub uid: u32,
+    /// The primary group.
+    pub gid: u32,
+    /// The further groups.
+    pub groups: Vec<u32>,
+}
+
+impl From<&Cred> for User {
+    fn from(user: &Cred) -> Self {
+        Self { uid: user.uid, gid: user.gid, groups: user.groups.clone() }
+    }
+}
+
+/// The identity that was created.
+#[derive(Serialize, JsonSchema)]
+pub struct NewIdentity {
+    /// Its name.
+    pub name: String,
+    /// `admin`, `machine` or `user`.
+    pub role: &'static str,
+    /// The file that was written.
+    pub credential: String,
+}
+
+/// An identity's keys for S3, WebDAV and the console.
+#[derive(Deserialize, Serialize, JsonSchema)]
+pub struct AccessKey {
+    /// The public part.
+    pub access_key: String,
+    /// The secret part.
+    pub secret_key: String,
+}
+
+/// The identity that was revoked.
+#[derive(Serialize, JsonSchema)]
+pub struct Revoked {
+    /// Its name.
+    pub name: String,
+    /// False if it had been revoked before.
+    pub revoked: bool,
+}
+
+/// The result of a renewal.
+#[derive(Serialize, JsonSchema)]
+pub struct Renewed {
+    /// False if the credential was up to date.
+    pub renewed: bool,
+}
+
+/// The state of a rotation of the certificate authority.
+#[derive(Serialize, JsonSchema)]
+pub struct Authorities {
+    /// The number of trusted authorities.
+    pub authorities: u32,
+    /// The identities that have not renewed their credentials yet.
+    pub waiting: Vec<String>,
+}
+
+/// A token with which one machine can join.
+#[derive(Serialize, JsonSchema)]
+pub struct JoinToken {
+    /// The argument for `dfs cluster join`. It is secret.
+    pub token: String,
+    /// `master`, `chunkd` or `client`.
+    pub role: String,
+    /// When it ends.
+    pub expires: Time,
+}
