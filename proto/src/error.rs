@@ -24,8 +24,9 @@ impl FsError {
 
     /// The same error, with what was being done in front of its cause.
     #[must_use]
-    pub fn during(self, what: impl fmt::Display) -> Self {
-        Self { message: format!("{what}: {self}"), ..self }
+    pub fn during(self, context: impl fmt::Display) -> Self {
+        let separator = if self.message.is_empty() { "" } else { ": " };
+        Self { message: format!("{context}{separator}{}", self.message), ..self }
     }
 }
 
@@ -71,3 +72,15 @@ impl fmt::Display for FsError {
 }
 
 impl std::error::Error for FsError {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn context_does_not_repeat_the_code() {
+        let error = FsError::from(ErrorCode::ErrorNoSpace).during("/a");
+        assert_eq!(error.message, "/a");
+        assert_eq!(error.during("copying").to_string(), "copying: /a (no space)");
+    }
+}
