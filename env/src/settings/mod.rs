@@ -4,6 +4,7 @@
 //! * A key that ends in `_s` or `_ms` also takes a duration with a unit. The suffix may then be left out.
 //! * An error is one line. It names the line or the variable, and suggests a key for a misspelt one.
 
+mod mismatch;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -12,6 +13,8 @@ pub use values::{masters, one_or_many, seconds};
 
 use crate::Env;
 use crate::disk::OpenMode;
+use crate::duration::{self, Unit};
+use mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
 use std::path::Path;
@@ -20,8 +23,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The suffixes of keys that hold a duration, and their units in milliseconds.
-const UNITS: [(&str, u32); 2] = [("_s", 1000), ("_ms", 1)];
+/// The suffixes of keys that hold a duration, and their units.
+const UNITS: [(&str, Unit); 2] = [("_s", Unit::Seconds), ("_ms", Unit::Milliseconds)];
 /// The least Jaro-Winkler similarity of a suggested key.
 const SIMILAR: f64 = 0.8;
 
@@ -40,6 +43,8 @@ impl fmt::Display for Error {
         }
     }
 }
+
+impl std::error::Error for Error {}
 
 /// The environment variables that override a program's settings, as names and values.
 #[derive(Default)]
@@ -64,12 +69,9 @@ impl Overrides {
     /// # Errors
     /// As [`read`].
     pub fn read(&self, env: &Env, path: &Path, default: &str) -> io::Result<String> {
+        let is_optional = path == default && !self.0.is_empty();
         match read(env, path) {
-            Err(error)
-                if error.kind() == io::ErrorKind::NotFound && path == default && !self.0.is_empty() =>
-            {
-                Ok(String::new())
-            }
+            Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
             result => result,
         }
     }
@@ -83,31 +85,12 @@ impl Overrides {
         // about a key of `T`.
         let mut source = Source { text, variables: &self.0, strings: Vec::new(), durations: Vec::new() };
         loop {
-            let error = match T::deserialize(Deserializer::from(source.table()?)) {
+            match T::deserialize(Deserializer::from(source.table()?)) {
                 Ok(settings) => return Ok(settings),
-                Err(error) => error,
-            };
-            let cause = error.message();
-            let span = error.span().unwrap_or_default();
-
-            if let Some((unknown, known)) = unknown_key(cause) {
-                let mut full = UNITS.iter().map(|(suffix, _)| format!("{unknown}{suffix}"));
-                match full.find(|key| known.contains(&key.as_str())) {
-                    Some(key) if source.durations.iter().all(|(at, _)| *at != span) => {
-                        source.durations.push((span, key));
-                    }
-                    _ => {
-                        return Err(source
-                            .error(&span, &suggestion(unknown, &known).unwrap_or_else(|| cause.to_owned())));
-                    }
+                Err(error) => {
+                    let mismatch = Mismatch::find::<T>(source.table()?.into_inner());
+                    source.reinterpret(&error, mismatch)?;
                 }
-            } else if source.variable(&span).is_some()
-                && cause.ends_with(" string")
-                && !source.strings.contains(&span)
-            {
-                source.strings.push(span);
-            } else {
-                return Err(source.error(&span, cause));
             }
         }
     }
@@ -125,12 +108,6 @@ pub fn read(env: &Env, path: &Path) -> io::Result<String> {
     String::from_utf8(env.disk.read(path)?).map_err(|_| invalid("the file is not valid UTF-8"))
 }
 
-/// The unknown key and the known ones, from serde's message.
-fn unknown_key(cause: &str) -> Option<(&str, Vec<&str>)> {
-    let (unknown, known) = cause.strip_prefix("unknown field `")?.rsplit_once("`, expected ")?;
-    Some((unknown, known.split('`').skip(1).step_by(2).collect()))
-}
-
 fn suggestion(unknown: &str, known: &[&str]) -> Option<String> {
     let lower = unknown.to_ascii_lowercase();
     let (similarity, key) = known
@@ -144,13 +121,42 @@ fn suggestion(unknown: &str, known: &[&str]) -> Option<String> {
 struct Source<'t> {
     text: &'t str,
     variables: &'t [(String, String)],
-    /// Variables that are strings although they look like another TOML value.
-    strings: Vec<Range<usize>>,
+    /// Variables that are strings although they look like another TOML value, each with its error as that.
+    strings: Vec<(Range<usize>, String)>,
     /// Keys that lack their unit's suffix, with their full names.
     durations: Vec<(Range<usize>, String)>,
 }
 
 impl<'t> Source<'t> {
+    /// Reads the place of an error differently from now on. Fails if it has no other reading.
+    fn reinterpret(&mut self, error: &toml::de::Error, mismatch: Mismatch) -> Result<(), Error> {
+        let cause = error.message();
+        let span = error.span().unwrap_or_default();
+
+        match mismatch {
+            Mismatch::UnknownKey { key, known } => {
+                let was_tried = self.durations.iter().any(|(at, _)| *at == span);
+                let mut full_keys = UNITS.iter().map(|(suffix, _)| format!("{key}{suffix}"));
+                match full_keys.find(|full_key| known.contains(&full_key.as_str())) {
+                    Some(full_key) if !was_tried => self.durations.push((span, full_key)),
+                    _ => return Err(self.error(&span, suggestion(&key, known).as_deref().unwrap_or(cause))),
+                }
+            }
+            Mismatch::WrongType if self.variable(&span).is_some() => {
+                if let Some((_, first_cause)) = self.strings.iter().find(|(at, _)| *at == span) {
+                    return Err(self.error(&span, first_cause));
+                }
+                self.strings.push((span, cause.to_owned()));
+            }
+            // A key that the whole file lacks has no line.
+            Mismatch::MissingKey if span.start == 0 => {
+                return Err(Error { line: None, cause: cause.to_owned() });
+            }
+            _ => return Err(self.error(&span, cause)),
+        }
+        Ok(())
+    }
+
     fn variable(&self, span: &Range<usize>) -> Option<&str> {
         Some(&self.variables.get(span.start.checked_sub(self.text.len() + 1)?)?.0)
     }
@@ -160,8 +166,7 @@ impl<'t> Source<'t> {
         if let Some(name) = self.variable(span) {
             return Error { line: None, cause: format!("{}: {cause}", name.escape_debug()) };
         }
-        let before =
-            self.text.get(..span.start).filter(|_| span.start > 0 || !cause.starts_with("missing field"));
+        let before = self.text.get(..span.start);
         Error { line: before.map(|before| before.matches('\n').count() + 1), cause }
     }
 
@@ -172,7 +177,8 @@ impl<'t> Source<'t> {
 
         for (number, (name, text)) in self.variables.iter().enumerate() {
             let span = self.text.len() + 1 + number..self.text.len() + 2 + number;
-            let typed = DeValue::parse(text).ok().filter(|_| !self.strings.contains(&span));
+            let is_string = self.strings.iter().any(|(at, _)| *at == span);
+            let typed = DeValue::parse(text).ok().filter(|_| !is_string);
             let mut value = typed.map_or_else(|| DeValue::String(text.into()), Spanned::into_inner);
             for key in name.splitn(3, "__").skip(1).collect::<Vec<_>>().into_iter().rev() {
                 let entry = (
@@ -200,7 +206,11 @@ impl<'t> Source<'t> {
             if let Some((_, full)) =
                 self.durations.iter().find(|(at, full)| *at == span && is_short_for(full))
             {
-                if value.get_ref().as_str().is_none_or(|text| text.trim().parse::<u64>().is_ok()) {
+                let lacks_unit = value
+                    .get_ref()
+                    .as_str()
+                    .is_none_or(|text| text.trim_end().ends_with(|c: char| c.is_ascii_digit()));
+                if lacks_unit {
                     return Err(self.error(
                         &span,
                         &format!("`{key}` needs a unit, as in \"10s\"; `{full}` takes a number"),
@@ -209,18 +219,17 @@ impl<'t> Source<'t> {
                 key = full.clone().into();
             }
 
-            if let Some(((_, unit_ms), text)) =
+            if let Some(((_, unit), text)) =
                 UNITS.iter().find(|(suffix, _)| key.ends_with(suffix)).zip(value.get_ref().as_str())
             {
-                let number = values::duration(text, *unit_ms)
+                let number = duration::parse_whole(text, *unit)
                     .map_err(|cause| self.error(&span, &format!("`{key}`: {cause}")))?;
                 *value.get_mut() = values::integer(number);
             }
 
-            if new
-                .insert(Spanned::new(span.clone(), key.clone()), self.normalized_value(value, variable)?)
-                .is_some()
-            {
+            let value = self.normalized_value(value, variable)?;
+            let is_duplicate = new.insert(Spanned::new(span.clone(), key.clone()), value).is_some();
+            if is_duplicate {
                 return Err(self.error(&span, &format!("duplicate key `{key}`")));
             }
         }

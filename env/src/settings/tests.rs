@@ -67,6 +67,7 @@ fn an_error_names_the_line_or_the_variable() {
         ("audit.Enable = true", "line 1: unknown field `Enable`; did you mean `enabled`?"),
         ("\"co\\nlour\" = 1", "line 1: unknown field `co lour`, expected one of `masters`"),
         ("timeout = 5", "line 1: `timeout` needs a unit"),
+        ("timeout = '5.0'", "line 1: `timeout` needs a unit"),
         ("timeout_s = 'soon'", "line 1: `timeout_s`: \"soon\" is not a duration"),
         ("timeout_s = '1500ms'", "line 1: `timeout_s`: \"1500ms\" is not a whole number of seconds"),
         ("timeout = '1s'\ntimeout_s = 2", "line 2: duplicate key"),
@@ -84,4 +85,22 @@ fn an_error_names_the_line_or_the_variable() {
             .unwrap_err()
             .starts_with("X__AUDIT: invalid type")
     );
+}
+
+#[test]
+fn a_mismatch_is_found_behind_values_of_every_type() {
+    #[derive(Debug, serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    #[expect(dead_code, reason = "only errors are examined")]
+    struct Mixed {
+        authentication: Option<dfs_proto::access::Authentication>,
+        numbers: (i8, u64, f64),
+        sizes: Vec<dfs_proto::ByteLen>,
+        wait_s: u64,
+    }
+
+    let text = "authentication = 'off'\nnumbers = [-1, 0xffff_ffff_ffff_ffff, 1_0.5]\nsizes = [1]\n";
+    let parse = |text: &str| Overrides::default().parse::<Mixed>(text);
+    assert_eq!(parse(text).unwrap_err().to_string(), "missing field `wait_s`");
+    parse(&format!("{text}wait = '1m'")).unwrap();
 }

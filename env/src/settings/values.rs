@@ -1,5 +1,6 @@
 //! Values with more than one form: durations and lists.
 
+use crate::duration::{self, Unit};
 use serde::de::value::{SeqAccessDeserializer, StrDeserializer};
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use std::fmt;
@@ -11,25 +12,7 @@ use toml::de::DeValue;
 /// # Errors
 /// The text is neither, or is not a whole number of seconds.
 pub fn seconds(text: &str) -> Result<u64, String> {
-    duration(text, 1000)
-}
-
-pub(super) fn duration(text: &str, unit_ms: u32) -> Result<u64, String> {
-    if let Ok(number) = text.trim().parse() {
-        return Ok(number);
-    }
-
-    let parsed = humantime::parse_duration(text.trim())
-        .map_err(|_| format!("{text:?} is not a duration such as 10s, 5m or 12h"))?;
-    let nanos = parsed.as_nanos();
-    let unit = u128::from(unit_ms) * 1_000_000;
-    if nanos % unit != 0 {
-        return Err(format!(
-            "{text:?} is not a whole number of {}",
-            if unit_ms == 1 { "milliseconds" } else { "seconds" }
-        ));
-    }
-    u64::try_from(nanos / unit).map_err(|_| format!("{text:?} is too long"))
+    duration::parse_whole(text, Unit::Seconds).map_err(|error| error.to_string())
 }
 
 /// The parser is the only constructor of a TOML integer, and the result borrows its digits. A process reads
