@@ -470,13 +470,22 @@ mod tests {
     proptest! {
         #[test]
         fn a_file_header_survives(chunk: u64, epoch: u32, capacity: u64, cluster: [u8; 16], sealed: bool) {
-            let header = FileHeader { chunk: ChunkId(chunk), epoch: Epoch(epoch), capacity: ByteLen(capacity), cluster, sealed };
+            let header = FileHeader {
+                chunk: ChunkId(chunk),
+                epoch: Epoch(epoch),
+                capacity: ByteLen(capacity),
+                cluster,
+                sealed,
+            };
             prop_assert_eq!(FileHeader::decode(&header.encode()), Ok(header));
         }
 
         #[test]
         fn a_record_survives_and_no_flipped_bit_is_accepted(
-            length in 1_usize..100_000, offset in 0_u64..1 << 40, position in 0_u64..1 << 40, bit: proptest::sample::Index,
+            length in 1_usize..100_000,
+            offset in 0_u64..1 << 40,
+            position in 0_u64..1 << 40,
+            bit: proptest::sample::Index,
         ) {
             let record = data(position, offset, &vec![9; length]);
             let mut bytes = record.encode();
@@ -497,7 +506,8 @@ mod tests {
             let mut index = Vec::new();
             for length in lengths {
                 let entry = Entry { offset, position, length };
-                (offset, position) = (entry.end(), entry.end_position());
+                offset = entry.end();
+                position = entry.end_position();
                 index.push(entry);
             }
             let mut bytes = encode_footer(ChunkId(7), Epoch(3), position, &index, 5);

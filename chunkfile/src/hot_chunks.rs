@@ -58,7 +58,8 @@ impl<K: Hash + Eq> HotChunks<K> {
             return false;
         }
         if heat.reads == 0 || now >= heat.since + WITHIN {
-            (heat.since, heat.reads) = (now, 0);
+            heat.since = now;
+            heat.reads = 0;
         }
         heat.reads += 1;
         heat.reads >= READS_MIN.max(length / BYTES_A_READ)

@@ -58,7 +58,16 @@ impl BucketOptions {
             self.endpoint.as_deref().unwrap_or_default(),
             region.as_deref().unwrap_or("us-east-1"),
         )?;
-        Ok((location, load_keys(env, self.keys_file.as_deref(), self.instance_credentials)?))
+        let keys = self.load_keys(env).map_err(|error| error.to_string())?;
+        Ok((location, keys))
+    }
+
+    fn load_keys(&self, env: &Env) -> Result<BucketKeys, KeysError> {
+        match &self.keys_file {
+            _ if self.instance_credentials => Ok(BucketKeys { instance: true, ..BucketKeys::default() }),
+            Some(path) => read_keys_file(env, path),
+            None => read_key_variables(),
+        }
     }
 }
 
@@ -66,27 +75,32 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-fn load_keys(env: &Env, file: Option<&Path>, instance: bool) -> Result<BucketKeys, String> {
-    let (keys, missing) = match file {
-        _ if instance => return Ok(BucketKeys { instance, ..BucketKeys::default() }),
-        Some(path) => {
-            let text = settings::read(env, path).map_err(|error| format!("{}: {error}", path.display()))?;
-            let missing = format!(
-                "{}: expected the lines aws_access_key_id = KEY and aws_secret_access_key = KEY",
-                path.display()
-            );
-            (BucketKeys::parse(&text, variable("AWS_PROFILE").as_deref()), missing)
-        }
-        None => {
-            let [access_key, secret_key, session_token] = [
-                variable("AWS_ACCESS_KEY_ID"),
-                variable("AWS_SECRET_ACCESS_KEY"),
-                variable("AWS_SESSION_TOKEN"),
-            ]
-            .map(Option::unwrap_or_default);
-            let missing = "the bucket's keys are missing or invalid: give --keys-file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-            (BucketKeys { access_key, secret_key, session_token, instance }, missing.to_owned())
-        }
+#[derive(Debug, thiserror::Error)]
+enum KeysError {
+    #[error("{}: {source}", path.display())]
+    Unreadable { path: PathBuf, source: std::io::Error },
+    #[error("{}: expected the lines aws_access_key_id = KEY and aws_secret_access_key = KEY", .0.display())]
+    NotInFile(PathBuf),
+    #[error(
+        "the bucket's keys are missing or invalid: give --keys-file, \
+         or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    )]
+    NotInVariables,
+}
+
+fn read_keys_file(env: &Env, path: &Path) -> Result<BucketKeys, KeysError> {
+    let text = settings::read(env, path)
+        .map_err(|source| KeysError::Unreadable { path: path.to_owned(), source })?;
+    let keys = BucketKeys::parse(&text, variable("AWS_PROFILE").as_deref());
+    if keys.is_usable() { Ok(keys) } else { Err(KeysError::NotInFile(path.to_owned())) }
+}
+
+fn read_key_variables() -> Result<BucketKeys, KeysError> {
+    let keys = BucketKeys {
+        access_key: variable("AWS_ACCESS_KEY_ID").unwrap_or_default(),
+        secret_key: variable("AWS_SECRET_ACCESS_KEY").unwrap_or_default(),
+        session_token: variable("AWS_SESSION_TOKEN").unwrap_or_default(),
+        instance: false,
     };
-    if keys.is_usable() { Ok(keys) } else { Err(missing) }
+    if keys.is_usable() { Ok(keys) } else { Err(KeysError::NotInVariables) }
 }

@@ -21,7 +21,8 @@ use tonic::transport::{Channel, Endpoint, Server, Uri};
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// The refusal of a peer without a credential.
-pub const MISSING_CREDENTIAL: &str = "the credential is missing: this cluster requires one (--credential FILE, DFS_CREDENTIAL, or `credential` in the settings)";
+pub const MISSING_CREDENTIAL: &str = "the credential is missing: this cluster requires one \
+    (--credential FILE, DFS_CREDENTIAL, or `credential` in the settings)";
 
 /// HTTP/2 sizes in bytes, and the connect timeout.
 #[derive(Clone, Copy, Debug)]

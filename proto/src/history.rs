@@ -19,8 +19,9 @@ pub fn of_hash_key(hash_key: &[u8]) -> String {
 #[must_use]
 pub fn mismatch(peer: &str, recorded: &str, masters: &str) -> String {
     format!(
-        "the {peer} belongs to cluster history {recorded}, but the master has history {masters}: the master may have started on an \
-         empty or wrong data directory; start it on the right one, or restore a backup"
+        "the {peer} belongs to cluster history {recorded}, but the master has history {masters}: the master \
+         may have started on an empty or wrong data directory; start it on the right one, \
+         or restore a backup"
     )
 }
 

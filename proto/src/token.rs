@@ -97,18 +97,18 @@ impl ClusterKey {
         constant_time::verify_slices_are_equal(&self.mac(purpose, message), mac).is_ok()
     }
 
-    /// A request signature: proves that the sender had the key at this time (milliseconds since 1970). `what`
+    /// A request signature: proves that the sender had the key at this time (ms since 1970). `action`
     /// names the request, `number` its subject, and `challenge` the term of the leader that may accept it,
     /// once.
     #[must_use]
-    pub fn proof(&self, what: &str, number: u64, now_ms: u64, challenge: u64) -> [u8; MAC] {
-        self.mac(what, &order_message(number, now_ms, challenge))
+    pub fn proof(&self, action: &str, number: u64, now_ms: u64, challenge: u64) -> [u8; MAC] {
+        self.mac(action, &order_message(number, now_ms, challenge))
     }
 
     /// Whether such a proof is right; see [`ClusterKey::proof`].
     #[must_use]
-    pub fn verify_proof(&self, what: &str, number: u64, now_ms: u64, challenge: u64, proof: &[u8]) -> bool {
-        self.verify(what, &order_message(number, now_ms, challenge), proof)
+    pub fn verify_proof(&self, action: &str, number: u64, now_ms: u64, challenge: u64, proof: &[u8]) -> bool {
+        self.verify(action, &order_message(number, now_ms, challenge), proof)
     }
 
     /// Derives a secret for one purpose. The secret reveals nothing about this key.
@@ -153,10 +153,8 @@ impl ClusterKey {
             return Err(TokenError::Missing);
         }
 
-        if token.len() != BODY + MAC
-            || token[0] != VERSION
-            || !self.verify("token", &token[..BODY], &token[BODY..])
-        {
+        let is_well_formed = token.len() == BODY + MAC && token[0] == VERSION;
+        if !is_well_formed || !self.verify("token", &token[..BODY], &token[BODY..]) {
             return Err(TokenError::Forged);
         }
 

@@ -43,7 +43,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, SizeError> {
     let factor = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor).ok_or_else(error)?;
     let number = number.replace('_', "");
     let (whole, fraction) = number.split_once('.').unwrap_or((number.as_str(), ""));
-    if whole.is_empty() || (number.contains('.') && fraction.is_empty()) || fraction.len() > 9 {
+    let lacks_digits = whole.is_empty() || (number.contains('.') && fraction.is_empty());
+    if lacks_digits || fraction.len() > 9 {
         return Err(error());
     }
 

@@ -88,6 +88,7 @@ class Metric:
 
 def parse_call(method: str, arguments: re.Match[str]) -> Metric:
     name = f"PROGRAM_{arguments['name']}" if arguments["prefixed"] else arguments["name"]
+    kind: str
     labels: tuple[str, ...]
     match method:
         case "gauge" | "counter":

@@ -109,8 +109,8 @@ impl<T: Request> Sender<T> {
 /// The daemon is unreachable, hangs or refuses. The text begins with its address.
 pub async fn open<T: Request>(env: &Env, address: &str) -> io::Result<(Sender<T>, Incoming<T::Reply>)> {
     let failed = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-    let mut stream = in_time(env.net.dial(address)).await.flatten().map_err(failed)?;
-    if in_time(offer(&mut stream, &T::PREFACE)).await.map_err(failed)?.is_ok() {
+    let mut stream = with_timeout(env.net.dial(address)).await.flatten().map_err(failed)?;
+    if with_timeout(offer(&mut stream, &T::PREFACE)).await.map_err(failed)?.is_ok() {
         let (sender, replies) = frames::split(stream);
         return Ok((Sender::Framed(sender), replies));
     }
@@ -122,7 +122,7 @@ pub async fn open<T: Request>(env: &Env, address: &str) -> io::Result<(Sender<T>
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
     let (sender, requests) = mpsc::channel(QUEUED);
-    let opened = in_time(T::call(client, ReceiverStream::new(requests))).await.map_err(failed)?;
+    let opened = with_timeout(T::call(client, ReceiverStream::new(requests))).await.map_err(failed)?;
     let replies = opened.map_err(|status| failed(io::Error::other(rpc::root_cause(&status))))?;
     Ok((Sender::Grpc(sender), replies.into_inner().boxed()))
 }
@@ -145,7 +145,7 @@ async fn offer(stream: &mut impl Stream, preface: &Preface) -> io::Result<()> {
 /// It does not arrive in time.
 pub async fn read_preface(stream: &mut impl Stream) -> io::Result<Preface> {
     let mut preface = Preface::default();
-    in_time(stream.read_exact(&mut preface)).await??;
+    with_timeout(stream.read_exact(&mut preface)).await??;
     Ok(preface)
 }
 
@@ -154,12 +154,12 @@ pub async fn read_preface(stream: &mut impl Stream) -> io::Result<Preface> {
 /// # Errors
 /// The connection has ended.
 pub async fn accept<T: Request>(mut stream: Box<dyn Stream>) -> io::Result<(FrameSender, Incoming<T>)> {
-    in_time(stream.write_all(&T::PREFACE)).await??;
-    in_time(stream.flush()).await??;
+    with_timeout(stream.write_all(&T::PREFACE)).await??;
+    with_timeout(stream.flush()).await??;
     Ok(frames::split(stream))
 }
 
-async fn in_time<T>(step: impl Future<Output = T>) -> io::Result<T> {
+async fn with_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
     let bound = Tuning::default().connect;
     tokio::time::timeout(bound, step)
         .await

@@ -177,7 +177,8 @@ pub(super) fn authority(
 pub(super) fn params() -> io::Result<CertificateParams> {
     let mut params = CertificateParams::new([NAME.to_owned()]).map_err(io::Error::other)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(9999, 12, 31));
+    params.not_before = date_time_ymd(2020, 1, 1);
+    params.not_after = date_time_ymd(9999, 12, 31);
     Ok(params)
 }
 

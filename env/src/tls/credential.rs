@@ -65,9 +65,9 @@ fn invalid(cause: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("not a valid credential: {cause}"))
 }
 
-fn certificates(pem: &str, what: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+fn certificates(pem: &str, description: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| invalid(format!("`{what}` is damaged")))
+    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| invalid(format!("`{description}` is damaged")))
 }
 
 impl Credential {
@@ -180,7 +180,8 @@ pub(super) mod tests {
         fn a_file_survives_editors_but_not_truncation(line_end in "\n|\r\n|\r| \n\t", cut in 2_usize..1000) {
             let credential = issued("a", Role::User);
             let text = credential.to_text();
-            let read = Credential::parse(format!("\u{feff}{}", text.replace('\n', &line_end)).as_bytes()).unwrap();
+            let edited = format!("\u{feff}{}", text.replace('\n', &line_end));
+            let read = Credential::parse(edited.as_bytes()).unwrap();
             prop_assert_eq!(read.to_text(), text.clone());
             prop_assert_eq!(read.subject, credential.subject);
             prop_assert!(Credential::parse(&text.as_bytes()[..text.len() - cut]).is_err());

@@ -206,7 +206,12 @@ impl Listener for Accepting {
                 if error.kind() == io::ErrorKind::InvalidData
                     && let Some(unsaid) = REFUSED.now()
                 {
-                    tracing::warn!(%from, %error, unsaid, "a connection without TLS, or with another cluster's, was refused");
+                    tracing::warn!(
+                        %from,
+                        %error,
+                        unsaid,
+                        "a connection without TLS, or with another cluster's, was refused"
+                    );
                 }
             })
         };

@@ -67,7 +67,8 @@ impl Keys {
             .map_err(io::Error::other)?;
 
         // A resumed session would carry an outdated certificate.
-        (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
+        client.resumption = Resumption::disabled();
+        server.send_tls13_tickets = 0;
         Ok(Arc::new(Self {
             credential,
             acceptor: Arc::new(server).into(),

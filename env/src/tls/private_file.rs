@@ -24,7 +24,7 @@ impl PrivateFile {
                 "the file exists, and is not overwritten",
             ));
         }
-        Self::beside(std::path::absolute(path)?)
+        Self::create_beside(std::path::absolute(path)?)
     }
 
     /// Begins a replacement with the file's owner and mode, or a new file. Follows symbolic links.
@@ -33,13 +33,13 @@ impl PrivateFile {
     /// The directory cannot be written, or the owner cannot be kept.
     pub fn replace(path: &Path) -> io::Result<Self> {
         let Ok(old) = path.metadata() else { return Self::create(path) };
-        let new = Self::beside(path.canonicalize()?)?;
+        let new = Self::create_beside(path.canonicalize()?)?;
         fchown(&new.file, Some(old.uid()), Some(old.gid()))?;
         new.file.set_permissions(old.permissions())?;
         Ok(new)
     }
 
-    fn beside(path: PathBuf) -> io::Result<Self> {
+    fn create_beside(path: PathBuf) -> io::Result<Self> {
         let temporary = path.with_file_name(format!(".dfs-{:016x}.tmp", rand::random::<u64>()));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         Ok(Self { file, temporary, path })

@@ -39,7 +39,8 @@ impl AsyncRead for Buffered {
             let mut buffer = std::mem::take(&mut self.unread);
             buffer.reserve(self.size);
             let count = ready!(pin!(self.stream.read_buf(&mut buffer)).poll(context))?;
-            (self.unread, self.size) = (buffer, if count < SMALL { SMALL } else { LARGE });
+            self.unread = buffer;
+            self.size = if count < SMALL { SMALL } else { LARGE };
         }
         let count = self.unread.len().min(target.remaining());
         target.put_slice(&self.unread[..count]);

@@ -12,7 +12,7 @@ use std::io;
 use std::time::Duration;
 
 /// How long one master may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the time between two checks. The upper one is how long a new authority takes to spread.
 const INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 
@@ -33,7 +33,7 @@ pub struct Renewer {
 pub async fn ask(env: &Env, address: &str, stored: bool) -> io::Result<RenewReply> {
     let failed = |cause: &str| io::Error::other(format!("{address}: {cause}"));
     let mut master = IdentitiesClient::new(rpc::connect_master(env, address, Tuning::default()).await?);
-    let reply = tokio::time::timeout(ANSWER, master.renew(RenewRequest { stored }))
+    let reply = tokio::time::timeout(RESPONSE_TIMEOUT, master.renew(RenewRequest { stored }))
         .await
         .map_err(|_| failed("no answer"))?;
     Ok(reply.map_err(|status| failed(&rpc::root_cause(&status)))?.into_inner())
@@ -59,6 +59,8 @@ impl Renewer {
 
     /// Checks periodically, as long as `is_needed` holds.
     pub async fn run(mut self, is_needed: impl Fn() -> bool) {
+        static FAILED: LogRateLimit = LogRateLimit::new();
+
         let mut pause_ms = INTERVAL_MS.0;
         loop {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
@@ -66,10 +68,10 @@ impl Renewer {
                 return;
             }
 
-            static FAILED: LogRateLimit = LogRateLimit::new();
-
-            if let Err(error) = self.renew().await
-                && (self.is_due() || !self.stored)
+            let renewed = self.renew().await;
+            let needs_renewal = self.is_due() || !self.stored;
+            if let Err(error) = renewed
+                && needs_renewal
                 && let Some(unsaid) = FAILED.now()
             {
                 tracing::warn!(%error, unsaid, "cannot renew the credential");
@@ -91,6 +93,7 @@ impl Renewer {
         if self.stored {
             return Ok(false);
         }
+
         self.store().await?;
         self.stored = true;
         // The leader records which authorities the file has.
@@ -98,23 +101,23 @@ impl Renewer {
     }
 
     async fn ask_leader(&mut self) -> io::Result<RenewReply> {
-        let mut at = 0;
+        let mut index = 0;
         let mut cause = io::Error::other("no master leads");
-        while let Some(address) = self.masters.get(at) {
+        while let Some(address) = self.masters.get(index) {
             match ask(&self.env, address, self.stored).await {
                 Ok(mut reply) => {
                     reply.masters.retain(|master| !self.masters.contains(master));
-                    self.masters.splice(at + 1..at + 1, reply.masters.drain(..));
-                    self.masters.truncate(MASTER_ADDRESSES_MAX.max(at + 1));
+                    self.masters.splice(index + 1..index + 1, reply.masters.drain(..));
+                    self.masters.truncate(MASTER_ADDRESSES_MAX.max(index + 1));
                     if reply.leads {
-                        self.masters.swap(0, at);
+                        self.masters.swap(0, index);
                         return Ok(reply);
                     }
                 }
                 Err(error) => cause = error,
             }
 
-            at += 1;
+            index += 1;
         }
 
         Err(cause)

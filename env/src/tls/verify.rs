@@ -170,12 +170,9 @@ mod tests {
         let admin = issued("a", Role::Admin);
         let other = issued("b", Role::Admin);
         let trusted = &admin.authorities;
-        assert!(
-            matches!(client(&admin.chain, trusted, NOW), Identified::As { subject, .. } if subject == admin.subject)
-        );
-        assert!(
-            matches!(client(&admin.chain, trusted, NOW + 100_000), Identified::Refused(why) if why.contains("expired"))
-        );
+        let identify_at = |now_ms| client(&admin.chain, trusted, now_ms);
+        assert!(matches!(identify_at(NOW), Identified::As { subject, .. } if subject == admin.subject));
+        assert!(matches!(identify_at(NOW + 100_000), Identified::Refused(why) if why.contains("expired")));
         assert_eq!(client(&other.chain, trusted, NOW), Identified::Refused(FOREIGN));
 
         let issuer = crate::tls::credential::tests::authorities("a");

@@ -109,9 +109,11 @@ mod tests {
             assert_eq!(AccessKey::identity(ticket.access_key), Some(identity));
             assert!(key.has_secret(&key.secret_key) && !key.has_secret(""));
             assert!(ticket.grants(Grant::Share(&path), &key, expires_ms - 1));
-            assert!(!ticket.grants(Grant::Share(&path), &key, expires_ms) && !ticket.grants(Grant::Session, &key, 0));
+            assert!(!ticket.grants(Grant::Share(&path), &key, expires_ms));
+            assert!(!ticket.grants(Grant::Session, &key, 0));
             assert!(!ticket.grants(Grant::Share(&[&path[..], b"x"].concat()), &key, 0));
-            for other in [AccessKey::derive(&cluster, b"seed", identity), AccessKey::derive(&cluster, b"", !identity)] {
+            let after_rotation = AccessKey::derive(&cluster, b"seed", identity);
+            for other in [after_rotation, AccessKey::derive(&cluster, b"", !identity)] {
                 assert!(!ticket.grants(Grant::Share(&path), &other, 0));
             }
             let unsigned = Ticket { mac: Vec::new(), ..ticket };

@@ -68,7 +68,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_survives_wrapping_but_not_truncation(authority: [u8; 16], secret: [u8; 16], at in 0_usize..80) {
+        fn a_token_survives_wrapping_but_not_truncation(
+            authority: [u8; 16],
+            secret: [u8; 16],
+            at in 0_usize..80,
+        ) {
             let masters = vec!["a.example.net:7100".to_owned(), "[::1]:2".to_owned()];
             let token = JoinToken { role: Role::Chunkd, authority, secret, masters };
             let text = token.to_string();

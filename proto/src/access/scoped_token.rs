@@ -93,10 +93,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_allows_exactly_its_grant(identity: u64, start: u64, end: u64, bit in 0_usize..(BODY + 16) * 8) {
+        fn a_token_allows_exactly_its_grant(
+            identity: u64,
+            start: u64,
+            end: u64,
+            bit in 0_usize..(BODY + 16) * 8,
+        ) {
             let cluster = ClusterKey::new(b"0123456789abcdef").unwrap();
             let keys = [token_key(&cluster, b""), token_key(&cluster, b"seed")];
-            let grant = Grant { rights: Rights::READ, chunk: ChunkId(9), expiry_ms: 1000, identity, range: start..end };
+            let grant = Grant {
+                rights: Rights::READ,
+                chunk: ChunkId(9),
+                expiry_ms: 1000,
+                identity,
+                range: start..end,
+            };
             let mut token = grant.sign(&keys[1]);
             let verify = |token: &[u8], count: usize, chunk, right, now_ms| {
                 Grant::verify(token, &keys[..count], ChunkId(chunk), right, now_ms)

@@ -26,7 +26,12 @@ proptest! {
         let envelope = Envelope { start, ..Envelope::at(5, origin, length) };
         let from = from % length;
         let len = 1 + len % (length - from);
-        let slice = Slice { chunk_offset: start + from, length: len, envelope: Some(envelope), ..Slice::default() };
+        let slice = Slice {
+            chunk_offset: start + from,
+            length: len,
+            envelope: Some(envelope),
+            ..Slice::default()
+        };
         let range = slice.stored_range();
         let (units, skip) = envelope.covering(start + from, len);
         let mut fetched = stored[(range.start - start) as usize..(range.end - start) as usize].to_vec();

@@ -47,8 +47,8 @@ impl Verifier {
             ..AuditState::default()
         });
         let linked = check_link(seen, first, &previous);
-        (seen.next, seen.head) =
-            (first.saturating_add(records.len() as u64), Bytes::copy_from_slice(&digest(stored)));
+        seen.next = first.saturating_add(records.len() as u64);
+        seen.head = Bytes::copy_from_slice(&digest(stored));
         linked.map(|()| &*seen)
     }
 
@@ -88,8 +88,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn blocks_round_trip_and_any_change_is_detected(paths in prop::collection::vec(any::<Vec<u8>>(), 1..6), at: usize, bit: usize) {
-            let record = |path: &Vec<u8>| vec![AuditRecord { path: path.clone().into(), ..AuditRecord::default() }];
+        fn blocks_round_trip_and_any_change_is_detected(
+            paths in prop::collection::vec(any::<Vec<u8>>(), 1..6),
+            at: usize,
+            bit: usize,
+        ) {
+            let record =
+                |path: &Vec<u8>| vec![AuditRecord { path: path.clone().into(), ..AuditRecord::default() }];
             let mut state = AuditState::default();
             let mut blocks: Vec<_> = paths.iter().map(|path| state.append(1, record(path))).collect();
             let at = at % blocks.len();

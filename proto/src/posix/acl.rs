@@ -282,7 +282,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_list_survives_its_encoding(users in prop::collection::vec((0_u32..8, 0_u32..100), 0..5), perms in prop::array::uniform4(0_u32..8)) {
+        fn a_list_survives_its_encoding(
+            users in prop::collection::vec((0_u32..8, 0_u32..100), 0..5),
+            perms in prop::array::uniform4(0_u32..8),
+        ) {
             let mut entries = vec![(Tag::UserObj, perms[0], NONE)];
             entries.extend(users.iter().map(|(perm, id)| (Tag::User, *perm, *id)));
             entries.push((Tag::GroupObj, perms[1], NONE));

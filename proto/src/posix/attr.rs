@@ -115,20 +115,20 @@ impl Attr {
 
     /// What is made in this directory, if the directory has no default ACL; `ino` is its number.
     #[must_use]
-    pub fn newborn(&self, cred: &Cred, what: &Create, ino: u64, now: Timestamp) -> Self {
-        let kind = what.kind();
-        let mask = if kind == Kind::Symlink { 0 } else { what.umask & 0o777 };
+    pub fn newborn(&self, cred: &Cred, create: &Create, ino: u64, now: Timestamp) -> Self {
+        let kind = create.kind();
+        let mask = if kind == Kind::Symlink { 0 } else { create.umask & 0o777 };
         let now = Some(now);
         Self {
             ino,
             generation: GENERATION,
-            kind: what.kind,
-            mode: self.mode_of_newborn(cred, what) & !mask,
+            kind: create.kind,
+            mode: self.mode_of_newborn(cred, create) & !mask,
             uid: cred.uid,
             gid: if self.mode & SET_GID != 0 { self.gid } else { cred.gid },
-            nlink: if what.anonymous { 0 } else { 1 + u32::from(kind == Kind::Dir) },
-            rdev: if matches!(kind, Kind::Char | Kind::Block) { what.rdev } else { 0 },
-            size: if kind == Kind::Symlink { what.target.len() as u64 } else { 0 },
+            nlink: if create.anonymous { 0 } else { 1 + u32::from(kind == Kind::Dir) },
+            rdev: if matches!(kind, Kind::Char | Kind::Block) { create.rdev } else { 0 },
+            size: if kind == Kind::Symlink { create.target.len() as u64 } else { 0 },
             blocks: 0,
             atime: now,
             mtime: now,
@@ -154,13 +154,13 @@ impl Attr {
     /// The mode that is asked for, as the directory's set-group-id bit lets it be, before umask or default
     /// ACL: inode_init_owner() and mode_strip_sgid() of the kernel.
     #[must_use]
-    pub fn mode_of_newborn(&self, cred: &Cred, what: &Create) -> u32 {
+    pub fn mode_of_newborn(&self, cred: &Cred, create: &Create) -> u32 {
         let inherits = self.mode & SET_GID != 0;
-        match what.kind() {
+        match create.kind() {
             Kind::Symlink => 0o777,
-            Kind::Dir => what.mode & 0o1777 | if inherits { SET_GID } else { 0 },
+            Kind::Dir => create.mode & 0o1777 | if inherits { SET_GID } else { 0 },
             _ => {
-                let mode = what.mode & 0o7777;
+                let mode = create.mode & 0o7777;
                 let both = SET_GID | GROUP_EXEC;
                 let foreign = !cred.in_group_or_capable(self);
                 if mode & both == both && inherits && foreign { mode & !SET_GID } else { mode }

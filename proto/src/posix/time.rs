@@ -63,7 +63,8 @@ pub fn skew_warning(owner: &str, offset_ms: i64) -> Option<String> {
         let seconds = offset_ms.unsigned_abs() / 1000;
         let side = if offset_ms > 0 { "ahead of" } else { "behind" };
         format!(
-            "the clock of {owner} is {seconds} s {side} the leader's: synchronise the clocks (signed requests fail at {} s)",
+            "the clock of {owner} is {seconds} s {side} the leader's: \
+             synchronise the clocks (signed requests fail at {} s)",
             crate::limits::PROOF_MS / 1000
         )
     })
@@ -82,7 +83,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_stamp_survives_the_way_through_system_time(seconds in -62_135_596_800_i64..253_402_300_800, nanos in 0_u32..1_000_000_000) {
+        fn a_time_stamp_survives_the_way_through_system_time(
+            seconds in -62_135_596_800_i64..253_402_300_800,
+            nanos in 0_u32..1_000_000_000,
+        ) {
             let stamp = Timestamp { seconds, nanos };
             prop_assert_eq!(Timestamp::from_system(stamp.to_system()), stamp);
         }

@@ -138,7 +138,8 @@ impl StorageReport {
         more.forms.into_iter().for_each(|usage| add_usage(&mut self.forms, usage));
         self.pending_bytes += more.pending_bytes;
         self.shared_bytes += more.shared_bytes;
-        (self.tiers, self.delay) = (more.tiers, more.delay);
+        self.tiers = more.tiers;
+        self.delay = more.delay;
     }
 
     #[must_use]
@@ -164,7 +165,8 @@ impl FromStr for ErasurePolicy {
         let (data, parity) = text.split_once('+').ok_or(CODES)?;
         let number = |text: &str| text.trim().parse().map_err(|_| CODES);
         let policy = Self { data: number(data)?, parity: number(parity)?, after_s: 0 };
-        (policy.form().is_coded() && policy.form().is_valid()).then_some(policy).ok_or(CODES)
+        let is_supported = policy.form().is_coded() && policy.form().is_valid();
+        if is_supported { Ok(policy) } else { Err(CODES) }
     }
 }
 

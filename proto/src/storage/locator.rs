@@ -70,10 +70,21 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn a_locator_round_trips_and_no_changed_one_verifies(chunk: u64, length: u64, inner: [u8; 32], bit: usize) {
+        fn a_locator_round_trips_and_no_changed_one_verifies(
+            chunk: u64,
+            length: u64,
+            inner: [u8; 32],
+            bit: usize,
+        ) {
             let keys = [ClusterKey::new(b"sixteen bytes or more").expect("a key")];
             let form = Some(Form { data: 2, parity: 1, ..Form::default() });
-            let locator = Locator { chunk, length, form, fragments: vec!["host:1".to_owned(); 3], ..Locator::default() };
+            let locator = Locator {
+                chunk,
+                length,
+                form,
+                fragments: vec!["host:1".to_owned(); 3],
+                ..Locator::default()
+            };
             let token = wrap(inner.to_vec().into(), &locator.sign(&keys[0]));
             let (token, mut signed) = (split(&token).0, split(&token).1.expect("a locator").to_vec());
             assert_eq!((token, Locator::verify(&signed, keys.iter())), (&inner[..], Some(locator)));

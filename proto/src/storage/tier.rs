@@ -18,9 +18,12 @@ fn is_word(text: &str, longest: usize, others: &str) -> bool {
 /// # Errors
 /// What a name must look like.
 pub fn check_tier_name(name: &str) -> Result<String, &'static str> {
-    (is_word(name, 64, "._-") && !matches!(name, "off" | "none" | "default"))
-        .then(|| name.to_owned())
-        .ok_or("a tier's name has 1 to 64 letters, digits, dots, hyphens and underscores, and is not 'off', 'none' or 'default'")
+    let is_reserved = matches!(name, "off" | "none" | "default");
+    if is_word(name, 64, "._-") && !is_reserved {
+        return Ok(name.to_owned());
+    }
+    Err("a tier's name has 1 to 64 letters, digits, dots, hyphens and underscores, \
+         and is not 'off', 'none' or 'default'")
 }
 
 impl BucketLocation {
@@ -32,26 +35,30 @@ impl BucketLocation {
             .strip_prefix("s3://")
             .ok_or("expected a bucket as s3://BUCKET or s3://BUCKET/PREFIX")?;
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let [bucket, prefix, endpoint, region] =
-            [bucket, prefix.trim_matches('/'), endpoint.trim().trim_end_matches('/'), region.trim()]
-                .map(str::to_owned);
-        let location = Self { bucket, prefix, endpoint, region };
+
+        let location = Self {
+            bucket: bucket.to_owned(),
+            prefix: prefix.trim_matches('/').to_owned(),
+            endpoint: endpoint.trim().trim_end_matches('/').to_owned(),
+            region: region.trim().to_owned(),
+        };
         location.check().map(|()| location)
     }
 
     fn check(&self) -> Result<(), &'static str> {
         let is_segment = |text: &str| !matches!(text, "" | "." | "..") && !text.contains(char::is_control);
         let host = self.endpoint.strip_prefix("https://").or_else(|| self.endpoint.strip_prefix("http://"));
+        let prefix_is_normalized = self.prefix.is_empty() || self.prefix.split('/').all(is_segment);
+        let endpoint_is_valid =
+            self.endpoint.is_empty() || host.is_some_and(|host| is_word(host, 512, "._-:[]/"));
+
         if !is_word(&self.bucket, 255, "._-") || !is_segment(&self.bucket) {
             Err("a bucket's name has 1 to 255 letters, digits, dots, hyphens and underscores")
-        } else if self.prefix.len() > 512
-            || !(self.prefix.is_empty() || self.prefix.split('/').all(is_segment))
-        {
+        } else if self.prefix.len() > 512 || !prefix_is_normalized {
             Err("a prefix has at most 512 bytes, and no '//', '.', '..' or control character")
-        } else if !self.endpoint.is_empty() && !host.is_some_and(|host| is_word(host, 512, "._-:[]/")) {
-            Err(
-                "expected an endpoint as https://HOST[:PORT] or http://HOST[:PORT], without a user or a query",
-            )
+        } else if !endpoint_is_valid {
+            Err("expected an endpoint as https://HOST[:PORT] or http://HOST[:PORT], \
+                 without a user or a query")
         } else if !is_word(&self.region, 64, "_-") {
             Err("expected a region such as us-east-1")
         } else {
@@ -108,8 +115,9 @@ impl BucketKeys {
     pub fn is_usable(&self) -> bool {
         let is_plain =
             |key: &&String| key.len() <= KEY_BYTES_MAX && key.bytes().all(|byte| byte.is_ascii_graphic());
-        [&self.access_key, &self.secret_key, &self.session_token].iter().all(is_plain)
-            && (self.instance || !(self.access_key.is_empty() || self.secret_key.is_empty()))
+        let all_are_plain = [&self.access_key, &self.secret_key, &self.session_token].iter().all(is_plain);
+        let has_key_pair = !self.access_key.is_empty() && !self.secret_key.is_empty();
+        all_are_plain && (self.instance || has_key_pair)
     }
 }
 
@@ -162,7 +170,10 @@ impl TierRow {
 
     /// Leaves the objects so far to another cluster that may need them. The leader then chooses a new owner.
     pub fn disown(&mut self) {
-        self.former_owners.extend(Some(std::mem::take(&mut self.owner)).filter(|owner| *owner != 0));
+        let owner = std::mem::take(&mut self.owner);
+        if owner != 0 {
+            self.former_owners.push(owner);
+        }
         self.awaits_adoption = true;
     }
 }
