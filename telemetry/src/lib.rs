@@ -53,9 +53,9 @@ impl Program {
 /// process in traces. A failure is logged: telemetry never stops a file system.
 pub fn start(program: Program, instance: &str, settings: &Settings, source: Arc<dyn Source>) {
     let address = settings.metrics_address(program);
-    let (queue, export) =
-        settings.otlp_endpoint.0.clone().map(|url| otlp::exporter(url, program, instance.to_owned())).unzip();
-    if address.is_some() || queue.is_some() || settings.slow_ms > 0 {
+    let (queue, export) = otlp::pipeline(settings, program, instance, &otlp::DROPPED).unzip();
+    let timings_are_used = address.is_some() || queue.is_some() || settings.slow_ms > 0;
+    if timings_are_used {
         trace::enable(program, settings, queue);
     }
 

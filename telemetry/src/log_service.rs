@@ -22,7 +22,7 @@ const REQUEST_BYTES_MAX: usize = 2000;
 static BUFFER: Mutex<(VecDeque<LogLine>, u64)> = Mutex::new((VecDeque::new(), 0));
 static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
 
-pub(crate) fn keep(level: Level, line: &str) {
+pub(crate) fn buffer_line(level: Level, line: &str) {
     let text = line[..line.floor_char_boundary(LINE_BYTES_MAX)].trim_start().to_owned();
     let (lines, first) = &mut *BUFFER.lock();
     if lines.len() == LINES_MAX {
@@ -69,9 +69,13 @@ impl Logs for LogService {
     async fn read(&self, request: Request<ReadLogRequest>) -> Result<Response<ReadLogReply>, Status> {
         let peer = IdentifiedPeer::of(request.extensions());
         let ReadLogRequest { process, from, filter, now_ms, proof } = request.into_inner();
+
+        let is_signed_with = |key: &ClusterKey| {
+            let is_recent = SystemClock.system_ms().abs_diff(now_ms) <= PROOF_MS;
+            is_recent && key.verify_proof(&purpose(&filter), 0, now_ms, 0, &proof)
+        };
         if let Some(key) = self.0.admit(&peer)?
-            && !(key.verify_proof(&purpose(&filter), 0, now_ms, 0, &proof)
-                && SystemClock.system_ms().abs_diff(now_ms) <= PROOF_MS)
+            && !is_signed_with(key)
         {
             return Err(Status::unauthenticated(
                 "the request signature is invalid: check the cluster key and the clocks",
@@ -79,7 +83,8 @@ impl Logs for LogService {
         }
 
         if !filter.is_empty() {
-            logging::set_filter(&filter, &peer.address).map_err(Status::invalid_argument)?;
+            logging::set_filter(&filter, &peer.address)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             self.0.changed(&peer, &filter);
         }
 

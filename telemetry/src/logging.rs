@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::sync::OnceLock;
 use tokio::signal::unix::Signal;
 use tracing::{Level, Metadata};
+use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -32,13 +33,16 @@ impl Filter {
     /// # Errors
     /// Its syntax is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_directives(text).map_err(|error| error.to_string())
+    }
+
+    fn parse_directives(text: &str) -> Result<Self, ParseError> {
         let is_wanted = |module: &str| {
             matches!(text, "debug" | "trace") || text.contains(module.split(':').next().unwrap_or(module))
         };
         let silenced: String =
             NOISY.iter().filter(|module| !is_wanted(module)).map(|module| format!("{module}=off,")).collect();
-        let parsed = EnvFilter::try_new(silenced + if text.is_empty() { "error" } else { text })
-            .map_err(|error| error.to_string())?;
+        let parsed = EnvFilter::try_new(silenced + if text.is_empty() { "error" } else { text })?;
         Ok(Self { text: text.to_owned(), parsed })
     }
 
@@ -92,7 +96,7 @@ pub fn start(program: Program, settings: &Settings, filter: Filter, destination:
         LogFormat::Text => output.with_target(is_server).without_time().boxed(),
     };
 
-    let buffer = Lines { sink: Box::new(log_service::keep), format: LogFormat::Text };
+    let buffer = Lines { sink: Box::new(log_service::buffer_line), format: LogFormat::Text };
     let buffer = fmt::layer()
         .with_ansi(false)
         .without_time()
@@ -118,13 +122,23 @@ pub(crate) fn filter() -> String {
     CONTROL.get().map(|control| control.current.lock().clone()).unwrap_or_default()
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetFilterError {
+    #[error("this process has no log")]
+    NoLog,
+    #[error(transparent)]
+    Syntax(#[from] ParseError),
+    #[error(transparent)]
+    Reload(#[from] reload::Error),
+}
+
 /// Replaces the filter. `default` stands for the one that the process started with.
-pub(crate) fn set_filter(text: &str, by: &str) -> Result<(), String> {
-    let control = CONTROL.get().ok_or("this process has no log")?;
-    let filter = Filter::parse(if text == "default" { &control.initial } else { text })?;
+pub(crate) fn set_filter(text: &str, by: &str) -> Result<(), SetFilterError> {
+    let control = CONTROL.get().ok_or(SetFilterError::NoLog)?;
+    let filter = Filter::parse_directives(if text == "default" { &control.initial } else { text })?;
     tracing::warn!(filter = filter.text, by, "changing the log level");
     let mut current = control.current.lock();
-    control.handle.reload(filter.parsed).map_err(|error| error.to_string())?;
+    control.handle.reload(filter.parsed)?;
     *current = filter.text;
     Ok(())
 }
@@ -133,7 +147,7 @@ pub(crate) fn set_filter(text: &str, by: &str) -> Result<(), String> {
 pub(crate) async fn toggle_debug(mut signal: Signal) {
     while signal.recv().await.is_some() {
         if let Err(error) = set_filter(if filter() == DEBUG { "default" } else { DEBUG }, "SIGUSR2") {
-            tracing::warn!(error, "cannot change the log level");
+            tracing::warn!(%error, "cannot change the log level");
         }
     }
 }

@@ -36,6 +36,20 @@ struct Recorder {
     queue: Option<Queue>,
 }
 
+impl Recorder {
+    /// Counts a line against the rate limit, and returns whether it may be logged.
+    fn admit_slow_line(&self) -> bool {
+        let (second_began, lines) = &mut *self.slow_lines.lock();
+        if second_began.elapsed().as_secs() > 0 {
+            *second_began = Instant::now();
+            *lines = 0;
+        }
+
+        *lines += 1;
+        *lines <= SLOW_LINES_PER_SECOND
+    }
+}
+
 static RECORDER: OnceLock<Recorder> = OnceLock::new();
 
 thread_local! {
@@ -95,13 +109,16 @@ impl Timing {
         let Self { recorder, name, parent, .. } = self;
         let took = self.began.elapsed();
         let error = self.error.get().copied();
+
         recorder.durations.get_or_create(&[("op", name)]).observe(took.as_secs_f64());
         if let Some(error) = error {
             recorder.errors.get_or_create(&[("op", (*name).to_owned()), ("error", error.name())]).inc();
         }
+
         if let (Some(queue), Some(context)) = (&recorder.queue, self.context) {
             queue.push(Ended { name, context, parent: *parent, is_phase: false, took, error });
         }
+
         if took >= recorder.slow_after && !LOCK_WAITS.contains(name) {
             self.log_slow(took);
         }
@@ -109,11 +126,8 @@ impl Timing {
 
     fn log_slow(&self, took: Duration) {
         self.recorder.slow.add(1);
-        let mut lines = self.recorder.slow_lines.lock();
-        *lines = if lines.0.elapsed().as_secs() > 0 { (Instant::now(), 1) } else { (lines.0, lines.1 + 1) };
 
-        if lines.1 <= SLOW_LINES_PER_SECOND {
-            drop(lines);
+        if self.recorder.admit_slow_line() {
             let waited: Vec<_> =
                 self.phases.lock().iter().map(|(phase, time)| format!("{phase} {time:.1?}")).collect();
             let trace =

@@ -1,9 +1,15 @@
 //! The `telemetry` table of a settings file, and the environment variables that override it.
 
+mod headers;
+
 use crate::Program;
+use dfs_env::duration::{self, Unit};
+use headers::Headers;
 use hyper::Uri;
 use serde::Deserialize;
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
 /// The settings for metrics, traces and logs.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -13,6 +19,8 @@ pub struct Settings {
     pub metrics: Option<MetricsAddress>,
     pub(crate) log_format: LogFormat,
     pub(crate) otlp_endpoint: Collector,
+    pub(crate) otlp_headers: Headers,
+    pub(crate) otlp_authority_file: AuthorityFile,
     pub(crate) trace_sample: Share,
     /// 0: slow operations are not logged.
     pub(crate) slow_ms: u64,
@@ -24,6 +32,8 @@ impl Default for Settings {
             metrics: None,
             log_format: LogFormat::Text,
             otlp_endpoint: Collector(None),
+            otlp_headers: Headers::default(),
+            otlp_authority_file: AuthorityFile(None),
             trace_sample: Share(Share::WHOLE / 100),
             slow_ms: 1000,
         }
@@ -36,14 +46,22 @@ impl Settings {
     /// # Errors
     /// One line that names the invalid variable.
     pub fn with_environment(self) -> Result<Self, String> {
+        self.apply_variables().map_err(|error| error.to_string())
+    }
+
+    fn apply_variables(self) -> Result<Self, InvalidVariable<&'static str>> {
         let share = |text: String| Share::try_from(text.parse().unwrap_or(f64::NAN));
-        let millis = |text: String| text.parse().map_err(|_| "expected a number of milliseconds");
+        let millis = |text: String| {
+            duration::parse_whole(&text, Unit::Milliseconds).map_err(|_| "expected a number of milliseconds")
+        };
+
         Ok(Self {
             metrics: variable("DFS_METRICS", TryFrom::try_from)?.or(self.metrics),
             log_format: variable("DFS_LOG_FORMAT", TryFrom::try_from)?.unwrap_or(self.log_format),
             otlp_endpoint: variable("DFS_OTLP_ENDPOINT", TryFrom::try_from)?.unwrap_or(self.otlp_endpoint),
             trace_sample: variable("DFS_TRACE_SAMPLE", share)?.unwrap_or(self.trace_sample),
             slow_ms: variable("DFS_SLOW_MS", millis)?.unwrap_or(self.slow_ms),
+            ..self
         })
     }
 
@@ -59,9 +77,33 @@ impl Settings {
     }
 }
 
-fn variable<T>(name: &str, parse: impl Fn(String) -> Result<T, &'static str>) -> Result<Option<T>, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("{name}: {cause}")]
+struct InvalidVariable<E> {
+    name: &'static str,
+    cause: E,
+}
+
+fn variable<T, E: Display>(
+    name: &'static str,
+    parse: impl Fn(String) -> Result<T, E>,
+) -> Result<Option<T>, InvalidVariable<E>> {
     let text = std::env::var(name).unwrap_or_default().trim().to_owned();
-    (!text.is_empty()).then(|| parse(text).map_err(|cause| format!("{name}: {cause}"))).transpose()
+    if text.is_empty() {
+        return Ok(None);
+    }
+    parse(text).map(Some).map_err(|cause| InvalidVariable { name, cause })
+}
+
+/// The exporter reads these variables itself, and skips an invalid header silently. Other programs on the
+/// machine may share them, so they do not prevent a start.
+pub(crate) fn warn_of_invalid_header_variables() {
+    let parse = |list: String| Headers::parse_list(&list);
+    let parsed =
+        [variable("OTEL_EXPORTER_OTLP_HEADERS", parse), variable("OTEL_EXPORTER_OTLP_TRACES_HEADERS", parse)];
+    for error in parsed.into_iter().filter_map(Result::err) {
+        tracing::warn!(%error, "ignoring a header for the trace collector");
+    }
 }
 
 /// Where the endpoint listens. None: nowhere.
@@ -129,13 +171,28 @@ impl TryFrom<String> for Collector {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let base = text.trim().trim_end_matches('/').trim_end_matches("/v1/traces");
+        let has_user_or_query = base.contains(['@', '?', '#']);
         match format!("{base}/v1/traces").parse::<Uri>() {
             _ if matches!(base, "" | "off") => Ok(Self(None)),
-            Ok(url) if url.scheme_str() == Some("http") && !base.contains(['@', '?', '#']) => {
+            Ok(url) if matches!(url.scheme_str(), Some("http" | "https")) && !has_user_or_query => {
                 Ok(Self(Some(url)))
             }
-            _ => Err("expected an OTLP/HTTP address without TLS, such as http://127.0.0.1:4318"),
+            _ => Err("expected an OTLP/HTTP address, such as http://127.0.0.1:4318 or https://HOST"),
         }
+    }
+}
+
+/// The certificates that an HTTPS collector is verified with. None: those of the system.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "PathBuf")]
+pub(crate) struct AuthorityFile(pub Option<PathBuf>);
+
+impl TryFrom<PathBuf> for AuthorityFile {
+    type Error = &'static str;
+
+    /// A mount has left its working directory by the time that it reads the file.
+    fn try_from(path: PathBuf) -> Result<Self, Self::Error> {
+        if path.is_absolute() { Ok(Self(Some(path))) } else { Err("expected an absolute path") }
     }
 }
 
@@ -183,7 +240,9 @@ mod tests {
         for text in [
             "metrics = 70000",
             "trace_sample = 5",
-            "otlp_endpoint = 'https://a'",
+            "otlp_endpoint = 'grpc://a'",
+            "otlp_endpoint = 'https://user:password@a'",
+            "otlp_authority_file = 'authority.pem'",
             "log_format = 'xml'",
             "slow = 1",
         ] {
