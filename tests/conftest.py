@@ -1,5 +1,6 @@
 """Gives tests their sandboxes, cleans up after SIGTERM, and keeps the logs of a test that fails."""
 
+import os
 import signal
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 pytest.register_assert_rewrite("harness", "scenarios")
 
 from harness.basics import PROGRAMS, need  # noqa: E402
-from harness.sandbox import Sandbox  # noqa: E402
+from harness.sandbox import Sandbox, isolate_mounts  # noqa: E402
 
 
 def interrupt(*_):
@@ -18,6 +19,8 @@ def interrupt(*_):
 
 def pytest_configure():
     signal.signal(signal.SIGTERM, interrupt)
+    if os.geteuid() == 0:
+        isolate_mounts()
 
 
 def pytest_runtest_setup(item):

@@ -1,5 +1,6 @@
 """Sizes, commands and waits."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -18,6 +19,8 @@ PROGRAMS = Path(os.environ.get("DFS_BIN_DIR") or RELEASE_BUILD).resolve()
 RELEASE_VARIABLES = {"0.1.0": "DFS_OLD_BIN_DIR", "0.2.0": "DFS_OLD_MOUNT_BIN_DIR"}
 FULL = os.environ.get("DFS_TEST_SIZE", "full") != "short"
 MIB = 1 << 20
+# Options of `run` for a user without privileges.
+UNPRIVILEGED = {"user": 1000, "group": 1000, "extra_groups": []}
 
 
 def size(full, short):
@@ -98,7 +101,13 @@ def detach(path, check=True):
 
 
 def thread_states(pid):
-    return set(run("ps", "-L", "-o", "state=", "-p", pid, check=False).stdout.split())
+    """It starts no process, which would flush the caller's open files."""
+    states = set()
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                states.add((thread / "stat").read_text().rpartition(") ")[2][0])
+    return states
 
 
 def is_stopped(pid):

@@ -49,6 +49,14 @@ class LocalCluster(Commands):
     def down(self, *options):
         self.dfs("local", "down", "--home", self.home, *options)
 
+    def mount(self, name, options="rw"):
+        """A further mount, in the background."""
+        place = self.work / name
+        place.mkdir(exist_ok=True)
+        files = ["--pid-file", self.home / "run" / f"{name}.pid", "--log-file", self.logs / f"{name}.log"]
+        self.run("dfs-mount", "-o", options, *files, place)
+        return place
+
     def config(self, name):
         return self.home / "conf" / f"{name}.toml"
 

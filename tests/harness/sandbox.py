@@ -7,6 +7,7 @@ client reaches another machine. It also tells which processes a test has started
 import contextlib
 import ctypes
 import os
+import re
 import shutil
 import signal
 import socket
@@ -46,6 +47,16 @@ def new_namespace(kind):
             call_libc("setns", outer.fileno(), NAMESPACES[kind])
 
 
+def isolate_mounts():
+    """Hides the mounts of concurrent tests from each other: `dfs sync` opens every mount that it sees."""
+    call_libc("unshare", NAMESPACES["mnt"])
+    run("mount", "--make-rprivate", "/")
+    # These copies would keep the mounts of concurrent tests alive.
+    for point in reversed(mount_points()):
+        if f"/{PREFIX}" in str(point):
+            LIBC.umount2(bytes(point), MNT_DETACH)
+
+
 def kill_processes(network):
     """Kills the other processes in a sandbox's network namespace, and waits for their end."""
     killed = set()
@@ -76,7 +87,7 @@ class Sandbox:
     def __enter__(self):
         if os.geteuid() != 0 or not os.access("/dev/fuse", os.W_OK):
             raise SkipTest("needs root and /dev/fuse")
-        need("ip", "ps")
+        need("ip")
 
         parent = os.environ.get("DFS_TEST_DIR", "/var/tmp")
         self.work = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve()
@@ -133,11 +144,15 @@ class Sandbox:
     def private_mounts(self):
         """Enters a mount namespace, for a test that mounts outside `work`. Call it before any mount."""
         self.cleanup.enter_context(new_namespace("mnt"))
-        run("mount", "--make-rprivate", "/")
-        # These copies would keep the mounts of concurrent tests alive.
-        for point in reversed(mount_points()):
-            if f"/{PREFIX}" in str(point):
-                LIBC.umount2(bytes(point), MNT_DETACH)
+
+    def public_programs(self):
+        """The programs, with a `dfs` that every user can run: the build directory may be closed to them."""
+        directory = self.work / "bin"
+        directory.mkdir()
+        shutil.copy(PROGRAMS / "dfs", directory)
+        for program in PROGRAMS.glob("dfs-*"):
+            (directory / program.name).symlink_to(program)
+        return directory
 
     def log_files(self):
         return sorted(path for directory in self.log_directories for path in directory.glob("*.log"))
@@ -146,8 +161,8 @@ class Sandbox:
         """Copies the logs out of the sandbox. Returns their last complaints, and where the copy is."""
         lines = []
         for path in self.log_files():
-            complaints = run("grep", "-aE", "WARN|ERROR|panic", path, check=False, errors="replace").stdout
-            lines += [f"{path.stem}: {line[:300]}" for line in complaints.splitlines()[-5:]]
+            complaints = re.findall(r"(?m)^.*(?:WARN|ERROR|panic).*", path.read_text(errors="replace"))
+            lines += [f"{path.stem}: {line[:300]}" for line in complaints[-5:]]
 
         kept = tempfile.mkdtemp(prefix="dfs-logs.", dir=self.work.parent)
         for directory in filter(Path.exists, self.log_directories):
