@@ -1,0 +1,99 @@
+"""Settings, and the commands that examine and maintain a cluster."""
+
+import json
+import os
+import subprocess
+
+from harness.basics import need, run
+
+
+def on_a_terminal(cluster, command):
+    environment = cluster.environment | {"TERM": "xterm"}
+    return run(
+        "script",
+        "-qec",
+        f"stty cols 120 rows 24; {command}",
+        "/dev/null",
+        env=environment,
+        check=False,
+        stdin=subprocess.DEVNULL,
+    ).stdout
+
+
+def test_settings_are_read_as_people_type_them(cluster, top):
+    file = cluster.home / "typed.toml"
+    file.write_text('\ufeffmasters = "127.0.0.1, 127.0.0.1:7101"\r\nconnect_timeout = "1m"\r\n')
+    alone = {key: value for key, value in cluster.environment.items() if key != "DFS_MASTERS"}
+    assert "source" in run("dfs", "--config", str(file), "--timeout", "1m", "ls", env=alone).stdout
+    assert (
+        "127.0.0.1:7100: Connection refused"
+        in run("dfs", "--config", str(file), "doctor", env=alone, check=False).stdout
+    )
+
+    file.write_text("mastres = 'a'")
+    cluster.refused(2, "did you mean `masters`?", "--config", str(file), "ls")
+    file.write_text("listen = '0.0.0.0'")
+    for role, more in [
+        ("MASTER", {"ID": "1", "SESSION_TTL": "1m"}),
+        ("CHUNKD", {"MASTERS": "a,b", "RACK": "7"}),
+    ]:
+        keys = {"ADVERTISE": "name", "DATA": f"{cluster.home}/unused", "CLUSTER_KEY_FILE": cluster.key} | more
+        variables = {f"DFS_{role}__{key}": value for key, value in keys.items()}
+        assert (
+            "valid"
+            in run(
+                f"dfs-{role.lower()}", "--check-config", "--config", str(file), env=alone | variables
+            ).stdout
+        )
+    assert not os.path.exists(f"{cluster.home}/unused")
+
+
+def test_bench_measures_and_cleans_up(cluster, top):
+    (top / "made/below").mkdir(parents=True)
+    for place in ("/made", f"{top}/made"):
+        rates = cluster.json("bench", "--size", "2M", "--files", "20", place)
+        assert len(rates) == 6, rates
+        assert all(row["rate"] > 0 for row in rates), rates
+        assert os.listdir(top / "made") == ["below"], rates
+
+
+def test_doctor_passes_a_healthy_cluster(cluster, top):
+    checks = {check["check"]: check["status"] for check in cluster.json("doctor")["checks"]}
+    assert {checks[name] for name in ("FUSE", "programs", "clocks", "ports", "versions")} == {"ok"}, checks
+    assert checks["credential"] == "warning", checks
+
+
+def test_set_warns_of_too_few_daemons(cluster):
+    cluster.dfs("mkdir", "/made")
+    assert "only 2 are usable" in cluster.dfs("set", "--replicas", "7", "/made").stderr
+    assert cluster.dfs("set", "--replicas", "2", "/made").stderr == ""
+
+
+def test_long_commands_show_progress_on_a_terminal(cluster, top):
+    need("script")
+    cluster.stop("mount")
+    for command, texts in [
+        ("dfs fsck", ["checking the metadata", "no problems found"]),
+        ("dfs gc --wait", ["compacting: ", "were compacted"]),
+        ("dfs node drain chunkd-2 --wait", ["draining", "is empty"]),
+        (
+            f"dfs-master backup --config {cluster.config('master-1')} {cluster.home}/backup",
+            ["verifying", "everything up to"],
+        ),
+    ]:
+        shown = on_a_terminal(cluster, command)
+        assert all(text in shown for text in texts), shown
+    cluster.refused(1, "several chunk daemons", "node", "drain", "127.0.0.1")
+
+
+def test_fsck_and_doctor_explain_a_lost_daemon(cluster, top):
+    cluster.stop("mount")
+    cluster.dfs("node", "drain", "chunkd-2", "--wait")
+    cluster.kill("chunkd-1")
+    cluster.wait_for(
+        "fsck names the lost file", lambda: '"/source/large"' in cluster.dfs("fsck", check=False).stdout
+    )
+    assert "have lost data" in cluster.dfs("fsck", check=False).stderr
+    report = json.loads(cluster.dfs("doctor", "--json", check=False).stdout)
+    assert not report["ok"], report
+    assert any("start dfs-chunkd" in (check["fix"] or "") for check in report["checks"]), report
