@@ -1,0 +1,409 @@
+"""S3, as Amazon's API reference describes it."""
+
+import base64
+import functools
+import hashlib
+import itertools
+import json
+import os
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import botocore.auth
+import botocore.awsrequest
+import botocore.credentials
+import pytest
+
+from harness.basics import MIB, ROOT
+
+from .site import HOSTILE, fails, request
+
+KEY = "a b/c+d%20é.txt"
+
+
+class Bucket:
+    """A new bucket, whose name is passed to each call."""
+
+    def __init__(self, admin, name):
+        self.s3 = admin.s3
+        self.name = name
+        self.dir = admin.site.top / name
+        self.create_bucket()
+
+    def __getattr__(self, call):
+        return functools.update_wrapper(
+            functools.partial(getattr(self.s3, call), Bucket=self.name), getattr(self.s3, call)
+        )
+
+    def read(self, key, **more):
+        return self.get_object(Key=key, **more)["Body"].read()
+
+
+def crc32(data):
+    return base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
+
+
+@pytest.fixture
+def bucket(admin):
+    return Bucket(admin, f"objects-{os.urandom(4).hex()}")
+
+
+@pytest.fixture
+def etag(bucket):
+    """Stores the object KEY."""
+    return bucket.put_object(
+        Key=KEY, Body=b"0123456789", Metadata={"colour": "red"}, ContentType="a/b", Tagging="k=v%20w"
+    )["ETag"]
+
+
+def test_get_honours_ranges_and_conditions(bucket, etag):
+    assert etag == f'"{hashlib.md5(b"0123456789").hexdigest()}"'
+    assert (bucket.dir / KEY).read_bytes() == b"0123456789"
+    head = bucket.head_object(Key=KEY, ChecksumMode="ENABLED")
+    assert (head["ETag"], head["Metadata"], head["ContentType"], head["ContentLength"]) == (
+        etag,
+        {"colour": "red"},
+        "a/b",
+        10,
+    ), head
+    assert head["ChecksumCRC32"] == crc32(b"0123456789")
+    assert [bucket.read(KEY, Range=f"bytes={part}") for part in ("2-4", "7-", "-2", "8-99")] == [
+        b"234",
+        b"789",
+        b"89",
+        b"89",
+    ]
+    assert bucket.get_object(Key=KEY, ResponseContentType="c/d")["ContentType"] == "c/d"
+
+    now = head["LastModified"]
+    before = head["LastModified"] - timedelta(seconds=1)
+    assert (
+        bucket.read(KEY, IfMatch=etag, IfUnmodifiedSince=before)
+        == bucket.read(KEY, IfNoneMatch='"x"', IfModifiedSince=now)
+        == b"0123456789"
+    )
+    for code, more in [
+        ("InvalidRange", {"Range": "bytes=10-"}),
+        ("PreconditionFailed", {"IfMatch": '"x"'}),
+        ("PreconditionFailed", {"IfUnmodifiedSince": before}),
+        ("304", {"IfNoneMatch": etag}),
+        ("304", {"IfModifiedSince": now}),
+        ("NoSuchKey", {"Key": "a b"}),
+        ("NoSuchKey", {"Key": "a b/"}),
+        ("NoSuchBucket", {"Bucket": "absent"}),
+    ]:
+        fails(code, bucket.get_object, **{"Key": KEY} | more)
+
+
+def test_refused_calls_change_nothing(bucket, etag):
+    for code, more in [
+        ("PreconditionFailed", {"IfNoneMatch": "*"}),
+        ("PreconditionFailed", {"IfMatch": '"x"'}),
+        ("BadDigest", {"ContentMD5": base64.b64encode(bytes(16)).decode()}),
+        ("BadDigest", {"ChecksumCRC32": crc32(b"other")}),
+        ("InvalidDigest", {"ContentMD5": "x"}),
+        ("KeyConflict", {"Key": "a b"}),
+        ("KeyConflict", {"Key": f"{KEY}/below"}),
+        ("KeyTooLongError", {"Key": "x" * 256}),
+        ("NotImplemented", {"ServerSideEncryption": "AES256"}),
+        ("NotImplemented", {"ACL": "public-read"}),
+        *(("InvalidArgument", {"Key": bad}) for bad in ("../x", "a//b", "dir/", ".dfs-uploads-0/x")),
+    ]:
+        fails(code, bucket.put_object, **{"Key": KEY, "Body": b"new"} | more)
+    fails("NotImplemented", bucket.get_bucket_policy)
+    fails("InvalidBucketName", bucket.create_bucket, Bucket="Not_valid")
+    fails("BucketNotEmpty", bucket.delete_bucket)
+    fails("InvalidRequest", bucket.copy_object, Key=KEY, CopySource={"Bucket": bucket.name, "Key": KEY})
+    assert bucket.read(KEY) == b"0123456789"
+    assert bucket.head_object(Key=KEY)["ETag"] == etag
+    assert os.listdir(bucket.dir) == ["a b"]
+
+
+def test_objects_are_copied_changed_on_a_mount_and_deleted(site, bucket, etag):
+    assert (
+        bucket.copy_object(Key="copy", CopySource={"Bucket": bucket.name, "Key": KEY})["CopyObjectResult"][
+            "ETag"
+        ]
+        == etag
+    )
+    assert bucket.read("copy") == b"0123456789"
+    assert bucket.get_object_tagging(Key="copy")["TagSet"] == [{"Key": "k", "Value": "v w"}]
+
+    bucket.delete_object_tagging(Key="copy")
+    assert bucket.get_object_tagging(Key="copy")["TagSet"] == []
+    assert bucket.head_object(Key="copy")["ETag"] == etag
+
+    (bucket.dir / "copy").write_bytes(b"9876543210")
+    changed = bucket.head_object(Key="copy")["ETag"]
+    os.chown(bucket.dir / "copy", 5, 6)
+    (bucket.dir / "copy").chmod(0o640)
+    assert (
+        etag
+        != changed
+        == bucket.head_object(Key="copy")["ETag"]
+        == bucket.list_objects_v2(Prefix="copy")["Contents"][0]["ETag"]
+    )
+
+    bucket.put_object(Key="copy", Body=b"", IfMatch=changed)
+    assert (bucket.dir / "copy").stat()[:1] + (bucket.dir / "copy").stat()[4:7] == (0o100640, 5, 6, 0)
+    assert (
+        len(
+            bucket.delete_objects(Delete={"Objects": [{"Key": name} for name in (KEY, "copy", "absent")]})[
+                "Deleted"
+            ]
+        )
+        == 3
+    )
+    assert f"/{bucket.name}/{KEY}" in [entry["path"] for entry in site.json("trash", "ls", f"/{bucket.name}")]
+    bucket.delete_bucket()
+
+
+def test_one_of_concurrent_conditional_writers_wins(admin):
+    bucket = Bucket(admin, "races")
+    etag = bucket.put_object(Key="old", Body=b"first")["ETag"]
+
+    def put_and_delete(number):
+        bucket.put_object(Key=f"a/b/{number}", Body=b"x")
+        bucket.delete_object(Key=f"a/b/{number}")
+
+    with ThreadPoolExecutor(4) as pool:
+        for key, condition in [("new", {"IfNoneMatch": "*"}), ("old", {"IfMatch": etag})]:
+            attempts = [
+                pool.submit(bucket.put_object, Key=key, Body=bytes([number]), **condition)
+                for number in range(4)
+            ]
+            assert [
+                bytes([number]) for number, attempt in enumerate(attempts) if not attempt.exception()
+            ] == [bucket.read(key)]
+        list(pool.map(put_and_delete, range(12)))
+    assert sorted(os.listdir(bucket.dir)) == ["new", "old"]
+
+
+def test_listings_are_sorted_and_paged(admin):
+    bucket = Bucket(admin, "listings")
+    keys = sorted(
+        [
+            "a-b",
+            "a.c",
+            "a/b",
+            "a/c/d",
+            "a/c/e-f",
+            "a/c0",
+            "a0",
+            "b/",
+            "b/x",
+            "c/",
+            "d e+f%",
+            "é/ü",
+            HOSTILE,
+            "z\n",
+        ]
+    )
+    for key in keys:
+        bucket.put_object(Key=key)
+    (bucket.dir / "link").symlink_to("a0")
+    for prefix, delimiter, after in itertools.product(
+        ["", "a", "a/c", "b/", "x/"], ["", "/", "-"], ["", "a/c/d"]
+    ):
+        rests = [key[len(prefix) :] for key in keys if key.startswith(prefix)]
+        wanted = sorted(
+            name
+            for name in {
+                prefix + ("".join(rest.partition(delimiter)[:2]) if delimiter else rest) for rest in rests
+            }
+            if name > after
+        )
+        for call, start in [("list_objects_v2", "StartAfter"), ("list_objects", "Marker")]:
+            pages = admin.s3.get_paginator(call).paginate(
+                Bucket=bucket.name, Prefix=prefix, Delimiter=delimiter, MaxKeys=3, **{start: after}
+            )
+            found = [
+                sorted(
+                    row.get("Key") or row["Prefix"]
+                    for row in page.get("Contents", []) + page.get("CommonPrefixes", [])
+                )
+                for page in pages
+            ]
+            assert found == ([wanted[at : at + 3] for at in range(0, len(wanted), 3)] or [[]]), (
+                call,
+                prefix,
+                delimiter,
+                after,
+                found,
+            )
+
+    (bucket.dir / "a/new").touch()
+    bucket.delete_object(Key="b/")
+    bucket.put_object(Key="a/c/own")
+    assert [row["Key"] for row in bucket.list_objects_v2()["Contents"]] == sorted(
+        {*keys, "a/new", "a/c/own"} - {"b/"}
+    )
+    assert not bucket.list_objects_v2(MaxKeys=0)["IsTruncated"]
+    for mode in (0o755, 0o700):
+        (bucket.dir / "by-mount").mkdir(mode)
+        bucket.delete_object(Key="by-mount/")
+        assert (bucket.dir / "by-mount").exists() == (mode == 0o700)
+
+
+def test_multipart_uploads_join_their_parts_by_reference(site, admin):
+    bucket = Bucket(admin, "multipart")
+    data = [os.urandom(5 * MIB), b"middle", b"last"]
+    upload = {
+        "Key": "dir/whole",
+        "UploadId": bucket.create_multipart_upload(Key="dir/whole", Metadata={"a": "b"})["UploadId"],
+    }
+    parts = [
+        {"PartNumber": at, "ETag": bucket.upload_part(**upload, PartNumber=at, Body=body)["ETag"]}
+        for at, body in enumerate(data, 1)
+    ]
+    assert [part["Size"] for part in bucket.list_parts(**upload, PartNumberMarker=1)["Parts"]] == [6, 4]
+    assert [row["Key"] for row in bucket.list_multipart_uploads()["Uploads"]] == ["dir/whole"]
+    assert bucket.list_objects_v2(Delimiter="/")["KeyCount"] == 0
+    for code, listed in [
+        ("EntityTooSmall", parts),
+        ("InvalidPartOrder", parts[::-1]),
+        ("InvalidPart", [parts[0] | {"PartNumber": 2}]),
+    ]:
+        fails(code, bucket.complete_multipart_upload, **upload, MultipartUpload={"Parts": listed})
+
+    stored = site.json("df")["live_bytes"]
+    whole = data[0] + data[2]
+    etag = hashlib.md5(b"".join(hashlib.md5(body).digest() for body in data[::2])).hexdigest()
+    for _ in ("first", "repeated"):
+        done = bucket.complete_multipart_upload(
+            **upload, MultipartUpload={"Parts": parts[::2]}, ChecksumCRC32=crc32(whole)
+        )
+        assert (done["ETag"], done["ChecksumCRC32"], done["ChecksumType"]) == (
+            f'"{etag}-2"',
+            crc32(whole),
+            "FULL_OBJECT",
+        )
+    assert (bucket.dir / "dir/whole").read_bytes() == whole
+    assert bucket.read("dir/whole", PartNumber=2) == b"last"
+    assert bucket.head_object(Key="dir/whole")["Metadata"] == {"a": "b"}
+    assert os.listdir(bucket.dir) == ["dir"]
+    fails("NoSuchUpload", bucket.abort_multipart_upload, **upload)
+
+    bucket.copy_object(Key="copy", CopySource="multipart/dir/whole")
+    upload = {"Key": "range", "UploadId": bucket.create_multipart_upload(Key="range")["UploadId"]}
+    copied = bucket.upload_part_copy(
+        **upload, PartNumber=1, CopySource="multipart/copy", CopySourceRange=f"bytes=1-{2 * MIB}"
+    )["CopyPartResult"]
+    bucket.complete_multipart_upload(
+        **upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": copied["ETag"]}]}
+    )
+    assert bucket.read("range") == whole[1 : 2 * MIB + 1]
+    assert site.json("df")["live_bytes"] < stored + MIB
+
+
+def test_versions_are_listed_and_read(site, admin):
+    bucket = Bucket(admin, "versions")
+    site.json("set", "--versions", "5", "/versions")
+    ids = [bucket.put_object(Key="file", Body=body)["VersionId"] for body in (b"one", b"two", b"three")]
+    assert [bucket.read("file", VersionId=id) for id in ids] == [b"one", b"two", b"three"]
+    assert bucket.get_bucket_versioning()["Status"] == "Enabled"
+
+    listed = list(
+        admin.s3.get_paginator("list_object_versions")
+        .paginate(Bucket=bucket.name, MaxKeys=2)
+        .search("Versions")
+    )
+    assert [(row["VersionId"], row["IsLatest"]) for row in listed] == [
+        (id, id == ids[-1]) for id in ids[::-1]
+    ], listed
+    assert listed[-1]["ETag"] == f'"{hashlib.md5(b"one").hexdigest()}"'
+    fails("NotImplemented", bucket.delete_object, Key="file", VersionId=ids[0])
+
+    bucket.put_object(Key="saved", Body=b"four")
+    assert admin.dav("MOVE", "/versions/saved", Destination="/versions/file").status == 204
+    assert bucket.read("file", VersionId=ids[0]) == b"one"
+
+    bucket.delete_object(Key="file")
+    bucket.put_object(Key="file")
+    fails("NoSuchVersion", bucket.get_object, Key="file", VersionId=ids[0])
+
+
+def test_streaming_uploads_are_verified(admin):
+    bucket = Bucket(admin, "streaming")
+    url = os.environ["DFS_S3_URL"] + "/streaming/key"
+    signer = botocore.auth.SigV4Auth(
+        botocore.credentials.Credentials(admin.key, admin.secret), "s3", "us-east-1"
+    )
+
+    def put(kind, length, body, **more):
+        headers = {
+            "X-Amz-Content-SHA256": kind,
+            "X-Amz-Decoded-Content-Length": str(length),
+            "Content-Encoding": "aws-chunked",
+        } | more
+        signer.add_auth(signed := botocore.awsrequest.AWSRequest("PUT", url, headers))
+        return request("PUT", url, body(signed), dict(signed.headers))
+
+    def with_trailer(data, checksum):
+        body = b"%x\r\n%s\r\n0\r\nx-amz-checksum-crc32:%s\r\n\r\n" % (len(data), data, checksum.encode())
+        return put(
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+            len(data),
+            lambda _: body,
+            **{"X-Amz-Trailer": "x-amz-checksum-crc32"},
+        )
+
+    def chunks(signed):
+        signature = signed.headers["Authorization"][-64:]
+        body = b""
+        for chunk in (b"first", b"second", b""):
+            hashes = [hashlib.sha256(part).hexdigest() for part in (b"", chunk)]
+            text = "\n".join(
+                [
+                    "AWS4-HMAC-SHA256-PAYLOAD",
+                    signed.context["timestamp"],
+                    signer.credential_scope(signed),
+                    signature,
+                    *hashes,
+                ]
+            )
+            signature = signer.signature(text, signed)
+            body += b"%x;chunk-signature=%s\r\n%s\r\n" % (len(chunk), signature.encode(), chunk)
+        return body
+
+    data = os.urandom(9 * MIB)
+    kind = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+    assert with_trailer(data, crc32(data)).status == 200
+    assert bucket.read("key") == data
+    assert "ContentEncoding" not in bucket.head_object(Key="key")
+    assert put(kind, 11, chunks).status == 200
+    for text, response in [
+        (b"BadDigest", with_trailer(b"x", crc32(b"y"))),
+        (
+            b"SignatureDoesNotMatch",
+            put(kind, 11, lambda signed: chunks(signed).replace(b"second", b"forged")),
+        ),
+        (b"IncompleteBody", put(kind, 11, lambda signed: chunks(signed).partition(b"6;")[0])),
+        (b"at most 8 MiB", put(kind, 1 << 30, lambda _: b"40000000;chunk-signature=" + b"0" * 64 + b"\r\n")),
+        (b"XAmzContentSHA256Mismatch", put("0" * 64, 1, lambda _: b"x")),
+    ]:
+        assert text in response.data, response.data
+    assert bucket.read("key") == b"firstsecond"
+
+
+def test_stored_attributes_of_version_1_are_read(admin):
+    bucket = Bucket(admin, "formats")
+    fixture = json.loads((ROOT / "tests/fixtures/gateway-v1.json").read_text())
+    (bucket.dir / "file").write_bytes(b"abc")
+    os.utime(bucket.dir / "file", ns=(0, 1_700_000_000_000_000_005))
+    for name, value in fixture.items():
+        os.setxattr(bucket.dir / "file", name, json.dumps(value).encode())
+
+    got = bucket.get_object(Key="file", ChecksumMode="ENABLED")
+    assert (got["ETag"], got["Metadata"], got["TagCount"], got["ChecksumCRC32"]) == (
+        f'"{"a" * 32}-2"',
+        {"a": "b"},
+        1,
+        crc32(b"abc"),
+    ), got
+    assert "set-cookie" not in got["ResponseMetadata"]["HTTPHeaders"]
+    assert bucket.read("file", PartNumber=2) == b"c"
+
+    wanted = '<propfind xmlns="DAV:"><prop><colour xmlns="urn:x"/></prop></propfind>'
+    assert b">red<" in admin.dav("PROPFIND", "/formats/file", wanted, Depth="0").data
