@@ -1,6 +1,5 @@
 """Mounts with different views of their callers. The tests run as root in a private mount namespace."""
 
-import contextlib
 import multiprocessing
 import os
 import pwd
@@ -9,11 +8,10 @@ import signal
 import stat
 import subprocess
 import tempfile
-import time
-import unittest
 from pathlib import Path
 
-WORK = Path(os.environ["DFS_WORK"])
+from harness.basics import mounted, run, wait_for
+
 # fusermount3 needs a user with a name.
 USER = pwd.getpwnam("daemon").pw_uid
 TIMEOUT = 60
@@ -24,30 +22,6 @@ WITHOUT_PTRACE = ["setpriv", "--bounding-set=-sys_ptrace"]
 OWN_PID_NAMESPACE = ["unshare", "--pid", "--fork", "--kill-child"]
 
 
-def run(*command):
-    return subprocess.check_output(command, timeout=TIMEOUT)
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.01)
-
-
-def pid_of(server):
-    return int((WORK / f"home/run/{server}.pid").read_text())
-
-
-@contextlib.contextmanager
-def stopped(server):
-    os.kill(pid_of(server), signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid_of(server), signal.SIGCONT)
-
-
 class Worker:
     """Runs a function in a process of USER."""
 
@@ -56,6 +30,7 @@ class Worker:
 
         def main():
             signal.signal(signal.SIGINT, signal.SIG_DFL)
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
             os.setgroups([])
             os.setgid(USER)
             os.setuid(USER)
@@ -73,8 +48,8 @@ class Worker:
 class Mount:
     """A foreground dfs-mount, started through the command `wrapper`."""
 
-    def __init__(self, wrapper=(), options="rw", log=None):
-        home = Path(tempfile.mkdtemp(dir=WORK))
+    def __init__(self, cluster, wrapper=(), options="rw", log=None):
+        home = Path(tempfile.mkdtemp(dir=cluster.work))
         self.path = home / "mnt"
         self.path.mkdir()
         program = shutil.which("dfs-mount")
@@ -87,16 +62,16 @@ class Mount:
 
         command = [*wrapper, program, "--foreground", "-o", options, self.path]
         environment = os.environ | {"DFS_CREDENTIAL": credential, "XDG_CONFIG_HOME": str(home)}
-        with open(WORK / "home/log/callers.log", "ab") as shared_log:
+        with open(cluster.logs / "callers.log", "ab") as shared_log:
             self.process = subprocess.Popen(command, env=environment, stderr=log or shared_log, cwd="/")
-        wait_until(lambda: self.is_mounted() or self.process.poll() is not None)
+        wait_for("the mount starts", lambda: self.is_mounted() or self.process.poll() is not None)
         assert self.is_mounted(), f"{command} failed"
 
     def is_mounted(self):
-        return f" {self.path} " in Path("/proc/self/mountinfo").read_text()
+        return mounted(self.path)
 
     def children(self):
-        return run("pgrep", "--parent", str(self.process.pid)).decode().split()
+        return run("pgrep", "--parent", str(self.process.pid)).stdout.split()
 
     def close(self):
         try:
@@ -107,25 +82,10 @@ class Mount:
             self.process.kill()
 
 
-def provide_fuse_device():
+def provide_fuse_device(cluster):
     """Gives this mount namespace a /dev/fuse that USER can open, as most distributions have."""
-    devices = Path(tempfile.mkdtemp(dir=WORK))
+    devices = Path(tempfile.mkdtemp(dir=cluster.work))
     run("mount", "-t", "tmpfs", "none", devices)
     os.mknod(devices / "fuse", stat.S_IFCHR | 0o600, os.stat("/dev/fuse").st_rdev)
     os.chown(devices / "fuse", USER, USER)
     run("mount", "--bind", devices / "fuse", "/dev/fuse")
-
-
-class MountTest(unittest.TestCase):
-    """Each test has a directory of USER, which is `self.top` on an ordinary mount."""
-
-    def setUp(self):
-        self.top = WORK / "mnt" / self.id()
-        self.top.mkdir()
-        os.chown(self.top, USER, USER)
-
-    def mount(self, *arguments, **keywords):
-        """A new mount, and the test's directory on it."""
-        mount = Mount(*arguments, **keywords)
-        self.addCleanup(mount.close)
-        return mount, mount.path / self.top.name

@@ -57,6 +57,7 @@ def fail(how):
     if how == "unknown_version":
         time.sleep(30)
     assert receive(stream)[0] == SNAPSHOT
+
     if how == "killed":
         os.kill(os.getpid(), signal.SIGKILL)
     time.sleep(30)

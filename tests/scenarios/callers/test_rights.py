@@ -1,0 +1,59 @@
+"""Groups, capabilities and mount flags of callers that /proc shows only in part."""
+
+import os
+
+import pytest
+
+from harness.basics import run
+
+from .mounts import AS_USER, OWN_PID_NAMESPACE, USER, WITHOUT_PTRACE
+
+GROUP = 4321
+AS_MEMBER = ["setpriv", f"--reuid={USER}", f"--regid={USER}", f"--groups={GROUP}"]
+
+
+@pytest.fixture
+def file(directory):
+    file = directory / "file"
+    file.write_text("text")
+    os.chown(file, 0, GROUP)
+    file.chmod(0o640)
+    return file
+
+
+def test_capabilities_apply_without_ptrace(new_mount, file):
+    _, top = new_mount(WITHOUT_PTRACE)
+    capable = [*AS_USER, "--inh-caps=+dac_read_search,+chown", "--ambient-caps=+dac_read_search,+chown"]
+    assert run(*capable, "cat", top / "file").stdout == "text"
+
+    run(*capable, "chown", "99", top / "file")
+    assert file.stat().st_uid == 99
+
+
+def test_the_root_of_a_user_namespace_has_its_files_without_ptrace(new_mount, file):
+    _, top = new_mount(WITHOUT_PTRACE)
+    script = """
+        cd "$0"; echo mine >own; chmod 0 own; mkdir -m 0 dir; mv own dir; cat dir/own
+        cat file 2>/dev/null || echo refused"""
+    assert run(*AS_USER, "unshare", "--map-root-user", "sh", "-ec", script, top).stdout == "mine\nrefused\n"
+
+
+def test_groups_apply_with_the_proc_of_an_outer_namespace(new_mount, file):
+    mount, top = new_mount(OWN_PID_NAMESPACE)
+    inside = ["nsenter", "--pid", "--target", *mount.children()]
+    assert run(*inside, *AS_MEMBER, "cat", top / "file").stdout == "text"
+
+
+def test_groups_apply_with_hidepid(new_mount, cleanup, file):
+    run("mount", "-t", "proc", "-o", "hidepid=2,gid=99", "proc", "/proc")
+    cleanup.callback(run, "umount", "--lazy", "/proc")
+    _, top = new_mount(WITHOUT_PTRACE)
+    assert run(*AS_MEMBER, "cat", top / "file").stdout == "text"
+
+
+def test_the_flags_of_another_mount_namespace_apply_without_ptrace(new_mount, file):
+    os.utime(file, (1, 2))
+    mount, top = new_mount(WITHOUT_PTRACE)
+    script = 'mount -o remount,bind,noatime "$0"; exec "$@"'
+    run("unshare", "--mount", "sh", "-ec", script, mount.path, *AS_MEMBER, "cat", top / "file")
+    assert (top / "file").stat().st_atime == 1
