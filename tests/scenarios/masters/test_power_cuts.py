@@ -1,39 +1,55 @@
-"""Cuts the power of a master's real storage under load. usage: power_cuts.py WORK CUTS [SEED]
+"""Cuts the power of a master's real storage under load.
 
-    master's data directory: ext4 ── loop device ── disk.img on a carrier (ext4 ── loop device ── a file in WORK)
+    master's data: ext4 ── loop device ── disk.img on a carrier (ext4 ── loop device ── a file)
 
-A cut freezes the carrier. That stops all writes to disk.img at one instant, and flushes nothing from the page cache of the file system
-above it. The master runs on for a moment, so that an acknowledgement that does not wait for the disk reaches the client. Then master
-and mount are killed, and disk.img is copied to the other carrier. The master restarts on the copy with another boot id.
+A cut freezes the carrier. That stops all writes to disk.img at one instant, and flushes nothing from the page
+cache of the file system above it. The master runs on for a moment, so that an acknowledgement that does not
+wait for the disk reaches the client. Then master and mount are killed, and disk.img is copied to the other
+carrier. The master restarts on the copy with another boot id.
 
 The master is a group of one and the mount dies with it: no other process can supply what the disk lost.
 Not modelled: a disk that loses or reorders completed writes in its own volatile cache.
+DFS_SEED repeats the random choices of a failed run, though not its timing.
 """
 
 import fcntl
 import itertools
 import os
 import random
-import sys
 import threading
 import time
 
-from loopback import Cluster, fsync_path, isolate, simulate_reboot, step
-from namespaces import mounted, run
+import pytest
 
-FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
-MASTER, WRITERS, NAMES = "master-1", 4, 12
+from harness.basics import need, run, size
+from harness.calls import sync
+from harness.loopback import Cluster, simulate_reboot
+
+FIFREEZE = 0xC0045877
+FITHAW = 0xC0045878
+MASTER = "master-1"
+WRITERS = 4
+NAMES = 12
 # After each cut the new mount waits until the session of the dead one has expired.
 SETTINGS = {"replicas": 1, "chunk_size": "1MiB", "snapshot_every": 100, "session_ttl_s": 2}
 # When the power goes: at a random moment, or right after the event. The short form has the first five.
-MOMENTS = ["random", "checkpoint", "new log file", "log purge", "start", *["random", "checkpoint"] * 2, "random"]
+MOMENTS = [
+    "random",
+    "checkpoint",
+    "new log file",
+    "log purge",
+    "start",
+    *["random", "checkpoint"] * 2,
+    "random",
+]
 
 
 class Disk:
     """The master's file system, of which a cut leaves only what has reached the block device."""
 
     def __init__(self, work, place):
-        self.place, self.carriers = place, [f"{work}/carrier-{n}" for n in (0, 1)]
+        self.place = place
+        self.carriers = [f"{work}/carrier-{n}" for n in (0, 1)]
         self.data = f"{place}/data"
 
     def image(self, carrier=0):
@@ -47,8 +63,21 @@ class Disk:
         self.mount(self.image(), self.place)
 
     @staticmethod
-    def format(image, size, *options):
-        run("mkfs.ext4", "-q", "-F", "-b", "4096", "-N", "4096", "-E", "lazy_itable_init=0", *options, image, size)
+    def format(image, capacity, *options):
+        run(
+            "mkfs.ext4",
+            "-q",
+            "-F",
+            "-b",
+            "4096",
+            "-N",
+            "4096",
+            "-E",
+            "lazy_itable_init=0",
+            *options,
+            image,
+            capacity,
+        )
 
     @staticmethod
     def mount(image, place):
@@ -84,6 +113,7 @@ class Disk:
         simulate_reboot(self.data)
         with open(f"{self.place}/unsynced", "a+") as file:
             lost = file.tell() == 0
+
         os.unlink(f"{self.place}/unsynced")
         return lost
 
@@ -93,32 +123,33 @@ class Disk:
     def log_files(self):
         return {name for name in self.listing("log") if name.endswith(".wal")}
 
-    def remove(self):
-        for place in (self.place, *self.carriers):
-            if mounted(place):
-                run("umount", "-l", place, check=False)
-
 
 class Writer:
     """Makes one atomic change at a time in its own directory, and syncs it.
 
-    A state maps each name to a file's bytes, a symlink's target or None for a directory, and "." to the directory's xattr.
-    After a cut the directory must be in the `acknowledged` state, or in the `attempted` one that follows it.
+    A state maps each name to a file's bytes, a symlink's target or None for a directory, and "." to the
+    directory's xattr. After a cut the directory must be in the `acknowledged` state, or in the `attempted`
+    one that follows it.
     """
 
     def __init__(self, top, seed):
-        self.top, self.random = top, random.Random(seed)
+        self.top = top
+        self.random = random.Random(seed)
         self.acknowledged = self.attempted = {".": b""}
-        self.changes, self.error, self.thread, self.xattr_weight = 0, None, None, 0
+        self.changes = 0
+        self.error = None
+        self.thread = None
+        self.xattr_weight = 0
         self.numbers = itertools.count()
 
     def create(self):
         os.mkdir(self.top)
         os.setxattr(self.top, "user.value", b"")
-        fsync_path(self.top)
+        sync(self.top)
 
     def start(self, xattr_weight):
-        self.error, self.xattr_weight = None, xattr_weight
+        self.error = None
+        self.xattr_weight = xattr_weight
         self.thread = threading.Thread(target=self.work, daemon=True)
         self.thread.start()
 
@@ -127,7 +158,7 @@ class Writer:
             while True:
                 self.attempted = dict(self.acknowledged)
                 self.change(self.attempted)
-                fsync_path(self.top)
+                sync(self.top)
                 self.acknowledged = self.attempted
                 self.changes += 1
         except OSError as error:
@@ -135,7 +166,8 @@ class Writer:
 
     def change(self, state):
         """Applies a random change to `state` first, then to the directory."""
-        rng, new = self.random, f"n{next(self.numbers)}"
+        rng = self.random
+        new = f"n{next(self.numbers)}"
         names = sorted(state.keys() - {"."})
         files = [name for name in names if isinstance(state[name], bytes)]
         kinds = ["write", "write", "rename", "add" if len(names) < NAMES else "remove"]
@@ -161,7 +193,8 @@ class Writer:
             os.rename(f"{self.top}/{name}", f"{self.top}/{new}")
         else:
             # Within one page, so that the kernel sends one request.
-            name, data = rng.choice(files), rng.randbytes(rng.randrange(1, 1000))
+            name = rng.choice(files)
+            data = rng.randbytes(rng.randrange(1, 1000))
             offset = rng.randint(0, min(len(state[name]), 3000))
             state[name] = state[name][:offset] + data + state[name][offset + len(data) :]
             with open(f"{self.top}/{name}", "r+b", buffering=0) as file:
@@ -178,6 +211,7 @@ class Writer:
             else:
                 with open(entry, "rb") as file:
                     found[entry.name] = file.read()
+
         if found not in (self.acknowledged, self.attempted):
             names = found.keys() | self.acknowledged.keys()
             wrong = sorted(name for name in names if found.get(name, 0) != self.acknowledged.get(name, 0))
@@ -189,7 +223,9 @@ def load_until(moment, disk, writers, rng):
     def changes():
         return sum(writer.changes for writer in writers)
 
-    enough, logs, checkpoints = changes() + rng.randrange(10, 300), disk.log_files(), disk.listing("snapshots")
+    enough = changes() + rng.randrange(10, 300)
+    logs = disk.log_files()
+    checkpoints = disk.listing("snapshots")
     reached = {
         "random": lambda: changes() >= enough,
         "checkpoint": lambda: disk.listing("snapshots") != checkpoints,
@@ -198,6 +234,7 @@ def load_until(moment, disk, writers, rng):
     }[moment]
     for writer in writers:
         writer.start(xattr_weight=30 if moment in ("new log file", "log purge") else 2)
+
     deadline = time.monotonic() + 120
     while not reached():
         for writer in writers:
@@ -209,7 +246,8 @@ def load_until(moment, disk, writers, rng):
 
 def cut_power(cluster, disk, writers):
     def kill():
-        # Threads of the master that wait for the disk exit only after the thaw, but none of them acknowledges anything more.
+        # Threads of the master that wait for the disk exit only after the thaw, but none of them acknowledges
+        # anything more.
         cluster.processes[MASTER].kill()
         if "mount" in cluster.processes:
             cluster.processes["mount"].kill()
@@ -232,16 +270,30 @@ def recover(cluster, writers):
     cluster.fsck()
 
 
-def exercise(cluster, disk, cuts, seed):
+@pytest.fixture
+def disk(sandbox):
+    if not os.path.exists("/dev/loop-control"):
+        pytest.skip("needs loop devices")
+    need("mkfs.ext4")
+
+    disk = Disk(sandbox.work, f"{sandbox.work}/disk")
+    disk.create()
+    return disk
+
+
+def test_acknowledged_changes_survive_power_cuts(sandbox, disk):
+    cuts = size(100, 5)
+    seed = int(os.environ.get("DFS_SEED") or random.randrange(1 << 32))
     rng = random.Random(seed)
-    cluster.configure(MASTER, SETTINGS | {"data": disk.data})
-    cluster.start(MASTER, *cluster.chunkds)
-    cluster.wait_ready()
+
+    cluster = Cluster(sandbox, 1, 1, SETTINGS | {"data": disk.data}).up()
     top = cluster.mount("mount")
     writers = [Writer(f"{top}/{number}", rng.random()) for number in range(WRITERS)]
     for writer in writers:
         writer.create()
-    lost, logs, moments = 0, set(), [MOMENTS[number % len(MOMENTS)] for number in range(cuts)]
+    lost = 0
+    logs = set()
+    moments = [MOMENTS[number % len(MOMENTS)] for number in range(cuts)]
     for number, (moment, following) in enumerate(zip(moments, [*moments[1:], None], strict=True), 1):
         try:
             if moment == "start":
@@ -255,28 +307,11 @@ def exercise(cluster, disk, cuts, seed):
                 recover(cluster, writers)
         except (AssertionError, OSError) as error:
             raise AssertionError(f"cut {number} ({moment}, seed {seed}): {error}") from error
-        if number % 10 == 0:
-            step(f"{number} cuts")
+
     purged = len(logs - disk.log_files())
     changes = sum(writer.changes for writer in writers)
-    step(f"{cuts} cuts, {changes} acknowledged changes, none lost; {purged} log files purged; {lost} cuts lost an unsynced file")
-    assert purged and cluster.status()["snapshot"], "no checkpoint was written, or no log file purged"
+    print(f"{cuts} cuts, {changes} changes; {purged} log files purged; {lost} cuts lost an unsynced file")
+    assert purged, "no checkpoint was written, or no log file purged"
+    assert cluster.status()["snapshot"], "no checkpoint was written, or no log file purged"
     # The kernel may write it back by itself just before a cut.
     assert lost > cuts // 2, "the cuts do not lose the page cache"
-
-
-def main():
-    isolate()
-    work, cuts = sys.argv[1], int(sys.argv[2])
-    seed = int(sys.argv[3]) if len(sys.argv) > 3 else random.randrange(1 << 32)
-    disk = Disk(work, f"{work}/disk")
-    try:
-        disk.create()
-        with Cluster(work, os.environ["DFS_BIN_DIR"], 1, 1, SETTINGS) as cluster:
-            exercise(cluster, disk, cuts, seed)
-    finally:
-        disk.remove()
-
-
-if __name__ == "__main__":
-    main()
