@@ -7,7 +7,8 @@ import os
 import stat
 import struct
 
-FS_IOC_GETFLAGS, FS_IOC_SETFLAGS = 0x80086601, 0x40086602
+FS_IOC_GETFLAGS = 0x80086601
+FS_IOC_SETFLAGS = 0x40086602
 # listxattr(2) does not list these.
 POLICY_XATTRS = ("user.dfs.replication", "user.dfs.chunk_size")
 
@@ -31,7 +32,8 @@ def xattrs(path, policy):
 
 def extents(fd):
     """[offset, length, digest] of each range between holes."""
-    found, end = [], 0
+    found = []
+    end = 0
     while True:
         try:
             start = os.lseek(fd, end, os.SEEK_DATA)
@@ -46,7 +48,9 @@ def extents(fd):
 def attributes(path):
     """Everything about one name that can be read without a chunk daemon."""
     info = os.lstat(path)
-    entry = {key: getattr(info, f"st_{key}") for key in ("ino", "nlink", "uid", "gid", "size", "blocks", "rdev")}
+    entry = {
+        key: getattr(info, f"st_{key}") for key in ("ino", "nlink", "uid", "gid", "size", "blocks", "rdev")
+    }
     entry |= {key: getattr(info, f"st_{key}_ns") for key in ("atime", "mtime", "ctime")}
     entry["mode"] = stat.filemode(info.st_mode)
     entry["xattrs"] = xattrs(path, policy=entry["mode"][0] in "-d")

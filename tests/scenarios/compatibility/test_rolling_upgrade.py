@@ -1,14 +1,14 @@
-"""Replaces the programs of a running cluster one at a time, under writers. usage: rolling_upgrade.py WORK OLD_PROGRAMS"""
+"""Replaces the programs of a running cluster one at a time, under writers."""
 
 import hashlib
 import os
 import random
-import sys
 import threading
 import time
 
-from loopback import Cluster, fsync_path, isolate, step
-from namespaces import run
+from harness.basics import PROGRAMS, released, run
+from harness.calls import sync
+from harness.loopback import Cluster
 
 STALL_MAX_S = 3
 # Frequent checkpoints and small chunks: each release has to read the other's checkpoints and sealed chunks.
@@ -17,16 +17,22 @@ SETTINGS = {"snapshot_every": 100, "chunk_size": "1MiB"}
 
 def check_file(top, name, digest):
     with open(f"{top}/{name}", "rb") as file:
-        assert hashlib.sha256(file.read()).digest() == digest, f"{top}/{name} does not have the bytes that were synced"
+        assert hashlib.sha256(file.read()).digest() == digest, (
+            f"{top}/{name} does not have the bytes that were synced"
+        )
 
 
 class Writer(threading.Thread):
-    """Writes, syncs and renames files on one mount, and reads back what the writers of all mounts have synced."""
+    """Writes, syncs and renames files on one mount, and reads back what all writers have synced."""
 
     def __init__(self, top, synced):
         super().__init__(daemon=True)
-        self.top, self.synced, self.stopping = top, synced, threading.Event()
-        self.rounds, self.longest, self.error = 0, 0.0, None
+        self.top = top
+        self.synced = synced
+        self.stopping = threading.Event()
+        self.rounds = 0
+        self.longest = 0.0
+        self.error = None
         self.start()
 
     def run(self):
@@ -40,35 +46,44 @@ class Writer(threading.Thread):
             self.error = error
 
     def round(self):
-        name, data = os.urandom(8).hex(), random.randbytes(random.choice([0, 1, 100, 4096, 70_000, 400_000]))
+        name = os.urandom(8).hex()
+        data = random.randbytes(random.choice([0, 1, 100, 4096, 70_000, 400_000]))
         with open(f"{self.top}/{name}.tmp", "xb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
+
         os.rename(f"{self.top}/{name}.tmp", f"{self.top}/{name}")
         with open(f"{self.top}/{name}.deleted", "xb") as file:
             file.write(data)
         os.unlink(f"{self.top}/{name}.deleted")
-        fsync_path(self.top)
+        sync(self.top)
         self.synced.append((name, hashlib.sha256(data).digest()))
         check_file(self.top, *random.choice(self.synced[-5:]))
         check_file(self.top, *random.choice(self.synced))
 
     def check(self, what):
         assert self.error is None, f"{what}: the writer on {self.top} failed: {self.error}"
-        assert self.longest <= STALL_MAX_S, f"{what}: the writer on {self.top} stalled for {self.longest:.2f} s"
+        assert self.longest <= STALL_MAX_S, (
+            f"{what}: the writer on {self.top} stalled for {self.longest:.2f} s"
+        )
 
 
 class Rollout:
     def __init__(self, cluster, old, new):
-        self.cluster, self.programs = cluster, {"old": old, "new": new}
-        self.writers, self.synced, self.longest = {}, [], 0.0
+        self.cluster = cluster
+        self.programs = {"old": old, "new": new}
+        self.writers = {}
+        self.synced = []
+        self.longest = 0.0
 
     def start(self, name, release):
         if name in self.cluster.address:
             self.cluster.start(name, programs=self.programs[release])
         else:
-            self.writers[name] = Writer(self.cluster.mount(name, programs=self.programs[release]), self.synced)
+            self.writers[name] = Writer(
+                self.cluster.mount(name, programs=self.programs[release]), self.synced
+            )
 
     def stop(self, name):
         if writer := self.writers.pop(name, None):
@@ -88,7 +103,7 @@ class Rollout:
                 writer.check(what)
             return all(writer.rounds >= goal for writer, goal in goals.items())
 
-        self.cluster.wait(90, f"the writers go on ({what})", reached)
+        self.cluster.wait_for(f"the writers go on ({what})", reached)
         self.longest = max(self.longest, *(writer.longest for writer in goals))
 
     def replace(self, names, release):
@@ -98,17 +113,21 @@ class Rollout:
             self.start(name, release)
             self.cluster.wait_replicated()
             self.progress(f"{name} is {release}")
-        step(f"{release}: {' '.join(names)} ({len(self.synced)} files, longest round so far {self.longest:.2f} s)")
+        print(f"{release}: {' '.join(names)} ({len(self.synced)} files, longest round {self.longest:.2f} s)")
 
     def checkpoint(self):
         """Every master writes a checkpoint with the programs that it runs now."""
         cluster = self.cluster
 
         def listing(name):
-            return {file for file in os.listdir(f"{cluster.data(name)}/snapshots") if file.endswith(".snapshot")}
+            return {
+                file for file in os.listdir(f"{cluster.data(name)}/snapshots") if file.endswith(".snapshot")
+            }
 
         before = {name: listing(name) for name in cluster.masters}
-        cluster.wait(120, "every master writes a checkpoint", lambda: all(listing(n) - old for n, old in before.items()))
+        cluster.wait_for(
+            "every master writes a checkpoint", lambda: all(listing(n) - old for n, old in before.items())
+        )
 
     def leader_first(self):
         leader = self.cluster.leader()
@@ -117,8 +136,10 @@ class Rollout:
     def upgrade(self, status, why):
         result = self.cluster.dfs("cluster", "upgrade", programs=self.programs["new"], check=False)
         said = (result.stdout + result.stderr).strip()
-        assert result.returncode == status, f"{why}: dfs cluster upgrade exited with {result.returncode}, not {status}: {said}"
-        step(f"{why}: exit {status}: {said}")
+        assert result.returncode == status, (
+            f"{why}: dfs cluster upgrade exited with {result.returncode}, not {status}: {said}"
+        )
+        print(f"{why}: exit {status}: {said}")
         self.progress(why)
 
     def verify(self, release):
@@ -141,26 +162,39 @@ def old_master_refuses(rollout, name):
     cluster = rollout.cluster
 
     def contents():
-        return sorted(run("find", cluster.data(name), "-type", "f", "-exec", "sha256sum", "{}", "+").stdout.splitlines())
+        return sorted(
+            run("find", cluster.data(name), "-type", "f", "-exec", "sha256sum", "{}", "+").stdout.splitlines()
+        )
 
     rollout.stop(name)
     before = contents()
-    result = cluster.run("dfs-master", "--config", cluster.config(name), programs=rollout.programs["old"], check=False, timeout=20)
+    result = cluster.run(
+        "dfs-master",
+        "--config",
+        cluster.config(name),
+        programs=rollout.programs["old"],
+        check=False,
+        timeout=20,
+    )
     lines = (result.stdout + result.stderr).strip().splitlines()
-    assert result.returncode in (1, 2) and len(lines) == 1, f"the old master exited with {result.returncode}: {lines}"
+    assert result.returncode in (1, 2), f"the old master exited with {result.returncode}: {lines}"
+    assert len(lines) == 1, f"the old master exited with {result.returncode}: {lines}"
     assert contents() == before, "the old master changed the data directory"
-    step(f"an old master exits with {result.returncode}: {lines[0]}")
+    print(f"an old master exits with {result.returncode}: {lines[0]}")
+
     rollout.start(name, "new")
     cluster.wait_replicated()
 
 
-def exercise(cluster, old, new):
-    rollout, mounts, chunkds = Rollout(cluster, old, new), ["mount-1", "mount-2"], cluster.chunkds
-    cluster.start(*cluster.masters, *chunkds)
-    cluster.wait_ready()
+def upgrade_go_back_and_upgrade(sandbox, old, new):
+    cluster = Cluster(sandbox, 3, 4, SETTINGS, programs=old).up()
+    rollout = Rollout(cluster, old, new)
+    mounts = ["mount-1", "mount-2"]
+    chunkds = cluster.chunkds
     # "mount-old" is never replaced.
     for name in (*mounts, "mount-old"):
         rollout.start(name, "old")
+
     rollout.checkpoint()
     rollout.upgrade(1, "everything is old")
 
@@ -170,13 +204,13 @@ def exercise(cluster, old, new):
     rollout.replace([chunkds[-1], *mounts], "new")
     rollout.checkpoint()
 
-    step("going back")
+    # Back to the old release.
     rollout.replace(rollout.leader_first(), "old")
     rollout.replace([*chunkds, *mounts], "old")
     rollout.verify("old")
     cluster.fsck(90)
 
-    step("forward again, masters last")
+    # Forward again, masters last.
     rollout.replace([*mounts, *chunkds], "new")
     leader, *followers = rollout.leader_first()
     rollout.replace(followers, "new")
@@ -196,6 +230,7 @@ def exercise(cluster, old, new):
     for name in rollout.leader_first():
         old_master_refuses(rollout, name)
         rollout.progress(f"{name} is back")
+
     rollout.replace(chunkds, "new")
 
     for name in list(rollout.writers):
@@ -203,15 +238,12 @@ def exercise(cluster, old, new):
     rollout.verify("old")
     rollout.verify("new")
     cluster.fsck(90)
-    step(f"{len(rollout.synced)} files, 0 errors, longest round {rollout.longest:.2f} s")
+    print(f"{len(rollout.synced)} files, 0 errors, longest round {rollout.longest:.2f} s")
 
 
-def main():
-    isolate()
-    work, old = sys.argv[1:]
-    with Cluster(work, old, 3, 4, SETTINGS) as cluster:
-        exercise(cluster, old, os.environ["DFS_BIN_DIR"])
+def test_from_0_1_0(sandbox):
+    upgrade_go_back_and_upgrade(sandbox, released("0.1.0"), PROGRAMS)
 
 
-if __name__ == "__main__":
-    main()
+def test_from_0_2_0(sandbox):
+    upgrade_go_back_and_upgrade(sandbox, released("0.2.0"), PROGRAMS)

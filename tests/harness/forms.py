@@ -1,4 +1,4 @@
-"""A loopback cluster that remembers the files written to it, for the scenarios about erasure coding and tiers."""
+"""A loopback cluster that remembers the files written to it, for tests of erasure coding and tiers."""
 
 import contextlib
 import hashlib
@@ -6,12 +6,16 @@ import os
 import random
 from pathlib import Path
 
-from loopback import fsync_path
-from observed import Observed
+from .basics import size
+from .calls import sync
+from .loopback import Cluster
 
-FULL = os.environ.get("DFS_TEST_SIZE", "full") == "full"
-MIB = 1 << 20
-SETTINGS = {"session_ttl_s": 10 if FULL else 4, "compact_after_s": 1, "trash_s": 0, "chunk_size": "64MiB" if FULL else "4MiB"}
+SETTINGS = {
+    "session_ttl_s": size(10, 4),
+    "compact_after_s": 1,
+    "trash_s": 0,
+    "chunk_size": size("64MiB", "4MiB"),
+}
 # Every file begins with it.
 PLAINTEXT = b"recognisable plaintext"
 
@@ -21,21 +25,24 @@ def digest(path):
         return hashlib.file_digest(file, "sha1").digest()
 
 
-class Stored(Observed):
-    def __init__(self, masters, chunkds, settings):
-        super().__init__(masters, chunkds, SETTINGS | settings)
-        self.digests, self.random, self.top = {}, random.Random(1), Path(self.place("writer"))
+class RecordingCluster(Cluster):
+    def __init__(self, sandbox, masters, chunkds, settings):
+        super().__init__(sandbox, masters, chunkds, SETTINGS | settings)
+        self.digests = {}
+        self.random = random.Random(1)
+        self.top = self.place("writer")
 
     def write(self, directory, large, small=0):
-        """Writes a file of each size in `large`, and `small` files of up to 64 KiB. Returns the total size."""
+        """Writes a file of each size in `large`, and `small` files of up to 64 KiB. Returns their sum."""
         (self.top / directory).mkdir(parents=True, exist_ok=True)
         sizes = [*large, *(self.random.randrange(len(PLAINTEXT), 64 << 10) for _ in range(small))]
-        for number, size in enumerate(sizes):
-            data = PLAINTEXT + os.urandom(size - len(PLAINTEXT))
+        for number, length in enumerate(sizes):
+            data = PLAINTEXT + os.urandom(length - len(PLAINTEXT))
             (self.top / directory / str(number)).write_bytes(data)
             self.expect(f"{directory}/{number}", data)
+
         for number in range(len(sizes)):
-            fsync_path(self.top / directory / str(number))
+            sync(self.top / directory / str(number))
         return sum(sizes)
 
     def expect(self, name, data):
@@ -43,19 +50,22 @@ class Stored(Observed):
 
     def remove(self, directory):
         self.dfs("rm", "-r", f"/{directory}")
-        self.digests = {name: value for name, value in self.digests.items() if not name.startswith(f"{directory}/")}
+        self.digests = {
+            name: value for name, value in self.digests.items() if not name.startswith(f"{directory}/")
+        }
 
     @contextlib.contextmanager
     def reader(self):
         """A new mount: it has nothing cached, and reads through the chunk daemons."""
-        yield Path(self.mount("reader", settings="local_reads = false\n"))
+        yield self.mount("reader", settings={"local_reads": False})
         self.stop("reader")
 
     def compare(self, below=""):
         expected = {name: value for name, value in self.digests.items() if name.startswith(below)}
         with self.reader() as top:
             wrong = [name for name, value in expected.items() if digest(top / name) != value]
-        assert expected and not wrong, wrong
+        assert expected, wrong
+        assert not wrong, wrong
 
     def set(self, *arguments):
         self.dfs("--timeout", "120", "set", "--wait", *arguments, timeout=900)
@@ -75,4 +85,6 @@ class Stored(Observed):
         return sum(self.chunk_files().values())
 
     def wait_used(self, at_most):
-        self.wait(240, f"the disks hold at most {at_most:.0f} bytes", lambda: self.used() <= at_most)
+        self.wait_for(
+            f"the disks hold at most {at_most:.0f} bytes", lambda: self.used() <= at_most, seconds=240
+        )
