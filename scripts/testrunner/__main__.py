@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import cargo, checks, faults, scenarios, scheduler, tools
+from . import aliases, cargo, checks, scenarios, scheduler, tools
 from .part import Counting, Outcome, Part, SetupError
 from .paths import ROOT, TARGET
 from .report import Report
@@ -26,19 +26,25 @@ GATE_PROPERTY_CASES = 16
 
 
 def select(known: list[str], wanted: list[str]) -> list[str]:
-    """The parts that the names stand for: a part's own name, or that of its family. No name selects all."""
+    """The parts that the names stand for: a part's name, its family's, or a former one. None selects all."""
+    selected = set()
     for name in wanted:
-        if not any(name in (part, part.split("/")[0]) for part in known):
+        meanings = {name, *aliases.expand(name)}
+        matches = {part for part in known if meanings & {part, part.split("/")[0]}}
+        if not matches:
             raise LookupError(name)
-    return [part for part in known if not wanted or part in wanted or part.split("/")[0] in wanted]
+        selected |= matches
+    return [part for part in known if not wanted or part in selected]
 
 
 @contextmanager
 def timed(report: Report, name: str) -> Iterator[None]:
     """A step that prepares tests: it shows among the slowest parts, and counts as no test."""
     began = time.monotonic()
+    cpu_before = scheduler.children_cpu_seconds()
     yield
-    report.add(Outcome(name, seconds=time.monotonic() - began))
+    cpu_seconds = scheduler.children_cpu_seconds() - cpu_before
+    report.add(Outcome(name, seconds=time.monotonic() - began, cpu_seconds=cpu_seconds))
 
 
 def rust_tests(binaries: list[cargo.TestBinary], selected: list[str], processors: int) -> Iterator[Part]:
@@ -61,23 +67,18 @@ def rust_tests(binaries: list[cargo.TestBinary], selected: list[str], processors
 
 def prepare(selected: list[str], report: Report, processors: int, *, full: bool) -> list[Part]:
     """Installs and builds what the selected parts need."""
-    chosen = [name for name in selected if name.split("/")[0] in scenarios.FAMILIES]
-    suites = [name for name in selected if name in faults.SUITES]
-    need_programs = bool(chosen or suites or checks.NEED_PROGRAMS.intersection(selected))
+    chosen = [name for name in selected if name in scenarios.FILES]
+    need_programs = bool(chosen or checks.NEED_PROGRAMS.intersection(selected))
     with timed(report, "install"):
         tools.debian({"git": "git", "cc": "gcc", "make": "make"})
         static = [checks.part(name.split("/")[1], processors) for name in selected if name.startswith("check/")]
         if chosen:
             scenarios.install(chosen)
-        if suites:
-            faults.install()
     env: dict[str, str] = {}
     programs = Path(os.environ["DFS_BIN_DIR"]) if os.environ.get("DFS_BIN_DIR") else None
     tests: list[Part] = []
     with timed(report, "build"):
-        if scenarios.NEED_PREVIOUS_RELEASE.intersection(chosen):
-            env["DFS_OLD_BIN_DIR"] = os.environ.get("DFS_OLD_BIN_DIR") or str(cargo.released_programs(scenarios.PREVIOUS_RELEASE))
-        env |= faults.build(selected)
+        env |= scenarios.build_releases(chosen)
         cargo.adopt()
         if "unit" in selected or "sim" in selected or (need_programs and not programs and not full):
             tests = list(rust_tests(cargo.build_tests(), selected, processors))
@@ -88,8 +89,7 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     for part in static:
         if part.name in checks.NEED_PROGRAMS:
             part.env.update(env)
-    fault_tests = [faults.part(name, env, full=full) for name in suites]
-    return [*fault_tests, *(scenarios.part(name, env) for name in chosen), *tests, *static]
+    return [*(scenarios.part(name, env, full=full) for name in chosen), *tests, *static]
 
 
 def main() -> int:
@@ -99,13 +99,12 @@ def main() -> int:
         description="Runs the test gate, or with `full` every test at full size. Exit status: 0 passed, 1 failed, 2 bad input.",
         epilog="docs/TESTING.md has the settings.",
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help="check, unit, sim, cluster, posix, faults, or one part such as posix/fsx")
+    parser.add_argument("parts", nargs="*", metavar="PART", help="a family such as unit or tier, or one part such as posix/fsx")
     parser.add_argument("--list", action="store_true", help="print the names of the parts and run nothing")
     parser.add_argument("-v", "--verbose", action="store_true", help="print the output of parts that pass, too")
     arguments = parser.parse_intermixed_args()
     full = "full" in arguments.parts
     known = [*(f"check/{name}" for name in (checks.FULL if full else checks.GATE)), "unit", "sim", *scenarios.names(full=full)]
-    known += faults.names(full=full)
     try:
         selected = select(known, [name for name in arguments.parts if name != "full"])
     except LookupError as error:

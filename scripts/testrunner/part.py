@@ -33,6 +33,8 @@ class Part:
     load: float = 1
     # It runs at idle priority beside the others, and so must not depend on real time.
     background: bool = False
+    # As root it gets a network namespace with only a loopback device, so no other part takes its ports.
+    own_network: bool = False
     counting: Counting = Counting.WHOLE
     env: dict[str, str] = field(default_factory=dict)
     cwd: Path = ROOT
@@ -44,6 +46,7 @@ class Part:
 class Outcome:
     name: str
     seconds: float = 0
+    cpu_seconds: float = 0
     passed: int = 0
     failed: int = 0
     skips: list[str] = field(default_factory=list)

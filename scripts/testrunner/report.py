@@ -20,7 +20,8 @@ class Report:
         self.outcomes.append(outcome)
         verdict = "FAILED" if outcome.failed else "skipped" if outcome.skips and not outcome.passed else "ok"
         detail = outcome.cause or "; ".join(outcome.skips) or (f"{outcome.passed} tests" if outcome.passed > 1 else "")
-        print(f"{time.monotonic() - self.began:5.0f} s  {verdict:7} {outcome.name} ({outcome.seconds:.0f} s) {detail}".rstrip())
+        times = f"{outcome.seconds:.0f} s, {outcome.cpu_seconds:.0f} s CPU"
+        print(f"{time.monotonic() - self.began:5.0f} s  {verdict:7} {outcome.name} ({times}) {detail}".rstrip())
         lines = [line for line in outcome.output.splitlines() if not re.fullmatch(r"test .* ok", line)]
         if outcome.failed and not self.verbose:
             lines = lines[-FAILURE_LINES:]
@@ -34,6 +35,10 @@ class Report:
         print(f"\nslowest parts of {time.monotonic() - self.began:.0f} s:")
         for outcome in sorted(self.outcomes, key=lambda outcome: -outcome.seconds)[:SLOWEST]:
             print(f"{outcome.seconds:7.0f} s  {outcome.name}")
+        print(f"most CPU time of {sum(outcome.cpu_seconds for outcome in self.outcomes):.0f} s:")
+        for outcome in sorted(self.outcomes, key=lambda outcome: -outcome.cpu_seconds)[:SLOWEST]:
+            print(f"{outcome.cpu_seconds:7.0f} s  {outcome.name}")
+
         skips = [f"{outcome.name}: {reason}" for outcome in self.outcomes for reason in outcome.skips]
         for skip in skips:
             print(f"skipped: {skip}")

@@ -1,81 +1,35 @@
-"""Scenarios: the scripts in tests/cluster and tests/posix, which start real clusters."""
+"""Scenarios, which start real clusters: finds them, installs what they need, and makes them parts.
 
+The keys of the tables are parts or families.
+"""
+
+import functools
 import os
+from pathlib import Path
+from typing import TypeVar
 
-from . import tools
-from .part import Part
+from . import cargo, tools
+from .loads import LEAST_FULL_LOAD, LOADS, USUAL_LOAD
+from .part import Counting, Part, SetupError
 from .paths import ROOT
 
-FAMILIES = ["cluster", "posix"]
-# The release that some scenarios run beside this one. Building it is too slow for the gate.
-PREVIOUS_RELEASE = "9fe006f"
-NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
-UPGRADE_FROM_LEVEL_6 = "cluster/rolling_upgrade_level_6"
+Value = TypeVar("Value")
 
-# The gate has no time for these. Each maps to a scenario of the same family that it runs.
-FULL_ONLY = {
-    "cluster/backup": "cluster/backup_retention",
-    "cluster/become_secure": "cluster/access",
-    "cluster/become_secure_tls": "cluster/access",
-    "cluster/chaos": "cluster/power_cuts",
-    "cluster/commands": "cluster/cli",
-    "cluster/containers": "cluster/deploy",
-    "cluster/cut": "cluster/dead_cluster",
-    "cluster/dead_masters": "cluster/dead_cluster",
-    "cluster/from_source": "cluster/deploy",
-    "cluster/full_log_disk": "cluster/failing_disk",
-    "cluster/garbage": "cluster/bad_input",
-    "cluster/garbage_secure": "cluster/access",
-    "cluster/gateway_clients": "cluster/gateway",
-    "cluster/gateway_console": "cluster/gateway",
-    "cluster/homes": "cluster/deploy",
-    "cluster/kill9_after_fsync": "cluster/power_cuts",
-    "cluster/kill_chunkd_mid_dd": "cluster/chunk_size_8",
-    "cluster/lagging_masters": "cluster/wiped_master",
-    "cluster/old_kernel": "cluster/two_mounts",
-    "cluster/packages": "cluster/deploy",
-    "cluster/prometheus": "cluster/monitor",
-    "cluster/quickstart_tree": "posix/programs",
-    "cluster/rolling_restart": "cluster/masters",
-    "cluster/set": "cluster/repair",
-    "cluster/slow_disk": "cluster/monitor",
-    "cluster/slow_follower": "cluster/wiped_master",
-    "cluster/three_masters": "cluster/masters",
-    "cluster/tier": "cluster/stored_data",
-    "cluster/tls": "cluster/access",
-    "posix/databases": "posix/programs",
-    "posix/stress": "posix/fsx",
+TESTS = ROOT / "tests"
+FAULT_SUITES = {
+    "faults/programs": ["test_programs.py", "test_checks.py"],
+    "faults/outages": ["outages"],
+    "faults/old_mounts": ["test_old_mounts.py"],
 }
+# The commit of each earlier release, and the variable that names its programs.
+RELEASES = {"0.1.0": ("9fe006f", "DFS_OLD_BIN_DIR"), "0.2.0": ("e8adc1a", "DFS_OLD_MOUNT_BIN_DIR")}
+# These build dfs or its packages, or boot a kernel. The gate also leaves out what runs an earlier release.
+FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
+# The tests of these parts mostly wait, so this many run at once.
+WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
+FULL_TIMEOUTS = {"install": 3600, "erasure": 3600, "tier": 2400, "compatibility": 2400}
 
-# The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
-LOADS = {
-    "cluster/from_source": 2,
-    "cluster/old_kernel": 1.5,
-    "cluster/access": 0.5,
-    "cluster/power_cuts": 0.5,
-    "cluster/dead_cluster": 0.25,
-    "cluster/two_mounts": 0.5,
-    "cluster/cut": 0.75,
-    "cluster/repair": 0.25,
-    "cluster/undo": 0.5,
-    "cluster/erasure": 0.25,
-    "cluster/set": 0.25,
-    "posix/promises": 0.5,
-    "posix/callers": 1,
-    "cluster/rolling_upgrade": 1,
-    UPGRADE_FROM_LEVEL_6: 1,
-    "cluster/slow_follower": 1,
-    "posix/stress": 1,
-    "cluster/chaos": 1,
-    "posix/programs": 1,
-    "posix/fsx": 1,
-    "posix/model": 1,
-    "cluster/takeover": 1,
-    "cluster/quickstart_tree": 1,
-}
-USUAL_LOAD = 0.5
-TIMEOUTS = {"cluster/from_source": 3600, "cluster/erasure": 2500}
-
+PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1"]
 PACKAGES = {
     "fusermount3": "fuse3",
     "sqlite3": "sqlite3",
@@ -88,6 +42,7 @@ PACKAGES = {
     "openssl": "openssl",
     "mke2fs": "e2fsprogs",
     "pgrep": "procps",
+    "curl": "curl",
     "xz": "xz-utils",
     "/usr/lib/postgresql/15/bin/postgres": "postgresql-15",
 }
@@ -95,53 +50,121 @@ PODMAN = {name: name for name in ("mmdebstrap", "podman", "runc", "iptables", "h
 PODMAN |= {f"/usr/lib/podman/{name}": name for name in ("netavark", "aardvark-dns")}
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
-    "cluster/packages": PODMAN | {"lintian": "lintian"},
-    "cluster/containers": PODMAN | {"podman-compose": "podman-compose"},
-    "cluster/gateway": {"litmus": "litmus", "curl": "curl"},
-    "cluster/gateway_clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
-    "cluster/gateway_console": {"chromium": "chromium"},
-    "cluster/monitor": {"tmux": "tmux"},
-    "cluster/prometheus": {"promtool": "prometheus"},
-    "cluster/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
+    "install/packages": PODMAN | {"lintian": "lintian"},
+    "install/containers": PODMAN | {"podman-compose": "podman-compose"},
+    "gateway/webdav": {"litmus": "litmus"},
+    "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
+    "gateway/console": {"chromium": "chromium"},
+    "monitoring/monitor": {"tmux": "tmux"},
+    "monitoring/prometheus": {"promtool": "prometheus"},
+    "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
 }
-NEED_S3_SERVER = {"cluster/stored_data", "cluster/tier"}
-BOTO3 = ["boto3==1.45.8"]
-PYTHON_PACKAGES = {"cluster/gateway": BOTO3, "cluster/gateway_clients": BOTO3, "cluster/gateway_console": [*BOTO3, "playwright==1.66.1"]}
+NEED_S3_SERVER = {"compatibility/stored_data", "tier"}
 CRATES = {
     "posix/pjdfstest": "pjdfstest",
     "posix/fsx": "fsx",
     "cluster/chaos": "fsx",
-    "cluster/erasure": "fsx",
-    "cluster/old_kernel": "pjdfstest",
-    "cluster/takeover": "fsx",
+    "erasure/conversion": "fsx",
+    "mount/old_kernel": "pjdfstest",
+    "mount/takeover": "fsx",
 }
 
 
+def find() -> dict[str, list[Path]]:
+    """The files of each part: a shell script, or what pytest runs."""
+    found = {name: [TESTS / "faults" / path for path in paths] for name, paths in FAULT_SUITES.items()}
+    for module in TESTS.glob("scenarios/*/test_*.py"):
+        found[f"{module.parent.name}/{module.stem.removeprefix('test_')}"] = [module]
+    for script in [*TESTS.glob("cluster/*.sh"), *TESTS.glob("posix/*.sh")]:
+        if not script.stem.endswith("lib"):
+            found[f"{script.parent.name}/{script.stem}"] = [script]
+    return found
+
+
+FILES = find()
+
+
+def family(name: str) -> str:
+    return name.split("/")[0]
+
+
+def look_up(table: dict[str, Value], name: str, default: Value) -> Value:
+    return table.get(name, table.get(family(name), default))
+
+
+def is_script(name: str) -> bool:
+    return FILES[name][0].suffix == ".sh"
+
+
+def releases(name: str) -> set[str]:
+    """The earlier releases whose programs a part asks the harness for."""
+    source = "".join(path.read_text() for path in FILES[name] if path.is_file())
+    return {version for version in RELEASES if f'released("{version}")' in source}
+
+
 def names(*, full: bool) -> list[str]:
-    scripts = (script for family in FAMILIES for script in (ROOT / "tests" / family).glob("*.sh"))
-    found = {f"{script.parent.name}/{script.stem}" for script in scripts if not script.stem.endswith("lib")}
-    if not full:
-        found -= NEED_PREVIOUS_RELEASE | {UPGRADE_FROM_LEVEL_6} | FULL_ONLY.keys()
+    """In the order in which they start."""
+    found = {name for name in FILES if full or not (name in FULL_ONLY or releases(name))}
     return [name for name in LOADS if name in found] + sorted(found - LOADS.keys())
 
 
 def install(selected: list[str]) -> None:
     """A scenario checks by itself that its programs are there."""
+    keys = {*selected, *map(family, selected)}
+    extra: dict[str, str] = {}
+    for key in keys:
+        extra |= EXTRA_PACKAGES.get(key, {})
     tools.debian(PACKAGES)
-    for scenario in selected:
-        tools.debian(EXTRA_PACKAGES.get(scenario, {}), recommends=False)
-    for name in sorted({CRATES[scenario] for scenario in selected if scenario in CRATES}):
-        tools.crate(name)
-    if NEED_S3_SERVER.intersection(selected):
-        tools.debian({"curl": "curl"})
+    tools.debian(extra, recommends=False)
+
+    for crate in sorted({CRATES[key] for key in keys & CRATES.keys()}):
+        tools.crate(crate)
+    if keys & NEED_S3_SERVER:
         tools.conda("garage", "2.2.0")
+    if not all(map(is_script, selected)):
+        pytest_program()
 
 
-def script(name: str) -> str:
-    return str(ROOT / "tests" / f"{name}.sh")
+@functools.cache
+def pytest_program() -> str:
+    return str(tools.python_packages(PYTHON_PACKAGES) / "pytest")
 
 
-def part(name: str, env: dict[str, str]) -> Part:
-    if name in PYTHON_PACKAGES:
-        env = env | {"PATH": f"{tools.python_packages(PYTHON_PACKAGES[name])}{os.pathsep}{os.environ['PATH']}"}
-    return Part(name, [script(name)], load=LOADS.get(name, USUAL_LOAD), timeout=TIMEOUTS.get(name, Part.timeout), env=env)
+def build_releases(selected: list[str]) -> dict[str, str]:
+    """Builds the earlier releases that the parts need. Returns the variables that name their programs."""
+    env = {}
+    for version in sorted({version for name in selected for version in releases(name)}):
+        commit, variable = RELEASES[version]
+        env[variable] = os.path.abspath(os.environ.get(variable) or cargo.released_programs(commit))
+    return env
+
+
+def full_timeout(name: str) -> float:
+    if name != "faults/programs":
+        return look_up(FULL_TIMEOUTS, name, int(Part.timeout))
+
+    seconds = os.environ.get("DFS_FAULT_SECONDS", "3600")
+    if not seconds.isdecimal():
+        raise SetupError(f"DFS_FAULT_SECONDS is not a number of seconds: {seconds}")
+    return Part.timeout + 1.5 * int(seconds)
+
+
+def part(name: str, env: dict[str, str], *, full: bool) -> Part:
+    files = [str(path) for path in FILES[name]]
+    timeout = full_timeout(name) if full else Part.timeout
+    load = LOADS.get(name, USUAL_LOAD)
+    if full:
+        load = max(load, LEAST_FULL_LOAD)
+    if is_script(name):
+        return Part(name, files, timeout=timeout, load=load, own_network=family(name) == "cluster", env=env)
+
+    parallel = [f"--numprocesses={WORKERS[name]}"] if name in WORKERS else []
+    return Part(
+        name,
+        [pytest_program(), "--color=no", *parallel, *files],
+        timeout=timeout,
+        load=load,
+        counting=Counting.PYTEST,
+        env=env | {"PYTHONDONTWRITEBYTECODE": "1"},
+        unavailable=tools.missing(pytest_program()),
+    )

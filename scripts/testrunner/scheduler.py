@@ -1,12 +1,15 @@
 """Runs parts side by side within the machine's processors, each within its time limit."""
 
 import contextlib
+import functools
 import os
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from .part import Outcome, Part, judge
 
@@ -14,6 +17,33 @@ from .part import Outcome, Part, judge
 GRACE = 60
 # With autogroups the kernel shares processors between sessions first, so idle priority alone would not yield.
 IDLE_PRIORITY = ["bash", "-c", 'echo 19 2>/dev/null >/proc/self/autogroup; exec chrt --idle 0 "$@"', "idle"]
+REAPER = [sys.executable, "-I", "-S", str(Path(__file__).with_name("reaper.py"))]
+# `dfs sync` opens every mount that it sees, and a new namespace keeps copies of them all. Either would
+# disturb the unmount of another part.
+OWN_MOUNTS = ["unshare", "--mount", "--propagation", "private"]
+OWN_NETWORK = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+
+
+@functools.cache
+def can_isolate() -> bool:
+    return subprocess.run([*OWN_MOUNTS, "true"], capture_output=True, check=False).returncode == 0
+
+
+def wrapped_command(part: Part) -> list[str]:
+    command = list(REAPER)
+    if can_isolate():
+        command += OWN_MOUNTS
+        if part.own_network:
+            command += OWN_NETWORK
+    if part.background:
+        command += IDLE_PRIORITY
+    return command + part.command
+
+
+def children_cpu_seconds() -> float:
+    """The CPU time of all child processes that have been waited for."""
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 class Running:
@@ -26,7 +56,7 @@ class Running:
         with contextlib.ExitStack() as on_error:
             self.log = on_error.enter_context(tempfile.TemporaryFile())
             self.process = subprocess.Popen(
-                [*(IDLE_PRIORITY if part.background else []), *part.command],
+                wrapped_command(part),
                 cwd=part.cwd,
                 env=os.environ | part.env,
                 stdin=subprocess.DEVNULL,
@@ -48,6 +78,7 @@ class Running:
     def poll(self) -> Outcome | None:
         """The outcome, once the process has ended. Enforces the time limit."""
         now = time.monotonic()
+        cpu_before = children_cpu_seconds()
         if self.process.poll() is None:
             if now > self.began + self.part.timeout:
                 self.stop()
@@ -58,6 +89,7 @@ class Running:
             self.log.seek(0)
             outcome = judge(self.part, self.process.returncode, self.log.read().decode(errors="replace"))
         outcome.seconds = now - self.began
+        outcome.cpu_seconds = children_cpu_seconds() - cpu_before
         if self.stopped_at is not None:
             outcome.passed, outcome.failed = 0, max(outcome.failed, 1)
             outcome.cause = f"not finished within {self.part.timeout:g} s"

@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from testrunner import checks, faults, scenarios, scheduler
+from testrunner import aliases, checks, loads, scenarios, scheduler
 from testrunner.__main__ import select
 from testrunner.part import Counting, Part
 from testrunner.paths import ROOT
@@ -58,6 +58,13 @@ class Verdicts(unittest.TestCase):
     def test_a_part_that_is_stopped_fails_even_with_status_0(self):
         self.check([shell("trap 'exit 0' TERM; sleep 600 & wait", timeout=1)], False, "0 passed, 1 failed, 0 skipped")
 
+    def test_the_cpu_time_of_a_daemon_counts(self):
+        burn = "import time\nwhile time.process_time() < 0.5: pass"
+        script = f"pid=$(python3 -c '{burn}' & echo $!); while [ -e /proc/$pid ]; do sleep 0.1; done"
+        outcomes = []
+        scheduler.run([shell(script, timeout=120)], 2, outcomes.append)
+        self.assertGreater(outcomes[0].cpu_seconds, 0.45)
+
     def test_rust_tests_count_one_by_one(self):
         for script, passes, totals in [
             (f"echo '{RESULT.format(7, 0, 0)}'", True, "7 passed, 0 failed"),
@@ -81,11 +88,31 @@ class Verdicts(unittest.TestCase):
                 self.check([shell(script, counting=Counting.PYTEST)], passes, f"{totals}, 0 skipped")
 
 
+class Isolation(unittest.TestCase):
+    def setUp(self):
+        if os.geteuid() != 0:
+            print(f"\nSKIP: {self.id()}: needs root")
+            self.skipTest("needs root")
+
+    def test_a_mount_of_one_part_is_invisible_to_another(self):
+        scripts = [
+            "mount -t tmpfs none mnt && touch mnt/file ready && until [ -e seen ]; do sleep 0.1; done; umount mnt",
+            "until [ -e ready ]; do sleep 0.1; done; found=$(ls mnt); touch seen; [ ! $found ]",
+        ]
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "mnt").mkdir()
+            self.assertTrue(*run(*(shell(script, cwd=folder, timeout=60) for script in scripts)))
+
+    def test_a_part_can_have_its_own_network(self):
+        outer = os.readlink("/proc/self/ns/net")
+        self.assertTrue(*run(shell(f"readlink /proc/self/ns/net | grep -vxF '{outer}'", own_network=True)))
+
+
 class Selection(unittest.TestCase):
     def test_every_fault_test_belongs_to_a_part(self):
         package = ROOT / "tests/faults"
         found = {path.relative_to(package).parts[0] for path in package.rglob("test_*.py")}
-        self.assertEqual(found, {path for suite in faults.SUITES.values() for path in suite.paths})
+        self.assertEqual(found, {path for paths in scenarios.FAULT_SUITES.values() for path in paths})
 
     def test_names_select_parts_and_families(self):
         known = ["unit", "posix/a", "posix/b", "cluster/a"]
@@ -97,11 +124,28 @@ class Selection(unittest.TestCase):
 
     def test_the_tables_name_scenarios_that_exist(self):
         known = set(scenarios.names(full=True))
-        self.assertLessEqual(scenarios.LOADS.keys() | scenarios.CRATES.keys(), known)
-        self.assertLessEqual(scenarios.FULL_ONLY.keys(), known)
-        self.assertLessEqual(set(scenarios.FULL_ONLY.values()), set(scenarios.names(full=False)))
-        for name in known:
-            self.assertTrue(os.access(scenarios.script(name), os.X_OK), name)
+        self.assertLessEqual({*loads.LOADS, *scenarios.WORKERS, *scenarios.FULL_ONLY}, known)
+
+        tables = [scenarios.CRATES, scenarios.EXTRA_PACKAGES, scenarios.FULL_TIMEOUTS, scenarios.NEED_S3_SERVER]
+        named = set().union(*tables, *aliases.ALIASES.values())
+        self.assertEqual(named - known - set(map(scenarios.family, known)), set())
+        for name in filter(scenarios.is_script, known):
+            self.assertTrue(os.access(scenarios.FILES[name][0], os.X_OK), name)
+
+    def test_every_scenario_module_belongs_to_a_part(self):
+        in_parts = {path for paths in scenarios.FILES.values() for path in paths}
+        self.assertEqual(set(ROOT.glob("tests/scenarios/**/test_*.py")) - in_parts, set())
+
+    def test_former_names_select_the_same_tests(self):
+        known = ["cluster/cli", "tier/a", "tier/b", "mount/names", "mount/new"]
+        self.assertEqual(select(known, ["cluster/tier"]), ["tier/a", "tier/b"])
+        self.assertEqual(select(known, ["cluster"]), known[:4])
+
+    def test_the_gate_has_every_feature_and_no_earlier_release(self):
+        gate = scenarios.names(full=False)
+        self.assertEqual(set(map(scenarios.family, scenarios.FILES)) - set(map(scenarios.family, gate)), {"install"})
+        self.assertEqual(scenarios.releases("compatibility/rolling_upgrade"), scenarios.RELEASES.keys())
+        self.assertNotIn("faults/old_mounts", gate)
 
     def test_new_scripts_are_linted_and_released_ones_are_not(self):
         self.assertIn("tests/checks/runner.py", checks.linted("python"))

@@ -1,24 +1,21 @@
-"""Mounts of release e8adc1a, which knows no dormant sessions, work beside new ones.
-
-DFS_OLD_MOUNT_BIN_DIR is the directory of that release's programs.
-"""
+"""Mounts of release 0.2.0, which knows no dormant sessions, work beside new ones."""
 
 import os
-from pathlib import Path
 
 import pytest
 
+from harness.basics import released
 from harness.calls import LOCK_KINDS, can_lock, create, lock, read_file, write_file
 from harness.faults import cut, dormant, replace_leader
 
 
 @pytest.fixture
 def old_mount(cluster):
-    programs = os.environ.get("DFS_OLD_MOUNT_BIN_DIR") or pytest.skip("DFS_OLD_MOUNT_BIN_DIR is not set")
+    programs = released("0.2.0")
     cluster.start(masters=3)
     status = cluster.status()
     assert status["level"] == status["max_level"]
-    return cluster.mount(programs=Path(programs).resolve())
+    return cluster.mount(programs=programs)
 
 
 def assert_cooperate(first, second, prefix):
