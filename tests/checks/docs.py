@@ -103,6 +103,10 @@ def paths(page: Path) -> Iterator[str]:
 
 
 def exists(path: str) -> bool:
+    # A part of scripts/test, such as `mount/takeover`, looks like a path.
+    if f"tests/scenarios/{path.replace('/', '/test_')}.py" in repository():
+        return True
+
     pattern = path.rstrip("/").replace("NAME", "*")
     return pattern in repository() or bool(fnmatch.filter(repository(), pattern))
 
