@@ -119,7 +119,9 @@ def install_tests(top, tools, variables):
 
     # With their times, so that their bytecode stays valid.
     for module in map(importlib.util.find_spec, PYTEST_MODULES):
-        run("cp", "-a", *(module.submodule_search_locations or [module.origin]), top / "python")
+        (source,) = module.submodule_search_locations or [module.origin]
+        metadata = Path(source).parent.glob(f"{module.name}-*.dist-info")
+        run("cp", "-a", source, *metadata, top / "python")
 
     shutil.copy(ROOT / "scripts/quickstart", top / "scripts")
     tests = ["cluster", "harness", "scenarios", "conftest.py", "pytest.ini"]
