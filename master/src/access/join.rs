@@ -3,7 +3,7 @@
 
 use super::{AccessControl, internal};
 use crate::encryption::random_key;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{keyring, upgrade};
 use crate::{config, state};
 use dfs_proto::access::join_token::JoinToken;
@@ -23,6 +23,8 @@ const TOKENS_MAX: usize = 256;
 /// The most characters of a host name in an identity's name.
 const HOST_MAX: usize = 40;
 const ADD_INTERVAL: Duration = Duration::from_secs(1);
+
+const ADDED: Total = Total("added_masters");
 
 /// Marks the request's token as used.
 fn redeem<'r>(
@@ -188,25 +190,40 @@ impl AccessControl {
 pub struct MasterAdder(pub Arc<AccessControl>);
 
 impl BackgroundJob for MasterAdder {
+    fn name(&self) -> &'static str {
+        "master-join"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(ADDED)
+    }
+
     async fn run(self) {
         let Self(access) = self;
         // The last logged cause for each joined master.
         let mut causes = BTreeMap::new();
         loop {
             tokio::time::sleep(ADD_INTERVAL).await;
-            let Ok(row) = state::access::row(&*access.namespace.kv()) else { continue };
+            let row = state::access::row(&*access.namespace.kv());
+            let Ok(row) = row.inspect_err(|error| record_error("reading the join tokens", error)) else {
+                continue;
+            };
+
             for token in row.join_tokens {
-                if !token.address.is_empty()
-                    && access.now_ms() < token.expires_ms + DAY_MS
-                    && let Err(status) = access.add_master(&token).await
-                    && causes.insert(token.master, status.message().to_owned()).as_deref()
-                        != Some(status.message())
-                {
-                    tracing::warn!(
-                        address = token.address,
-                        error = status.message(),
-                        "a joined master is not added yet"
-                    );
+                let is_waiting = !token.address.is_empty() && access.now_ms() < token.expires_ms + DAY_MS;
+                if !is_waiting {
+                    continue;
+                }
+                let Err(status) = access.add_master(&token).await else {
+                    ADDED.add(1);
+                    continue;
+                };
+
+                let error = status.message();
+                record_error(format_args!("adding the master at {}", token.address), error);
+                let logged = causes.insert(token.master, error.to_owned());
+                if logged.as_deref() != Some(error) {
+                    tracing::warn!(address = token.address, error, "a joined master is not added yet");
                 }
             }
         }

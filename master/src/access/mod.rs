@@ -13,7 +13,7 @@ mod revocation;
 
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
-use crate::leader::supervisor::JobSet;
+use crate::leader::job::JobSet;
 use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;

@@ -1,7 +1,7 @@
 //! Builds the parent index in the background, once a confined identity needs it.
 
 use super::AccessControl;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use dfs_proto::v1::{self, system};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,8 @@ use tonic::Status;
 /// The pause between two pages, and between two checks for work.
 const PAUSE: Duration = Duration::from_millis(10);
 const IDLE: Duration = Duration::from_secs(1);
+
+const INDEXED: Total = Total("indexed_pages");
 
 impl AccessControl {
     /// None: the index has not been started.
@@ -39,11 +41,28 @@ impl AccessControl {
 pub struct ParentIndexer(pub Arc<AccessControl>);
 
 impl BackgroundJob for ParentIndexer {
+    fn name(&self) -> &'static str {
+        "parent-index"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(INDEXED)
+    }
+
     async fn run(self) {
         let Self(access) = self;
         loop {
-            let progressed = access.is_index_complete() == Some(false) && access.extend_index().await.is_ok();
-            tokio::time::sleep(if progressed { PAUSE } else { IDLE }).await;
+            let mut pause = IDLE;
+            if access.is_index_complete() == Some(false) {
+                match access.extend_index().await {
+                    Ok(()) => {
+                        INDEXED.add(1);
+                        pause = PAUSE;
+                    }
+                    Err(status) => record_error("indexing names", status.message()),
+                }
+            }
+            tokio::time::sleep(pause).await;
         }
     }
 }

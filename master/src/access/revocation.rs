@@ -2,8 +2,8 @@
 //! daemons.
 
 use super::AccessControl;
+use crate::leader::job::{BackgroundJob, Progress};
 use crate::leader::store_failed;
-use crate::leader::supervisor::BackgroundJob;
 use crate::state;
 use dfs_proto::v1::TokenPolicy;
 use std::io;
@@ -54,6 +54,15 @@ impl AccessControl {
 pub struct Revoker(pub Arc<AccessControl>);
 
 impl BackgroundJob for Revoker {
+    fn name(&self) -> &'static str {
+        "revocation"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("barred_identities", &self.0, |access| access.policy.borrow().barred.len() as u64)
+    }
+
     async fn run(self) {
         let Self(access) = self;
         let mut published = None;

@@ -4,7 +4,7 @@
 //! What a hold covers is decided in [`crate::state::retention`].
 
 use super::state::Backups;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::state::retention::{self, UNBOUNDED};
 use dfs_env::defect::{self, Defect};
@@ -16,6 +16,8 @@ use tonic::Status;
 
 /// How often the holds are checked.
 const TICK: Duration = Duration::from_secs(1);
+
+const RELEASED: Total = Total("released_holds");
 
 /// Begins a hold that lasts `keep_s` seconds; none for 0. The caller has the term's backup permit, and
 /// exports the state afterwards.
@@ -55,6 +57,18 @@ pub async fn release(backups: &Backups, id: u64, reason: &str) -> LeaderResult<b
 pub struct HoldExpiry(pub Arc<Backups>);
 
 impl BackgroundJob for HoldExpiry {
+    fn name(&self) -> &'static str {
+        "backup-holds"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("active_holds", &self.0, |backups| {
+                retention::holds(&*backups.leader.kv()).ok().map(|holds| holds.len() as u64)
+            })
+            .total(RELEASED)
+    }
+
     async fn run(self) {
         let Self(backups) = self;
         loop {
@@ -81,12 +95,15 @@ async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
     for BackupHold { id, until, chunk_bound, .. } in holds {
         // A command that fails is repeated at the next tick.
         if until.unwrap_or_default().key() < now.key() {
-            drop(release(backups, id, "the hold has expired").await);
+            match release(backups, id, "the hold has expired").await {
+                Ok(existed) => RELEASED.add(existed.into()),
+                Err(error) => record_error(format_args!("releasing the hold of backup {id}"), error),
+            }
         } else if chunk_bound == UNBOUNDED
             && let Err(error) =
                 backups.leader.master.system(system::Op::BoundHold(v1::BoundHold { id })).await
         {
-            error.into_failure()?;
+            record_error(format_args!("bounding the hold of backup {id}"), error.into_failure()?);
         }
     }
     Ok(())

@@ -7,10 +7,9 @@
 use super::export::Export;
 use super::in_bucket::{BackupName, BackupStore};
 use super::state::Backups;
-use crate::chunks::job_error::repeat;
 use crate::chunks::tiers::{bucket, change_one, sweep};
 use crate::encryption::WrappingKey;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::state::forms::tiers;
 use dfs_proto::FsError;
@@ -18,7 +17,6 @@ use dfs_proto::v1::{ErrorCode, TierBackup, TierRow};
 use std::sync::Arc;
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_secs(1);
 /// The pause after a pass over one tier, whether it succeeded or failed.
 const REST: Duration = Duration::from_secs(5);
 /// How often a bucket is listed without a known cause, and how long after an election a former leader's
@@ -30,11 +28,21 @@ const SETTLED_AFTER: Duration = Duration::from_secs(30);
 const INTERIM_PAUSE: Duration = Duration::from_secs(10);
 const INTERIM_FACTOR: u32 = 10;
 
+const STORED: Total = Total("stored_backups");
+
 pub struct TierUpkeep(pub Arc<Backups>);
 
-impl BackgroundJob for TierUpkeep {
-    async fn run(self) {
-        repeat("the upkeep of the tiers", TICK, || pass(&self.0)).await;
+impl PeriodicJob for TierUpkeep {
+    const NAME: &'static str = "tier-upkeep";
+    const ACTIVITY: &'static str = "the upkeep of the tiers";
+    const TICK: Duration = Duration::from_secs(1);
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(STORED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        pass(&self.0).await
     }
 }
 
@@ -57,6 +65,7 @@ async fn pass(backups: &Backups) -> LeaderResult {
         let error = match keep_up(backups, tier).await {
             Err(LeaderError::Failed(error)) => {
                 tracing::warn!(tier = tier.name, %error, "the upkeep of a tier failed and will be retried");
+                record_error(format_args!("tier {}", tier.name), &error.message);
                 error.message
             }
             other => other.map(|()| String::new())?,
@@ -218,5 +227,6 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
     });
 
     tracing::info!(tier = tier.name, backup = backup.id, "a backup was stored in a tier");
+    STORED.add(1);
     Ok(())
 }

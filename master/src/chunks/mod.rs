@@ -10,7 +10,6 @@ pub mod compact;
 pub(crate) mod convert;
 pub mod defragment;
 pub(crate) mod gc;
-pub(crate) mod job_error;
 pub(crate) mod locations;
 pub(crate) mod manager;
 pub(crate) mod nodes;

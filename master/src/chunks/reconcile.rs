@@ -5,8 +5,9 @@ use super::manager::ChunkManager;
 use super::nodes::{self, OrderError};
 use super::repair;
 use super::repair::plan::Replicas;
-use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault};
+use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault, record_replica_error};
 use super::seal_and_check_queue::{After, Job};
+use crate::leader::job::Total;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::v1::chunk_state::Phase;
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 
 /// How long a job waits for a chunk that is being repaired before it goes to the end of the queue.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
+
+pub(crate) const DELETED: Total = Total("deleted_replicas");
 
 /// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that
 /// cannot be closed is missing or corrupt.
@@ -68,6 +71,7 @@ pub(super) async fn reconcile_replica(
             if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
                 let error = error.into_failure()?;
                 tracing::info!(chunk = %id, node = nodes::hex(node), %error, "a replica was found but not counted");
+                record_replica_error("counting the replica of", id, node, &error);
             }
         }
         Err(OrderError::Refused(error)) if listed => record_fault(manager, id, node, &error),
@@ -78,6 +82,7 @@ pub(super) async fn reconcile_replica(
         // Retry: the daemon does not report a missing replica again.
         Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "not closed");
+            record_replica_error("closing", id, node, &error);
             return Ok(again);
         }
     }
@@ -109,7 +114,10 @@ async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::Chunk
         Ok(done) if done.length >= chunk.committed => After::Done,
         // The daemon sends a chunk report when it returns.
         Err(OrderError::Away) => After::Done,
-        Err(OrderError::TimedOut | OrderError::Slow(_)) => again,
+        Err(error @ (OrderError::TimedOut | OrderError::Slow(_))) => {
+            record_replica_error("checking", id, node, error);
+            again
+        }
         // Refused: its disk fails, or the chunk was fenced meanwhile.
         Ok(_) | Err(OrderError::Refused(_)) => After::Another(Job::Seal(id)),
     }
@@ -137,12 +145,20 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
 
     let op = order::Op::Delete(v1::DeleteOrder { chunk: id.get() });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
-        Ok(_) | Err(OrderError::Away) => After::Done,
-        Err(OrderError::Refused(error)) => {
-            tracing::warn!(chunk = %id, node = nodes::hex(node), %error, "not deleted");
+        Ok(_) => {
+            DELETED.add(1);
             After::Done
         }
-        Err(OrderError::TimedOut | OrderError::Slow(_)) => again,
+        Err(OrderError::Away) => After::Done,
+        Err(OrderError::Refused(error)) => {
+            tracing::warn!(chunk = %id, node = nodes::hex(node), %error, "not deleted");
+            record_replica_error("deleting", id, node, &error);
+            After::Done
+        }
+        Err(error @ (OrderError::TimedOut | OrderError::Slow(_))) => {
+            record_replica_error("deleting", id, node, error);
+            again
+        }
     }
 }
 

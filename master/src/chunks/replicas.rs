@@ -4,11 +4,13 @@
 use super::manager::ChunkManager;
 use super::nodes::{self, OrderError};
 use super::placement::Health;
+use crate::leader::job::record_error;
 use crate::leader::store_failed;
 use crate::state::{self, restored, retention};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, order};
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, NodeId};
+use std::fmt::Display;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -29,6 +31,11 @@ pub(super) async fn cut_one(
         .await
 }
 
+/// Sets the last error of the current job to a failure with one replica.
+pub(super) fn record_replica_error(activity: &str, chunk: ChunkId, node: NodeId, cause: impl Display) {
+    record_error(format_args!("{activity} chunk {chunk} on daemon {:016x}", node.get()), cause);
+}
+
 /// Records a fault from the error of a daemon that should have a complete replica.
 pub(super) fn record_fault(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
     // An I/O error is expected while the disk hangs, and says nothing about the data.
@@ -43,6 +50,7 @@ pub(super) fn record_fault(manager: &ChunkManager, id: ChunkId, node: NodeId, er
         && manager.repairs.mark_faulty(id, node, error.code == v1::ErrorCode::ErrorNoChunk)
     {
         tracing::error!(chunk = %id, node = nodes::hex(node), %error, "a replica is damaged or missing");
+        record_replica_error("checking", id, node, error);
     }
 }
 
@@ -68,6 +76,7 @@ pub fn confirms_replica(
         }
         Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "not asked");
+            record_replica_error("checking", id, node, error);
             false
         }
     }

@@ -10,8 +10,11 @@
 use super::manager::ChunkManager;
 use super::nodes::{OrderError, hex};
 use super::placement::{Health, Holder};
+use super::replicas::record_replica_error;
 use super::seal_and_check_queue::Job;
 use super::{compact, repair, stripe, write_quorum};
+use crate::leader::context::cause_of;
+use crate::leader::job::record_error;
 use crate::leader::{LeaderError, NotLeading};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::GATHER_PIECE_MS;
@@ -82,6 +85,7 @@ pub async fn reserve<'t>(
             chunk = what.sources.first().map(|chunk| chunk.chunk),
             "no chunk daemon can take the rewritten data"
         );
+        record_error("placing a new chunk", RewriteError::NoPlace);
         return Err(RewriteError::NoPlace);
     };
 
@@ -92,6 +96,7 @@ pub async fn reserve<'t>(
             replicas = nodes.len(),
             "a rewrite waits for more chunk daemons (min_replicas of its files)"
         );
+        record_error("placing a new chunk", "too few chunk daemons are up for min_replicas of its files");
         return Err(RewriteError::NoPlace);
     }
 
@@ -122,6 +127,7 @@ pub async fn reserve_placed(
             Err(LeaderError::NotLeading(lost)) => return Err(lost.into()),
             other => {
                 tracing::warn!(?other, "cannot reserve a chunk id");
+                record_error("reserving a chunk id", cause_of(&other));
                 return Err(RewriteError::Failed);
             }
         };
@@ -147,6 +153,7 @@ impl RewrittenChunk<'_> {
         if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await {
             let error = error.into_failure()?;
             tracing::warn!(chunk = %self.id, %error, "a reserved chunk id was not released");
+            record_error("releasing a reserved chunk id", &error);
         }
         for (node, chunk) in self.files() {
             self.manager.jobs.add(Job::Delete { node, chunk }, false);
@@ -250,12 +257,14 @@ pub async fn build_replicas(made: &RewrittenChunk<'_>, order: v1::GatherOrder) -
                 let same = |other: &OrderDone| (other.length, other.checksum) == (done.length, done.checksum);
                 if done.length != made.new.length || !alike.as_ref().is_none_or(same) {
                     tracing::error!(chunk = %id, node = hex(*node), "replicas of a new chunk differ; abandoning it");
+                    record_error(format_args!("building chunk {id}"), "its replicas differ");
                     end = Err(RewriteError::Failed);
                 }
                 alike = Some(done);
             }
             Err(error) => {
                 tracing::warn!(chunk = %id, node = hex(*node), %error, "a rewrite did not create its chunk");
+                record_replica_error("building", id, *node, &error);
                 let lacking = matches!(&error, OrderError::Refused(error)
                     if matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk));
                 end = Err(if lacking { RewriteError::DataLost } else { RewriteError::Failed });

@@ -164,10 +164,14 @@ impl Jobs {
         }
     }
 
-    /// How many chunks are parked, and how many wait to be sealed.
-    pub fn sealing(&self) -> (usize, usize) {
-        let inner = self.inner();
-        (inner.parked.len(), inner.known[QueueKind::Seals as usize].len())
+    /// The number of parked chunks.
+    pub fn parked(&self) -> usize {
+        self.inner().parked.len()
+    }
+
+    /// The number of queued and running jobs.
+    pub fn pending(&self, queue_kind: QueueKind) -> u64 {
+        self.inner().known[queue_kind as usize].len() as u64
     }
 
     /// The term is over.
@@ -191,7 +195,7 @@ mod tests {
             jobs.add(job, false);
         }
         jobs.seal(ChunkId(1), true);
-        assert_eq!(jobs.sealing(), (0, 1));
+        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (0, 1));
         assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(ChunkId(1))));
     }
 
@@ -221,11 +225,11 @@ mod tests {
         jobs.park(chunk);
         jobs.unpark();
         jobs.unpark();
-        assert_eq!(jobs.sealing(), (1, 1));
+        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (1, 1));
         assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(chunk)));
         assert!(jobs.is_parked(chunk), "nobody has it yet");
         jobs.remove_parked(chunk);
         jobs.done(Job::Seal(chunk));
-        assert_eq!(jobs.sealing(), (0, 0));
+        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (0, 0));
     }
 }

@@ -2,11 +2,11 @@
 //! time.
 
 use super::manager::ChunkManager;
-use super::reconcile::{delete, reconcile_replica};
-use super::seal::{seal, show};
+use super::reconcile::{DELETED, delete, reconcile_replica};
+use super::seal::{SEALED, seal, show};
 use super::seal_and_check_queue::{After, Job, QueueKind};
 use crate::leader::NotLeading;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::sync::Arc;
@@ -21,6 +21,25 @@ const PARKED_RETRY: Duration = Duration::from_secs(10);
 pub struct QueueWorker(pub Arc<ChunkManager>, pub QueueKind);
 
 impl BackgroundJob for QueueWorker {
+    fn name(&self) -> &'static str {
+        match self.1 {
+            QueueKind::Seals => "sealing",
+            QueueKind::Replicas => "replica-checks",
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        match self.1 {
+            QueueKind::Seals => Progress::default()
+                .reading("waiting_chunks", &self.0, |manager| manager.jobs.pending(QueueKind::Seals))
+                .reading("blocked_chunks", &self.0, |manager| manager.jobs.parked() as u64)
+                .total(SEALED),
+            QueueKind::Replicas => Progress::default()
+                .reading("waiting_replicas", &self.0, |manager| manager.jobs.pending(QueueKind::Replicas))
+                .total(DELETED),
+        }
+    }
+
     async fn run(self) {
         let Self(manager, queue_kind) = self;
         let mut running = FuturesUnordered::new();

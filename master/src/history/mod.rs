@@ -5,7 +5,7 @@ mod trash_expiry;
 mod upkeep;
 
 use crate::leader::LeaderResult;
-use crate::leader::supervisor::JobSet;
+use crate::leader::job::JobSet;
 use crate::namespace::orphans;
 use crate::namespace::state::Namespace;
 use dfs_proto::v1::{self, system, system_answer, tree_step};
@@ -19,8 +19,8 @@ const REST_MAX: Duration = Duration::from_millis(100);
 
 pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(upkeep::Upkeep(Arc::clone(namespace)));
-    jobs.spawn(trash_expiry::TrashExpiry(Arc::clone(namespace)));
-    jobs.spawn(schedule::Scheduler(Arc::clone(namespace)));
+    jobs.spawn(trash_expiry::TrashExpiry::new(Arc::clone(namespace)));
+    jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
 }
 
 /// Proposes one step, and then leaves as much time to other commands.

@@ -2,8 +2,7 @@
 //! weeks begin on Monday.
 
 use super::{seconds_of, unix_seconds};
-use crate::chunks::job_error::repeat;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::namespace::state::Namespace;
 use crate::namespace::write_barrier::Barrier;
@@ -17,9 +16,7 @@ use dfs_proto::v1::{self, Answer, Cred, Period, Schedule, SnapshotRow, command};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tokio::sync::Mutex;
 
-const TICK: Duration = Duration::from_secs(2);
 const PAGE: usize = 256;
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -28,16 +25,35 @@ const SINCE_MONDAY: u64 = 3 * DAY;
 /// The seconds after which a failed snapshot is tried again.
 const RETRY: u64 = 60;
 
-pub struct Scheduler(pub Arc<Namespace>);
+const TAKEN: Total = Total("taken_snapshots");
+const DELETED: Total = Total("deleted_snapshots");
+
+/// The job that takes scheduled snapshots, and deletes those beyond their retention.
+pub struct Scheduler {
+    namespace: Arc<Namespace>,
+    due: Due,
+}
+
+impl Scheduler {
+    pub fn new(namespace: Arc<Namespace>) -> Self {
+        Self { namespace, due: Due::default() }
+    }
+}
 
 /// For each directory: the schedule that was last carried out, and when it is due again.
 type Due = BTreeMap<InodeNo, (Schedule, u64)>;
 
-impl BackgroundJob for Scheduler {
-    async fn run(self) {
-        let due = Mutex::new(Due::new());
-        repeat("taking scheduled snapshots", TICK, || async { pass(&self.0, &mut *due.lock().await).await })
-            .await;
+impl PeriodicJob for Scheduler {
+    const NAME: &'static str = "snapshot-schedules";
+    const ACTIVITY: &'static str = "taking scheduled snapshots";
+    const TICK: Duration = Duration::from_secs(2);
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(TAKEN).total(DELETED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        pass(&self.namespace, &mut self.due).await
     }
 }
 
@@ -62,12 +78,15 @@ async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> LeaderResult {
                     {
                         continue;
                     }
+                    let total = if matches!(op, Op::DeleteSnapshot(_)) { DELETED } else { TAKEN };
                     if let Err(error) = change_snapshots(namespace, dir, op).await {
                         let error = error.into_failure()?;
                         tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
+                        record_error(format_args!("the schedule of directory inode {dir}"), &error);
                         next = now + RETRY;
                         break;
                     }
+                    total.add(1);
                 }
             }
 

@@ -3,9 +3,8 @@
 
 use super::{seconds_of, step, unix_seconds};
 use crate::chunks::compact::EXPEDITE;
-use crate::chunks::job_error::repeat;
 use crate::leader::LeaderResult;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state;
 use crate::state::trash;
@@ -17,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_secs(1);
 /// The most entries, which bounds what temporary files cost the masters.
 const ENTRIES_MAX: u64 = 10_000_000;
 /// For each daemon, but at most a tenth of the capacity: the space that the trash leaves free, and what it
@@ -25,18 +23,41 @@ const ENTRIES_MAX: u64 = 10_000_000;
 const RESERVE_BYTES: u64 = 1 << 30;
 const RELIEF_BYTES: u64 = 16 << 30;
 
+const PURGED: Total = Total("purged_entries");
+
 static AT_LIMIT: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 
 /// The bytes that were purged for space and may still be on the daemons, each with the time by which they
 /// will be gone.
 type Purged = Vec<(u64, Duration)>;
 
-pub struct TrashExpiry(pub Arc<Namespace>);
+/// The job that purges the trash.
+pub struct TrashExpiry {
+    namespace: Arc<Namespace>,
+    purged: Purged,
+}
 
-impl BackgroundJob for TrashExpiry {
-    async fn run(self) {
-        let purged = tokio::sync::Mutex::new(Purged::new());
-        repeat("purging the trash", TICK, || async { pass(&self.0, &mut *purged.lock().await).await }).await;
+impl TrashExpiry {
+    pub fn new(namespace: Arc<Namespace>) -> Self {
+        Self { namespace, purged: Purged::default() }
+    }
+}
+
+impl PeriodicJob for TrashExpiry {
+    const NAME: &'static str = "trash-expiry";
+    const ACTIVITY: &'static str = "purging the trash";
+    const TICK: Duration = Duration::from_secs(1);
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("kept_entries", &self.namespace, |namespace| {
+                Some(namespace.leader.master.cluster().ok()?.tree.unwrap_or_default().trash_entries)
+            })
+            .total(PURGED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        pass(&self.namespace, &mut self.purged).await
     }
 }
 
@@ -115,7 +136,9 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> LeaderResult {
             if gives_way {
                 namespace.chunks.coming.expect(namespace.now());
             }
+            let count = keys.len();
             step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys: std::mem::take(&mut keys) })).await?;
+            PURGED.add(count);
         }
     }
 

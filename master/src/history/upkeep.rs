@@ -1,9 +1,8 @@
 //! The job that counts usage after an upgrade or a repair, and releases the history of deleted snapshots.
 
 use super::step;
-use crate::chunks::job_error::repeat;
 use crate::leader::LeaderResult;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::release;
 use dfs_proto::FeatureLevel;
@@ -11,27 +10,35 @@ use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_millis(500);
+const COUNTING: Total = Total("counting_steps");
+const RELEASE: Total = Total("release_steps");
 
 pub struct Upkeep(pub Arc<Namespace>);
 
-impl BackgroundJob for Upkeep {
-    async fn run(self) {
-        repeat("counting usage or releasing a snapshot", TICK, || pass(&self.0)).await;
-    }
-}
+impl PeriodicJob for Upkeep {
+    const NAME: &'static str = "usage-and-snapshots";
+    const ACTIVITY: &'static str = "counting usage or releasing a snapshot";
+    const TICK: Duration = Duration::from_millis(500);
 
-async fn pass(namespace: &Namespace) -> LeaderResult {
-    loop {
-        let cluster = namespace.leader.master.cluster()?;
-        if FeatureLevel::of(cluster.format) >= FeatureLevel::V4
-            && cluster.tree.is_none_or(|tree| tree.uncounted.is_some())
-        {
-            step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
-        } else if release::is_pending(&*namespace.kv())? {
-            step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;
-        } else {
-            return Ok(());
+    fn progress(&self) -> Progress {
+        Progress::default().total(COUNTING).total(RELEASE)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        let namespace = &*self.0;
+        loop {
+            let cluster = namespace.leader.master.cluster()?;
+            let has_counters = FeatureLevel::of(cluster.format) >= FeatureLevel::V4;
+            let is_uncounted = cluster.tree.is_none_or(|tree| tree.uncounted.is_some());
+            if has_counters && is_uncounted {
+                step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
+                COUNTING.add(1);
+            } else if release::is_pending(&*namespace.kv())? {
+                step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;
+                RELEASE.add(1);
+            } else {
+                return Ok(());
+            }
         }
     }
 }

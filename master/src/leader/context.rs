@@ -220,3 +220,11 @@ impl MasterContext {
         Err(error.into())
     }
 }
+
+/// Describes the result of a system command that is not the expected answer.
+pub fn cause_of(result: &LeaderResult<system_answer::Body>) -> String {
+    match result {
+        Ok(answer) => format!("unexpected answer {answer:?}"),
+        Err(error) => error.to_string(),
+    }
+}

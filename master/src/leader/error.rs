@@ -1,5 +1,6 @@
 //! The errors of work that only the leader may do.
 
+use super::job_status::record_error;
 use dfs_proto::FsError;
 use dfs_proto::v1::{self, ErrorCode};
 use std::io;
@@ -70,9 +71,10 @@ impl From<LeaderError> for Status {
     }
 }
 
-/// Logs a failure of the state store, and returns the error for the peer.
+/// Logs a failure of the state store, records it for the current job, and returns the error for the peer.
 pub fn store_failed(activity: &str, error: &io::Error) -> FsError {
     tracing::error!(%error, "{activity}");
+    record_error(activity, error);
     FsError::new(ErrorCode::ErrorIo, format!("{activity}: {error}"))
 }
 

@@ -1,8 +1,8 @@
 //! Membership upkeep on the leader: promotes learners, finishes interrupted changes, and warns about the
 //! group of masters.
 
+use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
-use super::supervisor::BackgroundJob;
 use crate::raft::ChangeError;
 use dfs_proto::v1::MasterStatus;
 use std::sync::Arc;
@@ -27,6 +27,18 @@ impl Drop for Forget {
 pub struct MembershipKeeper(pub Arc<LeaderState>);
 
 impl BackgroundJob for MembershipKeeper {
+    fn name(&self) -> &'static str {
+        "membership"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().reading("voters", &self.0, |leader| count_members(leader, true)).reading(
+            "learners",
+            &self.0,
+            |leader| count_members(leader, false),
+        )
+    }
+
     async fn run(self) {
         let Self(leader) = self;
         let _forget = Forget(Arc::clone(&leader));
@@ -42,14 +54,20 @@ impl BackgroundJob for MembershipKeeper {
             match leader.master.node.maintain_members().await {
                 Ok(()) => last_logged.clear(),
                 Err(ChangeError::Elsewhere(_)) => return,
-                Err(ChangeError::Refused(reason)) if reason == last_logged => {}
                 Err(ChangeError::Refused(reason)) => {
-                    tracing::warn!(%reason, "the group of masters cannot be changed yet");
-                    last_logged = reason;
+                    record_error("changing the group of masters", &reason);
+                    if reason != last_logged {
+                        tracing::warn!(%reason, "the group of masters cannot be changed yet");
+                        last_logged = reason;
+                    }
                 }
             }
         }
     }
+}
+
+fn count_members(leader: &LeaderState, is_voter: bool) -> u64 {
+    leader.master.node.status().members.iter().filter(|member| member.voter == is_voter).count() as u64
 }
 
 /// Warnings about the group of masters.

@@ -9,6 +9,8 @@ pub(crate) mod authority;
 pub(crate) mod clock_skew;
 pub(crate) mod context;
 mod error;
+pub(crate) mod job;
+mod job_status;
 pub(crate) mod keyring;
 pub(crate) mod membership;
 pub(crate) mod refusals;

@@ -2,31 +2,20 @@
 //! background jobs until the term ends.
 
 use super::context::MasterContext;
+use super::job::JobSet;
+use super::job_status::JobStatus;
 use super::{LeaderError, LeaderResult, NotLeading};
 use crate::raft::Leadership;
+use dfs_proto::v1;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// The delay before a failed start of a term is retried.
 const RETRY: Duration = Duration::from_millis(100);
-
-/// A task that the leader runs for the whole of its term.
-pub trait BackgroundJob: Send + 'static {
-    /// Runs until the supervisor aborts it. Returning or panicking ends the term, so a job returns only when
-    /// leadership is lost.
-    fn run(self) -> impl Future<Output = ()> + Send;
-}
-
-/// The background jobs of one term.
-pub struct JobSet(JoinSet<()>);
-
-impl JobSet {
-    pub fn spawn(&mut self, job: impl BackgroundJob) {
-        self.0.spawn(job.run());
-    }
-}
+/// How long a peer that asks a fresh leader waits for it to be ready.
+const TERM_WAIT: Duration = Duration::from_secs(2);
 
 /// The in-memory state that is built after an election and discarded when leadership ends.
 pub trait Term: Sized + Send + Sync + 'static {
@@ -48,16 +37,26 @@ pub struct Supervisor<T> {
     pub master: Arc<MasterContext>,
     /// The term that this master leads, once it is ready to serve.
     current: watch::Sender<Option<Arc<T>>>,
+    /// The jobs of that term, once they have started. A leaf lock.
+    jobs: Mutex<Option<Vec<Arc<JobStatus>>>>,
 }
 
 impl<T> Supervisor<T> {
     pub fn new(master: Arc<MasterContext>) -> Arc<Self> {
-        Arc::new(Self { master, current: watch::Sender::new(None) })
+        Arc::new(Self { master, current: watch::Sender::new(None), jobs: Mutex::default() })
     }
 
     /// The term that this master leads now. Does not wait.
     pub fn current(&self) -> Option<Arc<T>> {
         self.current.borrow().clone()
+    }
+
+    /// The status of each background job, by name. None: no term is running.
+    pub fn jobs(&self) -> Option<Vec<v1::JobStatus>> {
+        let statuses = self.jobs.lock().clone()?;
+        let mut jobs: Vec<_> = statuses.iter().map(|status| status.report()).collect();
+        jobs.sort_by(|one, other| one.name.cmp(&other.name));
+        Some(jobs)
     }
 
     /// The term this master leads. A leader that was just elected is waited for.
@@ -93,11 +92,12 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
         };
         let term = if leading { begin::<T>(master, number).await } else { None };
 
-        let mut work = JobSet(JoinSet::new());
+        let mut jobs = JobSet::new(Arc::clone(&master.env.clock));
         if let Some(term) = &term {
             tracing::info!(term = number, "leading");
             supervisor.current.send_replace(Some(Arc::clone(term)));
-            term.spawn_jobs(&mut work);
+            term.spawn_jobs(&mut jobs);
+            *supervisor.jobs.lock() = Some(jobs.statuses);
         }
 
         let retry = leading && term.is_none();
@@ -106,7 +106,7 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
             changed = wait_for_change(&mut leadership, leading, number) => changed,
             _ = stopping.changed() => true,
             () = tokio::time::sleep(RETRY), if retry => true,
-            Some(end) = work.0.join_next(), if !work.0.is_empty() => {
+            Some(end) = jobs.tasks.join_next(), if !jobs.tasks.is_empty() => {
                 // Every job runs for the whole term. This one noticed the loss of leadership first, or has a
                 // bug. Either way the term cannot continue.
                 if let Err(error) = end {
@@ -120,10 +120,11 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
         if let Some(term) = term {
             tracing::info!(term = number, "no longer the leader");
             supervisor.current.send_replace(None);
+            *supervisor.jobs.lock() = None;
             term.end();
         }
 
-        work.0.shutdown().await;
+        jobs.tasks.shutdown().await;
         if !changed {
             return;
         }
@@ -149,5 +150,3 @@ async fn begin<T: Term>(master: &Arc<MasterContext>, number: u64) -> Option<Arc<
         }
     }
 }
-/// How long a peer that asks a fresh leader waits for it to be ready.
-const TERM_WAIT: Duration = Duration::from_secs(2);

@@ -2,8 +2,8 @@
 //! the cluster's level when all support the newest.
 
 use super::context::MasterContext;
+use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
-use super::supervisor::BackgroundJob;
 use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
 use dfs_env::rpc::{self, Tuning};
@@ -98,11 +98,27 @@ async fn survey(master: &MasterContext) -> Survey {
 pub struct LevelSurvey(pub Arc<LeaderState>);
 
 impl BackgroundJob for LevelSurvey {
+    fn name(&self) -> &'static str {
+        "master-survey"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().reading("responding_masters", &self.0, |leader| {
+            leader.upgrades.survey().values().flatten().count() as u64
+        })
+    }
+
     async fn run(self) {
         let Self(leader) = self;
         loop {
             let found = survey(&leader.master).await;
+            for (id, answer) in &found {
+                if let Err(error) = answer {
+                    record_error(format_args!("asking master {id}"), error);
+                }
+            }
             *leader.upgrades.survey() = found;
+
             let pending = leader.master.level().is_ok_and(|level| level < FeatureLevel::NEWEST);
             tokio::time::sleep(if pending { SURVEY_PENDING } else { SURVEY }).await;
         }

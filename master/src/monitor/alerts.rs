@@ -7,9 +7,8 @@
 
 use super::Monitor;
 use super::detector::{Detector, WINDOW_MS};
-use crate::chunks::job_error::repeat;
 use crate::history::change_snapshots;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::state::audit::read;
 use crate::state::snapshots;
@@ -19,7 +18,6 @@ use dfs_proto::v1::{self, Alert, AlertsRow, ErrorCode, Timestamp, audit_step, tr
 use dfs_proto::{FsError, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
 
 const TICK: Duration = Duration::from_millis(250);
 /// A mass change that goes on for this long gets another alert and snapshot.
@@ -27,6 +25,11 @@ const REPEAT_MS: u64 = 3_600_000;
 /// The alerts that are kept for each rule, and the snapshots of all alerts.
 const ALERTS_MAX: usize = 32;
 const SNAPSHOTS_MAX: usize = 16;
+
+const EXAMINED: Total = Total("examined_records");
+const RAISED: Total = Total("raised_alerts");
+const TAKEN: Total = Total("taken_snapshots");
+const DELETED: Total = Total("deleted_snapshots");
 
 /// Adds an alert, unless it repeats an open one or none can make way for it.
 fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
@@ -117,6 +120,7 @@ impl Monitor {
                 count = alert.count,
                 "intrusion alert"
             );
+            RAISED.add(1);
         }
 
         Ok(())
@@ -145,6 +149,7 @@ impl Monitor {
         unless(ErrorCode::ErrorExists, self.change_root(create).await)?;
         self.update(alert.id, |alert| alert.snapshot_taken = true).await?;
         tracing::info!(id = alert.id, snapshot = alert.snapshot, "took a locked snapshot for an alert");
+        TAKEN.add(1);
         Ok(())
     }
 
@@ -155,22 +160,37 @@ impl Monitor {
         };
         if snapshots::of_directory(&*self.namespace.kv(), InodeNo::ROOT)?.iter().any(is_ours) {
             self.change_root(tree_change::Op::DeleteSnapshot(alert.snapshot.clone().into())).await?;
+            DELETED.add(1);
         }
         self.update(alert.id, |alert| alert.snapshot.clear()).await.map(drop)
     }
 }
 
 /// The job that reads new audit records and raises alerts. It also keeps the clients' directives current.
-pub struct Examiner(pub Arc<Monitor>);
+pub struct Examiner {
+    monitor: Arc<Monitor>,
+    detector: Detector,
+    /// The next record. None: the first pass has yet to find it.
+    cursor: Option<u64>,
+}
 
-impl BackgroundJob for Examiner {
-    async fn run(self) {
-        let progress = Mutex::new((Detector::new(self.0.master.settings.audit), None));
-        repeat("examining the audit log", TICK, || async {
-            let (detector, cursor) = &mut *progress.lock().await;
-            examine(&self.0, detector, cursor).await
-        })
-        .await;
+impl Examiner {
+    pub fn new(monitor: Arc<Monitor>) -> Self {
+        Self { detector: Detector::new(monitor.master.settings.audit), monitor, cursor: None }
+    }
+}
+
+impl PeriodicJob for Examiner {
+    const NAME: &'static str = "intrusion-detection";
+    const ACTIVITY: &'static str = "examining the audit log";
+    const TICK: Duration = TICK;
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(EXAMINED).total(RAISED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        examine(&self.monitor, &mut self.detector, &mut self.cursor).await
     }
 }
 
@@ -194,6 +214,7 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
                     monitor.raise(alert, block.first).await?;
                 }
             }
+            EXAMINED.add(block.records.len());
         }
 
         *cursor = page.next;
@@ -206,9 +227,17 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
 /// The job that takes the snapshots of alerts, and ends both when their time is over.
 pub struct AlertKeeper(pub Arc<Monitor>);
 
-impl BackgroundJob for AlertKeeper {
-    async fn run(self) {
-        repeat("keeping the snapshot of an alert", TICK, || keep(&self.0)).await;
+impl PeriodicJob for AlertKeeper {
+    const NAME: &'static str = "alert-snapshots";
+    const ACTIVITY: &'static str = "keeping the snapshot of an alert";
+    const TICK: Duration = TICK;
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(TAKEN).total(DELETED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        keep(&self.0).await
     }
 }
 

@@ -10,7 +10,7 @@ mod top;
 
 use crate::leader::LeaderResult;
 use crate::leader::context::MasterContext;
-use crate::leader::supervisor::JobSet;
+use crate::leader::job::JobSet;
 use crate::namespace::state::Namespace;
 use crate::state::audit::read;
 use dfs_proto::FeatureLevel;
@@ -53,7 +53,7 @@ impl Monitor {
     pub fn spawn_jobs(self: &Arc<Self>, jobs: &mut JobSet) {
         jobs.spawn(recorder::Recorder(Arc::clone(self)));
         jobs.spawn(retention::Retention(Arc::clone(self)));
-        jobs.spawn(alerts::Examiner(Arc::clone(self)));
+        jobs.spawn(alerts::Examiner::new(Arc::clone(self)));
         jobs.spawn(alerts::AlertKeeper(Arc::clone(self)));
     }
 

@@ -5,7 +5,7 @@
 //! failover, so a new leader reads the request ids at the end of the log, and does not record them again.
 
 use super::Monitor;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, NotLeading, store_failed};
 use crate::state::audit::read;
 use dfs_env::LogRateLimit;
@@ -24,6 +24,8 @@ use tokio::task::JoinSet;
 pub const BATCH: usize = 256;
 /// How many records back a resent request is recognised.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+
+const WRITTEN: Total = Total("written_records");
 
 type Submission = (AuditRecord, oneshot::Sender<()>);
 
@@ -92,6 +94,14 @@ impl Monitor {
 pub struct Recorder(pub Arc<Monitor>);
 
 impl BackgroundJob for Recorder {
+    fn name(&self) -> &'static str {
+        "audit-recorder"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().reading("dropped_records", &self.0, Monitor::dropped_records).total(WRITTEN)
+    }
+
     async fn run(self) {
         static REFUSED: LogRateLimit = LogRateLimit::new();
 
@@ -117,10 +127,14 @@ impl BackgroundJob for Recorder {
             }));
 
             match monitor.step(audit_step::Op::Append(AuditRecords { records })).await {
-                Ok(()) => unreported = 0,
+                Ok(()) => {
+                    unreported = 0;
+                    WRITTEN.add(count as usize);
+                }
                 Err(LeaderError::Failed(error)) => {
                     unreported += count;
                     monitor.queue.dropped.add(count);
+                    record_error("writing audit records", &error);
                     if let Some(suppressed) = REFUSED.now() {
                         tracing::warn!(%error, suppressed, "dropping audit records");
                     }

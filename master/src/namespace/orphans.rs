@@ -2,7 +2,7 @@
 
 use super::recall_guard;
 use super::state::Namespace;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::InodeNo;
@@ -24,10 +24,20 @@ const REAP_REST_MAX: Duration = Duration::from_millis(100);
 const ORPHAN_SCAN: Duration = Duration::from_secs(60);
 const ORPHAN_PAGE: usize = 1024;
 
+const FREED: Total = Total("freed_inodes");
+
 /// The job that frees orphans that no session holds open.
 pub struct OrphanReaper(pub Arc<Namespace>);
 
 impl BackgroundJob for OrphanReaper {
+    fn name(&self) -> &'static str {
+        "orphans"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(FREED)
+    }
+
     async fn run(self) {
         let Self(namespace) = self;
         if namespace.reclaimed().await.is_err() {
@@ -87,6 +97,7 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
         if let Err(error) = namespace.leader.master.system(system::Op::Reap(reap)).await {
             let error = error.into_failure()?;
             tracing::error!(%error, "freeing unnamed inodes");
+            record_error("freeing unnamed inodes", &error);
             break;
         }
 
@@ -105,6 +116,7 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
         }
     }
 
+    FREED.add(batch.len() - left.len());
     namespace.tables().opens.reaped(batch);
     Ok(())
 }

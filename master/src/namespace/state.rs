@@ -8,6 +8,7 @@ use super::sessions::Session;
 use super::tables::SessionTables;
 use super::write_barrier::Barriers;
 use crate::chunks::manager::{ChunkManager, SessionView};
+use crate::leader::job::{Total, record_error};
 use crate::leader::state::LeaderState;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+
+pub(super) const EXPIRED: Total = Total("expired_sessions");
 
 /// The most sessions at a time.
 const SESSIONS_MAX: usize = 65_536;
@@ -194,6 +197,7 @@ impl Namespace {
         let dormancy = self.begin_dormancy(id);
         if begins {
             tracing::info!(session = %id, dormant = dormancy.is_some(), "a session expired");
+            EXPIRED.add(1);
         }
         self.finish_closing(id, dormancy.unwrap_or_else(|| close_command(id, Answers::Keep)), begins).await
     }
@@ -215,6 +219,7 @@ impl Namespace {
             Ok(_) => {}
             Err(error) => {
                 let error = error.into_failure()?;
+                record_error(format_args!("closing session {id}"), &error);
                 if begins {
                     tracing::warn!(session = %id, %error, "a session could not be closed yet");
                 }

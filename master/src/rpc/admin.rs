@@ -67,7 +67,7 @@ fn check_address(address: &str) -> Result<(), Status> {
 /// How long compaction skips its idle time after an operator's request.
 const EXPEDITE_TIME: Duration = Duration::from_secs(60);
 
-/// Answers `Admin` and `Monitor`.
+/// Answers `Admin`, `Monitor` and `Jobs`.
 pub struct AdminService {
     master: Arc<MasterContext>,
     pub(super) supervisor: Arc<Supervisor<Subsystems>>,

@@ -5,6 +5,7 @@ mod admin;
 mod control;
 pub mod gate;
 mod identities;
+mod jobs;
 mod keys;
 mod metrics;
 pub mod monitor;
@@ -68,4 +69,11 @@ pub fn monitor_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
 ) -> v1::monitor_server::MonitorServer<admin::AdminService> {
     v1::monitor_server::MonitorServer::new(admin::AdminService::new(Arc::clone(supervisor)))
+}
+
+/// The service for `dfs jobs`.
+pub fn jobs_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::jobs_server::JobsServer<admin::AdminService> {
+    v1::jobs_server::JobsServer::new(admin::AdminService::new(Arc::clone(supervisor)))
 }

@@ -1,7 +1,7 @@
 //! Cluster status: collects the figures and warnings that `dfs status` shows.
 
 use crate::chunks::nodes::{admission, millis};
-use crate::chunks::repair::queue::Progress;
+use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
 use crate::chunks::{compact, write_quorum};
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
@@ -48,7 +48,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     }
 
     let space = term.chunks.nodes.space();
-    let (parked, _) = term.chunks.jobs.sealing();
+    let parked = term.chunks.jobs.parked();
     let backups =
         state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
     let alerts =
@@ -135,7 +135,7 @@ pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) 
     Ok(())
 }
 
-fn repair(progress: &Progress) -> RepairStatus {
+fn repair(progress: &RepairProgress) -> RepairStatus {
     RepairStatus {
         waiting: progress.waiting,
         copying: progress.copying,
@@ -147,7 +147,7 @@ fn repair(progress: &Progress) -> RepairStatus {
     }
 }
 
-fn compaction(progress: &compact::Progress) -> CompactionStatus {
+fn compaction(progress: &compact::CompactionProgress) -> CompactionStatus {
     CompactionStatus {
         waiting: progress.waiting,
         waiting_bytes: progress.waiting_bytes,

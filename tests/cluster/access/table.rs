@@ -43,6 +43,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Monitor/ListAlerts", "aM"),
     ("Monitor/ClearAlert", "aM"),
     ("Monitor/ReportRefusals", "M"),
+    ("Jobs/List", "aM"),
     ("Logs/Read", "aM"),
     // Each request then needs a token.
     ("Chunk/Append", "amucM"),

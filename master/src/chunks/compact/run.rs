@@ -13,7 +13,7 @@ use crate::chunks::placement::Candidate;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
 use crate::chunks::{reencrypt, replicas};
 use crate::leader::context::MasterContext;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
@@ -53,7 +53,7 @@ struct CompactionQueue {
     busy: BTreeSet<ChunkId>,
     /// Their live bytes: each daemon may have to take all of them.
     copied: u64,
-    progress: Progress,
+    progress: CompactionProgress,
     /// Until this time, chunks are compacted even if they are still losing bytes.
     expedite: Duration,
     closed: bool,
@@ -73,7 +73,7 @@ enum End {
 
 /// Compaction progress.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct CompactionProgress {
     pub waiting: u64,
     /// The bytes that compacting them would free, counting one replica of each.
     pub waiting_bytes: u64,
@@ -127,10 +127,10 @@ impl Compactions {
         self.wake.notify_one();
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> CompactionProgress {
         let inner = self.inner();
         let (waiting, waiting_bytes) = inner.waiting.total();
-        Progress { waiting, waiting_bytes, running: inner.busy.len() as u64, ..inner.progress }
+        CompactionProgress { waiting, waiting_bytes, running: inner.busy.len() as u64, ..inner.progress }
     }
 
     /// The term is over.
@@ -181,6 +181,17 @@ fn live_bytes(chunks: &[ChunkState]) -> u64 {
 pub struct Compactor(pub Arc<ChunkManager>);
 
 impl BackgroundJob for Compactor {
+    fn name(&self) -> &'static str {
+        "compaction"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("waiting_chunks", &self.0, |manager| manager.compactions.progress().waiting)
+            .reading("compacted_chunks", &self.0, |manager| manager.compactions.progress().compacted)
+            .reading("moved_bytes", &self.0, |manager| manager.compactions.progress().moved_bytes)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let compactions = &manager.compactions;
@@ -366,6 +377,7 @@ async fn relocate(
 
     let error = error.into_failure()?;
     tracing::warn!(chunk = %to, %error, "extents were not moved");
+    record_error(format_args!("moving extents to chunk {to}"), &error);
     Ok(false)
 }
 

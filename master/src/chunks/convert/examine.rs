@@ -2,10 +2,9 @@
 
 use super::plan::Class;
 use crate::chunks::compact::plan::is_sparse;
-use crate::chunks::job_error::repeat;
 use crate::chunks::manager::ChunkManager;
 use crate::leader::LeaderResult;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::state::forms::policy::Policies;
 use crate::state::{self, forms::tiers};
 use dfs_proto::v1::chunk_state::Phase;
@@ -17,37 +16,46 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_millis(250);
 /// Extents or slices read at once, and the pause after each page.
 const PAGE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(1);
 
+const EXAMINED: Total = Total("examined_chunks");
+
 pub struct Examiner(pub Arc<ChunkManager>);
 
-impl BackgroundJob for Examiner {
-    async fn run(self) {
-        repeat("examining storage policies", TICK, || pass(&self.0)).await;
+impl PeriodicJob for Examiner {
+    const NAME: &'static str = "storage-policies";
+    const ACTIVITY: &'static str = "examining storage policies";
+    const TICK: Duration = Duration::from_millis(250);
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("waiting_chunks", &self.0, |manager| manager.conversions.queue().unexamined_chunks())
+            .total(EXAMINED)
     }
-}
 
-async fn pass(manager: &ChunkManager) -> LeaderResult {
-    let next = || manager.conversions.queue().next_unexamined(manager.now());
-    while let Some(id) = next() {
-        let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
-        let mut due = BTreeMap::new();
-        visit_due(manager, &chunk, |_, extent, form| {
-            *due.entry(Class::of(&chunk, form)).or_default() += extent.length;
-        })
-        .await?;
+    async fn pass(&mut self) -> LeaderResult {
+        let manager = &*self.0;
+        let next = || manager.conversions.queue().next_unexamined(manager.now());
+        while let Some(id) = next() {
+            let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
+            let mut due = BTreeMap::new();
+            visit_due(manager, &chunk, |_, extent, form| {
+                *due.entry(Class::of(&chunk, form)).or_default() += extent.length;
+            })
+            .await?;
 
-        if chunk.phase() == Phase::Sealed || due.is_empty() {
-            manager.conversions.queue().set_due(id, &due, manager.now());
-        } else {
-            manager.jobs.seal(id, false);
+            if chunk.phase() == Phase::Sealed || due.is_empty() {
+                manager.conversions.queue().set_due(id, &due, manager.now());
+            } else {
+                manager.jobs.seal(id, false);
+            }
+            EXAMINED.add(1);
         }
-    }
 
-    Ok(())
+        Ok(())
+    }
 }
 
 /// Passes each extent that is to be rewritten, with its target form, to `visit`.

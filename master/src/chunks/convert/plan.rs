@@ -246,6 +246,15 @@ impl Queue {
         };
     }
 
+    pub fn unexamined_chunks(&self) -> u64 {
+        self.unexamined.len() as u64
+    }
+
+    /// A figure of the status, over all conversions.
+    pub fn total(&self, figure: fn(ConversionStatus) -> u64) -> u64 {
+        figure(self.status(false)) + figure(self.status(true))
+    }
+
     pub fn bytes_due_for(&self, form: Form) -> u64 {
         let classes = self.waiting.iter().filter(|(class, _)| class.target == form);
         classes.flat_map(|(_, chunks)| chunks.values()).map(|waiting| waiting.bytes).sum()

@@ -8,7 +8,7 @@ use crate::chunks::compact::{self, plan::Recipe};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
 use dfs_proto::limits::RECORD_MAX;
@@ -27,6 +27,20 @@ const FILL_MAX_WHILE_HELD: u64 = 900;
 pub struct Converter(pub Arc<ChunkManager>);
 
 impl BackgroundJob for Converter {
+    fn name(&self) -> &'static str {
+        "conversion"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("waiting_bytes", &self.0, |manager| {
+                manager.conversions.queue().total(|status| status.waiting_bytes)
+            })
+            .reading("converted_bytes", &self.0, |manager| {
+                manager.conversions.queue().total(|status| status.converted_bytes)
+            })
+    }
+
     async fn run(self) {
         let manager = &*self.0;
         let mut running = FuturesUnordered::new();
@@ -63,6 +77,7 @@ async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeadin
             Err(Failure::Failed { cause: store_failed("preparing a conversion", &error).to_string() })
         }
         Err(error) => {
+            record_error("converting data", &error);
             let cause = error.to_string();
             let lacks_place = matches!(error, ConvertError::NoPlace { .. });
             Err(if lacks_place { Failure::NoPlace(cause) } else { Failure::Failed { cause } })

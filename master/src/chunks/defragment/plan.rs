@@ -72,6 +72,12 @@ impl Fragmented {
         }
     }
 
+    /// The number of queued files.
+    #[must_use]
+    pub fn waiting(&self) -> u64 {
+        self.0.values().filter(|seen| seen.done.is_none()).count() as u64
+    }
+
     /// The next queued file after `ino`.
     #[must_use]
     pub fn next(&self, ino: InodeNo) -> Option<InodeNo> {

@@ -5,11 +5,11 @@
 //! gone.
 
 use super::plan::{self, Plan};
-use crate::chunks::job_error::report_for_retry;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::context::cause_of;
+use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::state;
 use dfs_proto::limits::MOVES_PER_COMMAND;
@@ -107,6 +107,16 @@ impl Pass {
 pub struct Defragmenter(pub Arc<ChunkManager>);
 
 impl BackgroundJob for Defragmenter {
+    fn name(&self) -> &'static str {
+        "defragmentation"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("waiting_files", &self.0, |manager| manager.fragmented().waiting())
+            .reading("merged_slices", &self.0, |manager| manager.compactions.progress().defragmented)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let mut pass = Pass::default();
@@ -280,6 +290,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Leader
             Err(lost @ LeaderError::NotLeading(_)) => return Err(lost),
             other => {
                 tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
+                record_error("moving slices", cause_of(&other));
                 if is_first {
                     made.give_up().await?;
                     return Ok(End::Incomplete);

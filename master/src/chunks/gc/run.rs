@@ -4,7 +4,7 @@ use super::plan::{Grace, add};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas::{self, is_held, is_kept};
 use crate::chunks::seal_and_check_queue::Job;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{OPERATION_MS, RECORD_MAX, TOKEN_TTL_MS};
@@ -26,6 +26,8 @@ const SHOWN: Duration = Duration::from_secs(3);
 /// How long a client waits for space in a full cluster, and the fewest freed bytes that help it.
 const SPACE_WAIT: Duration = Duration::from_millis(OPERATION_MS);
 const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
+
+const DROPPED: Total = Total("dropped_chunks");
 
 /// Until when garbage collection is expected to free space, in time since boot. A leaf lock.
 pub struct PendingSpace(Mutex<Duration>);
@@ -55,6 +57,14 @@ impl PendingSpace {
 pub struct GarbageCollector(pub Arc<ChunkManager>);
 
 impl BackgroundJob for GarbageCollector {
+    fn name(&self) -> &'static str {
+        "garbage-collection"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(DROPPED)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let mut idle = Grace::default();
@@ -194,10 +204,12 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
         Err(error) => {
             let error = error.into_failure()?;
             tracing::warn!(%error, "idle chunks were not dropped");
+            record_error("dropping unused chunks", &error);
             return Ok(());
         }
     };
 
+    DROPPED.add(dropped.len());
     for chunk in &dropped {
         manager.conversions.queue().forget(ChunkId(*chunk));
     }

@@ -3,7 +3,7 @@
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,16 @@ const POLL: Duration = Duration::from_millis(500);
 pub struct HealthLog(pub Arc<ChunkManager>);
 
 impl BackgroundJob for HealthLog {
+    fn name(&self) -> &'static str {
+        "health-log"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("watched_daemons", &self.0, |manager| manager.nodes.registered() as u64)
+            .reading("dead_daemons", &self.0, |manager| manager.nodes.dead().len() as u64)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         // After an election every daemon is suspect until it attaches. That is no change.

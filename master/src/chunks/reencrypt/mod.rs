@@ -13,6 +13,7 @@ mod writer;
 use super::manager::ChunkManager;
 use super::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
 use super::{repair, replicas};
+use crate::leader::job::record_error;
 use crate::leader::store_failed;
 use crate::state::{self, FurtherUser, Kv};
 use bytes::Bytes;
@@ -102,6 +103,7 @@ async fn make<'t>(manager: &'t ChunkManager, what: &Rewrite<'_>, contents: &Cont
         + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
     let Err(error) = within(wait, copy(manager, &made, contents)).await else { return Ok(made) };
     tracing::warn!(chunk = %made.id, %error, "a re-encryption did not create its chunk");
+    record_error(format_args!("re-encrypting into chunk {}", made.id), &error);
     let lost = matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk);
     made.give_up().await?;
     Err(if lost { RewriteError::DataLost } else { RewriteError::Failed })

@@ -56,7 +56,7 @@ pub(super) struct RepairQueue {
 
 /// Repair progress.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct RepairProgress {
     pub waiting: u64,
     pub copying: u64,
     /// Since this master was elected.
@@ -296,10 +296,10 @@ impl Repairs {
     }
 
     /// Repair progress.
-    pub fn progress(&self, now: Duration) -> Progress {
+    pub fn progress(&self, now: Duration) -> RepairProgress {
         let inner = self.inner();
         let recent_copies = inner.recent_copies.iter().filter(|(then, _)| *then + RATE_OVER >= now);
-        Progress {
+        RepairProgress {
             waiting: inner.waiting.len() as u64,
             copying: inner.busy.values().map(|copies| *copies as u64).sum(),
             copied: inner.copied,

@@ -8,11 +8,11 @@ use super::targets::MoveTargets;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{OrderError, hex};
 use crate::chunks::placement::Candidate;
-use crate::chunks::replicas;
+use crate::chunks::replicas::{self, record_replica_error};
 use crate::chunks::seal_and_check_queue::Job;
 use crate::chunks::stripe::{Member, Stripe};
 use crate::leader::NotLeading;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress};
 use dfs_proto::limits::{COPIES_PER_NODE, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, order, system};
@@ -42,6 +42,17 @@ type Claims<'a> = Vec<Claim<'a>>;
 pub struct Repairer(pub Arc<ChunkManager>);
 
 impl BackgroundJob for Repairer {
+    fn name(&self) -> &'static str {
+        "repair"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("waiting_chunks", &self.0, |manager| manager.repairs.progress(manager.now()).waiting)
+            .reading("running_copies", &self.0, |manager| manager.repairs.progress(manager.now()).copying)
+            .reading("copied_bytes", &self.0, |manager| manager.repairs.progress(manager.now()).copied_bytes)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let repairs = &manager.repairs;
@@ -278,6 +289,7 @@ pub async fn copy(
         }
         Err(error) => {
             tracing::warn!(chunk = %id, node = hex(to), %error, "a replica could not be created");
+            record_replica_error("creating a replica of", id, to, &error);
             // Next time another daemon is asked.
             if is_disk_fault(&error) {
                 manager.repairs.mark_rebuild_failed(id, to, manager.now());
@@ -331,6 +343,7 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
             let error = error.into_failure()?;
             // The chunk may have been dropped meanwhile. The next chunk report finds the copy.
             tracing::info!(chunk = %id, node = hex(node), %error, "a replica was created but not counted");
+            record_replica_error("counting the replica of", id, node, &error);
             manager.jobs.add(Job::Delete { node, chunk: id }, false);
             return Ok(false);
         }
@@ -361,6 +374,7 @@ async fn drop_replica(
     if let Err(error) = manager.leader.master.system(system::Op::DropReplica(drop)).await {
         let error = error.into_failure()?;
         tracing::info!(chunk = %id, node = hex(node), %error, "a replica was not dropped");
+        record_replica_error("dropping the replica of", id, node, &error);
         return Ok(false);
     }
 

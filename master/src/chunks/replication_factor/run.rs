@@ -7,7 +7,7 @@ use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner};
 use crate::chunks::convert;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
 use dfs_proto::limits::REVIEW_FILES;
@@ -20,10 +20,20 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
+const UPDATED: Total = Total("updated_files");
+
 /// The job that applies pending replication changes to chunks.
 pub struct ReplicationUpdater(pub Arc<ChunkManager>);
 
 impl BackgroundJob for ReplicationUpdater {
+    fn name(&self) -> &'static str {
+        "replication-changes"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(UPDATED)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let mut pause = TICK;
@@ -42,6 +52,7 @@ impl BackgroundJob for ReplicationUpdater {
                 }
                 Err(LeaderError::Failed(error)) => {
                     tracing::warn!(%error, "pending replication changes will be retried");
+                    record_error("applying replication changes", &error);
                     pause = (pause * 2).min(BACKOFF_MAX);
                 }
             }
@@ -85,7 +96,9 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> LeaderResult<Pass> 
         pass.done += files.len();
 
         if !files.is_empty() {
+            let count = files.len();
             propose(manager, system::Op::Reviewed(v1::Reviewed { files })).await?;
+            UPDATED.add(count);
         }
     }
 }

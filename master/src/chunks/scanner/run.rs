@@ -8,8 +8,8 @@ use crate::chunks::placement::Candidate;
 use crate::chunks::repair::targets::MoveTargets;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::{repair, replicas, write_quorum};
+use crate::leader::job::{BackgroundJob, Progress, Total};
 use crate::leader::store_failed;
-use crate::leader::supervisor::BackgroundJob;
 use crate::state;
 use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::chunk_state::Phase;
@@ -23,10 +23,21 @@ const PAGE: usize = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 const REST: Duration = Duration::from_secs(5);
 
+const FINISHED: Total = Total("finished_scans");
+const SCANNED: Total = Total("scanned_chunks");
+
 /// The job that scans all chunks, over and over.
 pub struct ChunkScanner(pub Arc<ChunkManager>);
 
 impl BackgroundJob for ChunkScanner {
+    fn name(&self) -> &'static str {
+        "chunk-scan"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(FINISHED).total(SCANNED)
+    }
+
     async fn run(self) {
         let Self(manager) = self;
         let mut dead_daemons = DeadDaemons::default();
@@ -85,6 +96,7 @@ impl BackgroundJob for ChunkScanner {
                     }
                 }
 
+                SCANNED.add(page.len());
                 let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
                 after = ChunkId(last.chunk);
                 dead_daemons.queue_page(&manager);
@@ -93,6 +105,7 @@ impl BackgroundJob for ChunkScanner {
 
             *manager.scan_summary.lock() = scan_summary;
             *manager.empty.lock() = empty;
+            FINISHED.add(1);
             manager.repairs.expire_backoffs(manager.now());
             tokio::select! {
                 () = tokio::time::sleep(REST) => {}

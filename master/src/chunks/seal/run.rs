@@ -6,8 +6,10 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{self, OrderError};
 use crate::chunks::repair;
 use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
-use crate::chunks::replicas::{cut_one, read};
+use crate::chunks::replicas::{cut_one, read, record_replica_error};
 use crate::chunks::seal_and_check_queue::Job;
+use crate::leader::context::cause_of;
+use crate::leader::job::{Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{NODE_DEAD_MS, SEAL_WAIT_MS};
@@ -22,6 +24,11 @@ use tokio::time::Instant;
 
 /// The delay before a failed fill of prepared bytes is retried.
 const FILL_AGAIN: Duration = Duration::from_secs(5);
+
+const TOO_FEW_REPLICAS: &str =
+    "too few replicas are complete; waiting for chunk daemons or free space: see `dfs node ls`";
+
+pub(crate) const SEALED: Total = Total("sealed_chunks");
 
 /// Reveals the inodes that were hidden until the chunk is sealed. False: it is not sealed yet.
 pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
@@ -103,6 +110,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                         // The listed daemons have just confirmed that every byte is on their disks.
                         nodes.iter().for_each(|node| manager.repairs.is_there(id, *node));
                         tracing::debug!(chunk = %id, length = %length, replicas = nodes.len(), "sealed");
+                        SEALED.add(1);
                         repair::consider(manager, id);
                         sealing.on(Event::Sealed)
                     }
@@ -127,7 +135,8 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 return Ok(false);
             }
             Action::Park => {
-                tracing::warn!(chunk = %id, "too few replicas are complete; waiting for chunk daemons or free space: see `dfs node ls`");
+                tracing::warn!(chunk = %id, "{TOO_FEW_REPLICAS}");
+                record_error(format_args!("sealing chunk {id}"), TOO_FEW_REPLICAS);
                 return Ok(true);
             }
             Action::Wait | Action::Done => return Ok(false),
@@ -153,6 +162,7 @@ fn refuse(
     answer: &LeaderResult<system_answer::Body>,
 ) -> Action {
     tracing::debug!(%chunk, ?answer, what, "a seal command failed");
+    record_error(format_args!("{what} chunk {chunk}"), cause_of(answer));
     sealing.on(Event::Refused)
 }
 
@@ -187,6 +197,7 @@ async fn ask(
             Ok(done) => Event::Answered(node, ByteLen(done.length)),
             Err(error) => {
                 tracing::info!(%chunk, node = nodes::hex(node), %error, "not fenced");
+                record_replica_error("fencing", chunk, node, &error);
                 if matches!(error, OrderError::TimedOut) {
                     manager.nodes.suspect(node);
                 }
@@ -215,6 +226,7 @@ async fn fence_old_key(manager: &ChunkManager, id: ChunkId, epoch: Epoch, nodes:
     let orders = nodes.iter().map(|node| async move {
         if let Err(error) = fence_one(manager, *node, op, deadline).await {
             tracing::info!(chunk = %id, node = nodes::hex(*node), %error, "not fenced");
+            record_replica_error("fencing", id, *node, &error);
         }
     });
     futures::future::join_all(orders).await;
@@ -318,6 +330,7 @@ async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteL
     let orders = nodes.into_iter().filter(|node| manager.nodes.is_attached(*node)).map(|node| async move {
         if let Err(error) = cut_one(manager, chunk, epoch, length, node).await {
             tracing::info!(%chunk, node = nodes::hex(node), %error, "not closed");
+            record_replica_error("closing", chunk, node, &error);
             // The retry reveals whether the replica is corrupt.
             manager.jobs.add(Job::Reconcile { node, chunk }, false);
         }

@@ -4,10 +4,9 @@ pub mod admin;
 pub mod sweep;
 
 use super::manager::ChunkManager;
-use crate::chunks::job_error::repeat;
 use crate::encryption::WrappingKey;
 use crate::leader::LeaderResult;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::state::forms::tiers;
 use bytes::Bytes;
 use dfs_bucket::Bucket;
@@ -22,11 +21,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long after a failed conversion the bucket is listed. An upload that ends even later is left to the
 /// periodic listing.
 const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+
+const SUCCESSFUL: Total = Total("successful_probes");
 
 /// What the leader keeps in memory of one tier. Times are since boot.
 #[derive(Default)]
@@ -168,17 +168,20 @@ fn marker(manager: &ChunkManager) -> String {
 /// new owners.
 pub struct TierProbe(pub Arc<ChunkManager>);
 
-impl BackgroundJob for TierProbe {
-    async fn run(self) {
+impl PeriodicJob for TierProbe {
+    const NAME: &'static str = "tier-probe";
+    const ACTIVITY: &'static str = "probing the tiers";
+    const TICK: Duration = Duration::from_secs(5);
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(SUCCESSFUL)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
         let manager = &*self.0;
-        let pass = || async move {
-            let row = tiers::read(&*manager.kv())?;
-            futures::future::join_all(row.tiers.iter().map(|tier| probe(manager, tier)))
-                .await
-                .into_iter()
-                .collect()
-        };
-        repeat("probing the tiers", PROBE_EVERY, pass).await;
+        let row = tiers::read(&*manager.kv())?;
+        let probes = row.tiers.iter().map(|tier| probe(manager, tier));
+        futures::future::join_all(probes).await.into_iter().collect()
     }
 }
 
@@ -188,25 +191,28 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
             .await?;
     }
 
-    let error =
-        match dfs_bucket::within(PROBE_TIMEOUT, async { bucket(manager, tier)?.get(&marker(manager)).await })
-            .await
-        {
-            Ok(_) => String::new(),
-            Err(error) if error.code == ErrorCode::ErrorNotFound => format!(
-                "the object {} is missing: run `dfs tier add` again, then `dfs fsck`",
-                marker(manager)
-            ),
-            Err(error) => error.message,
-        };
+    let marker = marker(manager);
+    let read = async { bucket(manager, tier)?.get(&marker).await };
+    let error = match dfs_bucket::within(PROBE_TIMEOUT, read).await {
+        Ok(_) => String::new(),
+        Err(error) if error.code == ErrorCode::ErrorNotFound => {
+            format!("the object {marker} is missing: run `dfs tier add` again, then `dfs fsck`")
+        }
+        Err(error) => error.message,
+    };
 
-    match (
-        manager.tiers.with(tier.id, |state| std::mem::replace(&mut state.error, error.clone())).is_empty(),
-        error.is_empty(),
-    ) {
-        (true, false) => tracing::warn!(tier = tier.name, error, "a tier is unreachable"),
-        (false, true) => tracing::info!(tier = tier.name, "a tier is reachable again"),
-        _ => {}
+    let previous = manager.tiers.with(tier.id, |state| std::mem::replace(&mut state.error, error.clone()));
+    let was_reachable = previous.is_empty();
+    if error.is_empty() {
+        SUCCESSFUL.add(1);
+        if !was_reachable {
+            tracing::info!(tier = tier.name, "a tier is reachable again");
+        }
+    } else {
+        record_error(format_args!("tier {} is unreachable", tier.name), &error);
+        if was_reachable {
+            tracing::warn!(tier = tier.name, error, "a tier is unreachable");
+        }
     }
     Ok(())
 }

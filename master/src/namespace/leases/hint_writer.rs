@@ -1,7 +1,7 @@
 //! The lease hint writer: the job that proposes the queued changes of lease hints.
 
 use super::table::Kind;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;
@@ -21,11 +21,21 @@ const SCAN_LEASES: usize = 1024;
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
+const WRITTEN: Total = Total("written_batches");
+
 /// The job that logs new lease hints in batches and removes unused ones. One command is in flight at a time,
 /// so a hint that is needed again during its removal is logged after the removal.
 pub struct HintWriter(pub Arc<Namespace>);
 
 impl BackgroundJob for HintWriter {
+    fn name(&self) -> &'static str {
+        "lease-hints"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(WRITTEN)
+    }
+
     async fn run(self) {
         let Self(namespace) = self;
         let wanted = Arc::clone(&namespace.tables().hints.hints_wanted);
@@ -83,8 +93,11 @@ impl BackgroundJob for HintWriter {
 
             if let Err(error) = &noted {
                 tracing::error!(%error, "writing lease hints");
+                record_error("writing lease hints", error);
                 tokio::time::sleep(HINT_RETRY).await;
                 next_look = Instant::now() + SCAN_INTERVAL;
+            } else {
+                WRITTEN.add(1);
             }
 
             let now = namespace.now();

@@ -3,10 +3,10 @@
 use super::Session;
 use super::slow_recall::{RECALL_WAIT, Remedy, SlowRecall};
 use crate::chunks::write_quorum;
-use crate::leader::supervisor::BackgroundJob;
+use crate::leader::job::{BackgroundJob, Progress};
 use crate::leader::{NotLeading, store_failed};
 use crate::namespace::leases::table::Kind;
-use crate::namespace::state::Namespace;
+use crate::namespace::state::{EXPIRED, Namespace};
 use crate::state;
 use dfs_proto::SessionId;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
@@ -31,6 +31,16 @@ const CLOSED_AT_ONCE: usize = 64;
 pub struct SessionExpiry(pub Arc<Namespace>);
 
 impl BackgroundJob for SessionExpiry {
+    fn name(&self) -> &'static str {
+        "session-expiry"
+    }
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("open_sessions", &self.0, |namespace| namespace.tables().sessions.len() as u64)
+            .total(EXPIRED)
+    }
+
     async fn run(self) {
         let Self(namespace) = self;
         let ttl = namespace.leader.master.settings.session_ttl;
