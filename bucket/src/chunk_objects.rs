@@ -60,6 +60,11 @@ impl ChunkObjects {
         format!("{}/{:016x}.{}", directory(&self.history, self.owner), self.chunk, offset / OBJECT_PAYLOAD)
     }
 
+    /// The names of all objects.
+    pub fn names(&self) -> impl Iterator<Item = String> {
+        self.blocks().filter(|offset| self.ends_object(*offset)).map(|offset| self.name(offset))
+    }
+
     /// Where a block and its checksum are in their object.
     #[must_use]
     pub fn stored_range(&self, offset: u64) -> Range<u64> {

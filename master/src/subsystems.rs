@@ -18,6 +18,7 @@ use crate::chunks::replication_factor::ReplicationUpdater;
 use crate::chunks::scanner::ChunkScanner;
 use crate::chunks::seal_and_check_queue::QueueKind;
 use crate::chunks::tiers::TierProbe;
+use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::worker::QueueWorker;
 use crate::leader::context::MasterContext;
 use crate::leader::job::JobSet;
@@ -49,6 +50,8 @@ pub struct Subsystems {
     pub chunks: Arc<ChunkManager>,
     pub backups: Arc<Backups>,
     pub monitor: Arc<Monitor>,
+    /// The state of the tier upkeep job, for `dfs tier`, `dfs keys` and `dfs status`.
+    pub tier_upkeep: Arc<UpkeepStates>,
     /// Held while `dfs fsck` runs.
     pub fsck: Arc<Semaphore>,
 }
@@ -107,6 +110,7 @@ impl Term for Subsystems {
             chunks,
             backups,
             monitor,
+            tier_upkeep: Arc::default(),
             fsck: Arc::new(Semaphore::new(1)),
         }))
     }
@@ -134,9 +138,9 @@ impl Term for Subsystems {
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));
-        jobs.spawn(Converter(chunks()));
+        jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierProbe(chunks()));
-        jobs.spawn(TierUpkeep(Arc::clone(&self.backups)));
+        jobs.spawn(TierUpkeep { manager: chunks(), states: Arc::clone(&self.tier_upkeep) });
     }
 
     fn end(&self) {

@@ -90,7 +90,7 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
     for client in old_clients(term) {
         term.namespace.tables().fence(SessionId(client.session));
     }
-    term.chunks.tiers.note_new_keys();
+    term.tier_upkeep.note_new_keys();
     seal_outdated(term).await?;
     term.chunks.walk.notify_one();
     Ok(true)

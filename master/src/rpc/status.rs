@@ -38,7 +38,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let raft = master.node.status();
     let cache = master.node.cache_hits();
     let scan_summary = term.chunks.scan_summary.lock().clone();
-    let storage = super::storage::status(&term.chunks, scan_summary.forms.clone())
+    let storage = super::storage::status(term, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;
     let flawed = term.chunks.repairs.faults_by_node();
 

@@ -1,6 +1,5 @@
 //! Erasure coding and tiers in the Admin service: commands, status, warnings and metrics.
 
-use crate::chunks::manager::ChunkManager;
 use crate::chunks::tiers::admin;
 use crate::leader::LeaderError;
 use crate::state::forms::tiers;
@@ -25,7 +24,7 @@ pub async fn change_tier(term: &Subsystems, command: TierCommand) -> Result<Chan
     );
     super::monitor::record_command(term, &text).await?;
 
-    admin::run(&term.chunks, command).await.map_err(|error| match error {
+    admin::run(&term.chunks, &term.tier_upkeep, command).await.map_err(|error| match error {
         LeaderError::Failed(error) if error.code == ErrorCode::ErrorInvalid => {
             Status::invalid_argument(error.message)
         }
@@ -33,7 +32,8 @@ pub async fn change_tier(term: &Subsystems, command: TierCommand) -> Result<Chan
     })
 }
 
-pub fn status(manager: &ChunkManager, mut forms: Vec<FormUsage>) -> io::Result<StorageStatus> {
+pub fn status(term: &Subsystems, mut forms: Vec<FormUsage>) -> io::Result<StorageStatus> {
+    let manager = &term.chunks;
     let row = tiers::read(&*manager.kv())?;
     for usage in &mut forms {
         usage.tier =
@@ -44,7 +44,7 @@ pub fn status(manager: &ChunkManager, mut forms: Vec<FormUsage>) -> io::Result<S
         forms,
         coding,
         tiering,
-        tiers: row.tiers.iter().map(|tier| manager.tiers.status(tier)).collect(),
+        tiers: row.tiers.iter().map(|tier| manager.tiers.status(tier, &term.tier_upkeep)).collect(),
     })
 }
 

@@ -8,6 +8,7 @@ use crate::chunks::compact::{self, plan::Recipe};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
@@ -24,7 +25,12 @@ const TICK: Duration = Duration::from_millis(250);
 /// this, in thousandths.
 const FILL_MAX_WHILE_HELD: u64 = 900;
 
-pub struct Converter(pub Arc<ChunkManager>);
+/// The job that converts data between forms.
+pub struct Converter {
+    pub manager: Arc<ChunkManager>,
+    /// Learns of finished and abandoned uploads.
+    pub tier_upkeep: Arc<UpkeepStates>,
+}
 
 impl BackgroundJob for Converter {
     fn name(&self) -> &'static str {
@@ -33,20 +39,20 @@ impl BackgroundJob for Converter {
 
     fn progress(&self) -> Progress {
         Progress::default()
-            .reading("waiting_bytes", &self.0, |manager| {
+            .reading("waiting_bytes", &self.manager, |manager| {
                 manager.conversions.queue().total(|status| status.waiting_bytes)
             })
-            .reading("converted_bytes", &self.0, |manager| {
+            .reading("converted_bytes", &self.manager, |manager| {
                 manager.conversions.queue().total(|status| status.converted_bytes)
             })
     }
 
     async fn run(self) {
-        let manager = &*self.0;
+        let manager = &*self.manager;
         let mut running = FuturesUnordered::new();
         loop {
             while let Some(batch) = next(manager) {
-                running.push(carry_out(manager, batch));
+                running.push(carry_out(manager, &self.tier_upkeep, batch));
             }
             match tokio::time::timeout(TICK, running.next()).await {
                 Ok(Some(Err(_))) => return,
@@ -69,8 +75,8 @@ fn next(manager: &ChunkManager) -> Option<Batch> {
     Some(batch)
 }
 
-async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeading> {
-    let result = match convert(manager, &batch).await {
+async fn carry_out(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) -> Result<(), NotLeading> {
+    let result = match convert(manager, upkeep, &batch).await {
         Ok(bytes) => Ok(bytes),
         Err(ConvertError::NotLeading(lost)) => return Err(lost),
         Err(ConvertError::Store(error)) => {
@@ -94,7 +100,7 @@ async fn carry_out(manager: &ChunkManager, batch: Batch) -> Result<(), NotLeadin
 }
 
 /// Returns the length of the new chunk; 0 if nothing is due any more.
-async fn convert(manager: &ChunkManager, batch: &Batch) -> Result<u64, ConvertError> {
+async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -> Result<u64, ConvertError> {
     let Class { target, replicas, data_key, .. } = batch.class;
     let (sources, recipe) = recipe(manager, batch).await?;
     let length = recipe.length;
@@ -132,13 +138,13 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Result<u64, ConvertEr
     };
     if let Err(error) = outcome {
         tracing::warn!(chunk = %id, cause = error.to_string(), "a conversion failed and will be retried");
-        manager.tiers.note_abandoned(target.tier, manager.now());
+        upkeep.note_abandoned(target.tier, manager.now());
         return Err(error);
     }
 
     tracing::info!(chunk = %id, of = sources.len(), length, form = ?target, "data was converted");
     manager.walk.notify_one();
-    manager.tiers.with(target.tier, |state| state.is_backed_up = false);
+    upkeep.note_outdated(target.tier);
     Ok(length)
 }
 

@@ -1,5 +1,6 @@
 //! The operator's commands for tiers: add or update, remove, back up, adopt.
 
+use super::upkeep_state::UpkeepStates;
 use super::{TierState, change, change_one, marker};
 use crate::chunks::manager::ChunkManager;
 use crate::encryption::{WrappingKey, random_key};
@@ -22,7 +23,11 @@ fn invalid(cause: &str) -> FsError {
     FsError::new(ErrorCode::ErrorInvalid, cause)
 }
 
-pub async fn run(manager: &ChunkManager, command: TierCommand) -> LeaderResult<ChangeTierReply> {
+pub async fn run(
+    manager: &ChunkManager,
+    upkeep: &UpkeepStates,
+    command: TierCommand,
+) -> LeaderResult<ChangeTierReply> {
     feature_level::require(manager.leader.master.level()?, FeatureLevel::V6, FEATURE)?;
     let name = check_tier_name(&command.name).map_err(invalid)?;
     let row = tiers::read(&*manager.kv())?;
@@ -56,20 +61,17 @@ pub async fn run(manager: &ChunkManager, command: TierCommand) -> LeaderResult<C
             return Err(FsError::new(ErrorCode::ErrorConflict, text).into());
         }
         (Action::BackUp, Ok(tier)) => {
-            manager.tiers.with(tier.id, |state| state.wants_backup = true);
+            upkeep.request_backup(tier.id);
             tier.id
         }
     };
 
     // The command may have removed the cause of an error, so everything is tried again at once.
-    manager.tiers.with(id, |state| {
-        *state = TierState {
-            wants_backup: state.wants_backup,
-            backed_up_at: state.backed_up_at,
-            is_backed_up: state.is_backed_up && action != Action::Add,
-            ..TierState::default()
-        }
-    });
+    manager.tiers.with(id, |state| *state = TierState::default());
+    if action == Action::Add {
+        upkeep.note_outdated(id);
+    }
+    upkeep.retry_now(id);
     Ok(ChangeTierReply { last_backup: row.last_backup })
 }
 
@@ -82,10 +84,10 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> LeaderResult<u32> 
     let master = &manager.leader.master;
     let location = settings.location();
     let row = tiers::read(&*manager.kv())?;
-    let moves = position(&row, &name, &location)?
+    let is_new_endpoint = position(&row, &name, &location)?
         .is_some_and(|at| row.tiers[at].settings().location().endpoint != location.endpoint);
     let bucket = Bucket::open(&master.env, &location, &keys)?;
-    let tried = dfs_bucket::within(TRIAL_TIMEOUT, trial(manager, &bucket, moves)).await;
+    let tried = dfs_bucket::within(TRIAL_TIMEOUT, try_bucket(manager, &bucket, is_new_endpoint)).await;
     tried.map_err(|error| {
         FsError::new(ErrorCode::ErrorIo, format!("cannot use {location}: {}", error.message))
     })?;
@@ -127,10 +129,10 @@ fn position(row: &TiersRow, name: &str, location: &BucketLocation) -> FsResult<O
     Err(FsError::new(ErrorCode::ErrorExists, refusal))
 }
 
-/// Tries every kind of request that a tier needs. `moves`: the endpoint is new, and must have the tier's
+/// Tries every kind of request that a tier needs. `is_new_endpoint`: it must have the tier's
 /// objects.
-async fn trial(manager: &ChunkManager, bucket: &Bucket, moves: bool) -> FsResult<()> {
-    if moves {
+async fn try_bucket(manager: &ChunkManager, bucket: &Bucket, is_new_endpoint: bool) -> FsResult<()> {
+    if is_new_endpoint {
         bucket
             .get(&marker(manager))
             .await

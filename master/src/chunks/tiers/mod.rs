@@ -1,7 +1,9 @@
 //! Cloud tiers on the leader: their keys and reachability, changes to their row, and the deletion of objects.
 
 pub mod admin;
+mod plan;
 pub mod sweep;
+pub mod upkeep_state;
 
 use super::manager::ChunkManager;
 use crate::encryption::WrappingKey;
@@ -20,31 +22,19 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use upkeep_state::UpkeepStates;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after a failed conversion the bucket is listed. An upload that ends even later is left to the
-/// periodic listing.
-const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 
 const SUCCESSFUL: Total = Total("successful_probes");
 
-/// What the leader keeps in memory of one tier. Times are since boot.
+/// The leader's connection to one tier.
 #[derive(Default)]
-pub struct TierState {
+struct TierState {
     /// With the wrapped keys that it was opened with. Every change of the settings wraps them again.
     bucket: Option<(Bytes, Bucket)>,
+    /// Why the last probe failed; empty if it did not.
     error: String,
-    pub upkeep_error: String,
-    pub retry_at: Duration,
-    pub list_at: Duration,
-    pub wants_backup: bool,
-    pub backed_up_at: Duration,
-    /// Whether this leader has begun a backup since the last upload or change of keys, and when it may begin
-    /// an interim one.
-    pub is_backed_up: bool,
-    pub interim_at: Duration,
-    /// The version of the row for which the backups in the bucket were last swept.
-    pub swept_version: u64,
 }
 
 #[derive(Default)]
@@ -56,7 +46,7 @@ pub struct Tiers {
 }
 
 impl Tiers {
-    pub fn with<T>(&self, id: u32, change: impl FnOnce(&mut TierState) -> T) -> T {
+    fn with<T>(&self, id: u32, change: impl FnOnce(&mut TierState) -> T) -> T {
         change(self.states.lock().entry(id).or_default())
     }
 
@@ -65,31 +55,19 @@ impl Tiers {
         id != 0 && self.with(id, |state| state.error.is_empty())
     }
 
-    /// Has every tier backed up soon: its backups need a key that the operator may now destroy.
-    pub fn note_new_keys(&self) {
-        self.states.lock().values_mut().for_each(|state| state.is_backed_up = false);
-    }
-
-    pub fn note_abandoned(&self, id: u32, now: Duration) {
-        self.with(id, |state| state.list_at = state.list_at.min(now + ABANDONED_AFTER));
-    }
-
-    pub fn status(&self, tier: &TierRow) -> TierStatus {
-        let (error, upkeep_error) =
-            self.with(tier.id, |state| (state.error.clone(), state.upkeep_error.clone()));
-        let backups = tier.backups.iter().filter(|backup| backup.chunk_bound.is_some()).copied().collect();
+    pub fn status(&self, tier: &TierRow, upkeep: &UpkeepStates) -> TierStatus {
         TierStatus {
             name: tier.name.clone(),
             settings: tier.settings.clone(),
-            error,
-            upkeep_error,
-            backups,
+            error: self.with(tier.id, |state| state.error.clone()),
+            upkeep_error: upkeep.with(tier.id, |state| state.error.clone()),
+            backups: tier.backups.iter().filter(|backup| backup.chunk_bound.is_some()).copied().collect(),
             awaits_adoption: tier.awaits_adoption,
         }
     }
 }
 
-fn keys(manager: &ChunkManager, tier: &TierRow) -> FsResult<BucketKeys> {
+fn unwrap_keys(manager: &ChunkManager, tier: &TierRow) -> FsResult<BucketKeys> {
     let wrapped = WrappedKey { id: tier.id, wrapped: tier.wrapped_keys.clone(), created: None };
     let keys = WrappingKey::of_cluster(&manager.leader.master.key)
         .unwrap_key(&wrapped)
@@ -100,15 +78,13 @@ fn keys(manager: &ChunkManager, tier: &TierRow) -> FsResult<BucketKeys> {
 }
 
 pub fn bucket(manager: &ChunkManager, tier: &TierRow) -> FsResult<Bucket> {
-    if let Some((_, bucket)) = manager
-        .tiers
-        .with(tier.id, |state| state.bucket.clone())
-        .filter(|(keys, _)| *keys == tier.wrapped_keys)
-    {
+    let cached = manager.tiers.with(tier.id, |state| state.bucket.clone());
+    if let Some((_, bucket)) = cached.filter(|(keys, _)| *keys == tier.wrapped_keys) {
         return Ok(bucket);
     }
+
     let bucket =
-        Bucket::open(&manager.leader.master.env, &tier.settings().location(), &keys(manager, tier)?)?;
+        Bucket::open(&manager.leader.master.env, &tier.settings().location(), &unwrap_keys(manager, tier)?)?;
     manager.tiers.with(tier.id, |state| state.bucket = Some((tier.wrapped_keys.clone(), bucket.clone())));
     Ok(bucket)
 }
@@ -120,7 +96,7 @@ pub fn announce(manager: &ChunkManager, sent: &mut u64) -> Option<TierAccessList
     let access = |tier: &TierRow| TierAccess {
         id: tier.id,
         settings: tier.settings.clone(),
-        keys: keys(manager, tier).ok(),
+        keys: unwrap_keys(manager, tier).ok(),
         history: manager.leader.history.clone(),
     };
     Some(TierAccessList { tiers: row.tiers.iter().map(access).collect() })

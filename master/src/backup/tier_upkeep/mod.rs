@@ -1,0 +1,6 @@
+//! The upkeep of tiers: takes backups, expires old ones, and then deletes the objects that nothing needs.
+
+mod plan;
+mod run;
+
+pub use run::TierUpkeep;
