@@ -7,16 +7,17 @@ use crate::access::AccessControl;
 use crate::backup::chunk_holds::HoldExpiry;
 use crate::backup::state::Backups;
 use crate::backup::tier_upkeep::TierUpkeep;
-use crate::chunks::compact::{self, Compactor};
+use crate::chunks::compact::{self, Compactions, Compactor};
 use crate::chunks::convert::{Converter, Examiner};
 use crate::chunks::defragment::Defragmenter;
 use crate::chunks::gc::GarbageCollector;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
+use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::repair::Repairer;
 use crate::chunks::replication_factor::ReplicationUpdater;
 use crate::chunks::scanner::ChunkScanner;
-use crate::chunks::seal_and_check_queue::QueueKind;
+use crate::chunks::task_queue::QueueKind;
 use crate::chunks::tiers::TierProbe;
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::worker::QueueWorker;
@@ -36,8 +37,9 @@ use crate::namespace::state::{Namespace, SessionState};
 use crate::state;
 use dfs_proto::v1::{self, system};
 use dfs_proto::{ChunkId, SessionId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// Everything that the leader keeps in memory for one term.
 ///
@@ -50,6 +52,8 @@ pub struct Subsystems {
     pub chunks: Arc<ChunkManager>,
     pub backups: Arc<Backups>,
     pub monitor: Arc<Monitor>,
+    /// The queue of the compaction job, for `dfs status`.
+    pub compactions: Arc<Compactions>,
     /// The state of the tier upkeep job, for `dfs tier`, `dfs keys` and `dfs status`.
     pub tier_upkeep: Arc<UpkeepStates>,
     /// Held while `dfs fsck` runs.
@@ -110,6 +114,7 @@ impl Term for Subsystems {
             chunks,
             backups,
             monitor,
+            compactions: Arc::default(),
             tier_upkeep: Arc::default(),
             fsck: Arc::new(Semaphore::new(1)),
         }))
@@ -118,6 +123,9 @@ impl Term for Subsystems {
     fn spawn_jobs(&self, jobs: &mut JobSet) {
         let namespace = || Arc::clone(&self.namespace);
         let chunks = || Arc::clone(&self.chunks);
+        let reencryptor = Arc::new(Reencryptor::new(chunks()));
+        let (empty_chunks, found_empty) = watch::channel(BTreeSet::new());
+
         jobs.spawn(SessionExpiry(namespace()));
         jobs.spawn(DormancyUpkeep(namespace()));
         jobs.spawn(HintWriter(namespace()));
@@ -128,11 +136,23 @@ impl Term for Subsystems {
         jobs.spawn(QueueWorker(chunks(), QueueKind::Seals));
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));
         jobs.spawn(Repairer(chunks()));
-        jobs.spawn(GarbageCollector(chunks()));
-        jobs.spawn(Compactor(chunks()));
-        jobs.spawn(Defragmenter(chunks()));
+        jobs.spawn(GarbageCollector::new(chunks(), found_empty));
+        jobs.spawn(Compactor {
+            manager: chunks(),
+            queue: Arc::clone(&self.compactions),
+            reencryptor: Arc::clone(&reencryptor),
+        });
+        jobs.spawn(Defragmenter {
+            manager: chunks(),
+            files: Arc::clone(&self.namespace.fragmented),
+            reencryptor,
+        });
         jobs.spawn(ReplicationUpdater(chunks()));
-        jobs.spawn(ChunkScanner(chunks()));
+        jobs.spawn(ChunkScanner {
+            manager: chunks(),
+            compactions: Arc::clone(&self.compactions),
+            empty_chunks,
+        });
         jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));

@@ -45,7 +45,7 @@ pub async fn release(backups: &Backups, id: u64, reason: &str) -> LeaderResult<b
     match backups.leader.master.system(system::Op::ReleaseHold(v1::ReleaseHold { id })).await {
         Ok(_) => {
             tracing::info!(backup = id, reason, "released the chunks that a backup held");
-            backups.chunks.walk.notify_one();
+            backups.chunks.scanner.request_scan();
             Ok(true)
         }
         Err(LeaderError::Failed(error)) if error.code == ErrorCode::ErrorNotFound => Ok(false),

@@ -8,7 +8,6 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, FsError};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Chooses daemons for the chunks that are to be allocated.
@@ -73,10 +72,13 @@ fn no_quorum(
 /// reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
-    manager.lacks_space.fetch_or(are_full, Ordering::Relaxed);
+    if are_full {
+        manager.space.note_full();
+    }
+
     let has_trash = manager.leader.master.tree().trash_bytes > 0;
     let nothing_comes =
-        !has_trash && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now());
+        !has_trash && manager.sessions.is_reclaimed() && !manager.space.is_relief_imminent(manager.now());
     if are_full && nothing_comes && !yield_orphans(manager) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
@@ -94,8 +96,8 @@ fn yield_orphans(manager: &ChunkManager) -> bool {
     let files = manager.sessions.yield_orphans();
     if files > 0 {
         tracing::warn!(files, "the chunk daemons are full; freeing removed files of dormant sessions");
-        manager.coming.expect(manager.now());
-        manager.compactions.expedite(manager.now() + super::compact::EXPEDITE);
+        manager.space.expect_relief(manager.now());
+        manager.rewrites.expedite(manager.now() + super::compact::EXPEDITE);
     }
     files > 0
 }

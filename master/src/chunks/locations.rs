@@ -178,7 +178,7 @@ impl ChunkManager {
         stats.used_bytes = stats.total_bytes - stats.free_bytes;
 
         // Coded and tiered data does not take `replicas` times its size.
-        let summary = self.scan_summary.lock();
+        let summary = self.scanner.summary();
         let others = summary.forms.iter().filter(|usage| !usage.form.unwrap_or_default().has_replicas());
         let (logical, local) = others.fold((0_u64, 0), |(logical, local), usage| {
             (logical + usage.logical_bytes, local + usage.local_bytes)

@@ -1,27 +1,23 @@
 //! The chunk manager: the leader's in-memory state for chunks, and its interface to client sessions.
 
-use super::compact::Compactions;
 use super::convert::Conversions;
-use super::defragment::plan::Fragmented;
-use super::gc::PendingSpace;
 use super::nodes::Nodes;
 use super::nodes::admission::Refusals;
 use super::placement::{Placement, Spread};
 use super::repair::queue::Repairs;
-use super::seal::unlisted_replicas::StrayReplicas;
-use super::seal_and_check_queue::Jobs;
+use super::rewrite::Rewrites;
+use super::scanner::ScannerHandle;
+use super::space::SpacePressure;
+use super::task_queue::TaskQueue;
 use super::tiers::Tiers;
-use super::{defragment, scanner};
+
 use crate::leader::state::LeaderState;
 use crate::leader::store_failed;
 use crate::state;
-use dfs_proto::{ChunkId, InodeNo, SessionId, v1};
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeSet;
+use dfs_proto::{ChunkId, SessionId, v1};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 /// What chunk management needs from the namespace. Each call takes and releases the lock of the session
 /// tables at most once.
@@ -43,40 +39,44 @@ pub trait SessionView: Send + Sync {
     fn yield_orphans(&self) -> usize;
 }
 
-/// The leader's state for chunk management: the daemons, and the queues of the chunk jobs.
+/// What the chunk jobs, the daemons' streams and the namespace share.
 ///
-/// The term owns it. The chunk jobs, the daemons' streams and the namespace hold references. None of it is
-/// replicated: a new leader rebuilds it from the daemons' reports and the chunk scanner.
+/// The term owns it. None of it is replicated: a new leader rebuilds it from the daemons' reports and the
+/// chunk scanner. A job keeps its own state in its struct, and `subsystems.rs` connects jobs that feed each
+/// other. A queue is here only if requests and several jobs add to it.
 ///
-/// Lock order: every field guards itself with a leaf lock, which is never held across an await or a call to
-/// `sessions`.
+/// Every field guards itself. The lock order is:
+///
+/// 1. The turns, which are held across awaits: `report_turn`, the change of the row in `tiers`, and the
+///    claims of chunks in `repairs`. No other lock is held across an await.
+/// 2. The session tables. So `sessions` is never called under one of the following locks.
+/// 3. `conversions`, or the compaction job's queue, but never both. They consult `tiers` and `rewrites`.
+/// 4. All others. They are leaf locks: none of them is taken while another is held.
 pub struct ChunkManager {
     pub leader: Arc<LeaderState>,
     pub sessions: Arc<dyn SessionView>,
+
+    /// The registered daemons, with their health and streams.
     pub nodes: Nodes,
+    /// The daemons that were not admitted, for `dfs status`.
     pub refusals: Refusals,
-    pub placement: Box<dyn Placement>,
-    pub jobs: Jobs,
-    pub repairs: Repairs,
-    pub strays: StrayReplicas,
-    pub compactions: Compactions,
-    pub conversions: Conversions,
-    pub tiers: Tiers,
-    pub coming: PendingSpace,
-    /// An allocation has found the daemons full, so the trash must give way.
-    pub lacks_space: AtomicBool,
-    /// One permit: the leader re-encrypts one chunk at a time.
-    pub reencryption: Semaphore,
+    pub(super) placement: Box<dyn Placement>,
     /// One permit: the daemons take turns to have a slice of a long chunk report reconciled.
-    pub report_turn: Semaphore,
-    /// Files whose layout looked fragmented when a client read it.
-    fragmented: Mutex<Fragmented>,
-    /// Ends the chunk scanner's pause between two scans.
-    pub walk: Notify,
-    /// The result of the last complete scan.
-    pub scan_summary: Mutex<scanner::plan::ScanSummary>,
-    /// Sealed chunks that never held a byte, as of the last scan.
-    pub empty: Mutex<BTreeSet<ChunkId>>,
+    pub(super) report_turn: Semaphore,
+    /// The buckets, and whether each can be reached.
+    pub tiers: Tiers,
+    /// Whether space has run out, and whether some is about to be freed.
+    pub space: SpacePressure,
+    /// The chunks that are being rewritten.
+    pub rewrites: Rewrites,
+    pub scanner: ScannerHandle,
+
+    /// The seals, replica checks and deletions that are due.
+    pub tasks: TaskQueue,
+    /// The faults of replicas, the claims of chunks, and the chunks that need repair.
+    pub repairs: Repairs,
+    /// The chunks that may be due for another form.
+    pub conversions: Conversions,
 }
 
 impl ChunkManager {
@@ -91,28 +91,22 @@ impl ChunkManager {
             nodes,
             refusals: Refusals::default(),
             placement: Box::new(Spread),
-            jobs: Jobs::default(),
-            repairs: Repairs::default(),
-            strays: StrayReplicas::default(),
-            compactions: Compactions::default(),
-            conversions: Conversions::default(),
-            tiers: Tiers::default(),
-            coming: PendingSpace::new(elected),
-            lacks_space: AtomicBool::new(false),
-            fragmented: Mutex::default(),
-            walk: Notify::new(),
-            reencryption: Semaphore::new(1),
             report_turn: Semaphore::new(1),
-            scan_summary: Mutex::default(),
-            empty: Mutex::default(),
+            tiers: Tiers::default(),
+            space: SpacePressure::new(elected),
+            rewrites: Rewrites::default(),
+            scanner: ScannerHandle::default(),
+            tasks: TaskQueue::default(),
+            repairs: Repairs::default(),
+            conversions: Conversions::default(),
         }
     }
 
     /// Closes the queues at the end of the term.
     pub fn close(&self) {
-        self.jobs.close();
+        self.tasks.close();
         self.repairs.close();
-        self.compactions.close();
+        self.rewrites.wake_compactor.notify_one();
     }
 
     /// The status of every registered daemon.
@@ -152,20 +146,7 @@ impl ChunkManager {
             }
         };
         if fenced || !self.sessions.exists(session) {
-            self.jobs.seal(chunk, false);
-        }
-    }
-
-    /// Files that looked fragmented.
-    pub fn fragmented(&self) -> MutexGuard<'_, Fragmented> {
-        self.fragmented.lock()
-    }
-
-    /// Queues a file for defragmentation if the layout sent to a client looks fragmented.
-    pub fn notice(&self, layout: &v1::Layout) {
-        if let Some(attr) = layout.attr.filter(|_| defragment::plan::looks_fragmented(&layout.slices)) {
-            let now = self.now();
-            self.fragmented().note(InodeNo(attr.ino), attr.version, now);
+            self.tasks.seal(chunk, false);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Chunk management: the leader's view of the chunk daemons, replica placement, and the background jobs that
 //! maintain chunks.
 //!
-//! `manager.rs` holds the state. Each job has a folder, in which `plan.rs` decides and `run.rs` proposes
+//! `manager.rs` holds what they share. Each job has a folder, in which `plan.rs` decides and `run.rs` proposes
 //! commands and sends orders to the daemons. The folder reaches client sessions only through the trait
 //! `SessionView`.
 
@@ -23,8 +23,9 @@ pub(crate) mod reports;
 mod rewrite;
 pub(crate) mod scanner;
 pub mod seal;
-pub(crate) mod seal_and_check_queue;
+mod space;
 pub(crate) mod stripe;
+pub(crate) mod task_queue;
 pub(crate) mod tiers;
 pub(crate) mod worker;
 pub(crate) mod write_quorum;

@@ -6,7 +6,7 @@ use super::nodes::{self, OrderError};
 use super::repair;
 use super::repair::plan::Replicas;
 use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault, record_replica_error};
-use super::seal_and_check_queue::{After, Job};
+use super::task_queue::{After, Task};
 use crate::leader::job::Total;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
@@ -33,7 +33,7 @@ pub(super) async fn reconcile_replica(
         return Ok(After::Done);
     }
 
-    let again = After::Another(Job::Reconcile { node, chunk: id });
+    let again = After::Another(Task::Reconcile { node, chunk: id });
     let Some(claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
         return Ok(again);
     };
@@ -59,7 +59,7 @@ pub(super) async fn reconcile_replica(
     }
 
     if !listed && is_whole(manager, &chunk) {
-        return Ok(After::Another(Job::Delete { node, chunk: id }));
+        return Ok(After::Another(Task::Delete { node, chunk: id }));
     }
 
     let length = ByteLen(chunk.committed);
@@ -77,7 +77,7 @@ pub(super) async fn reconcile_replica(
         Err(OrderError::Refused(error)) if listed => record_fault(manager, id, node, &error),
         Err(OrderError::Refused(error)) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "cannot close an uncounted replica");
-            return Ok(After::Another(Job::Delete { node, chunk: id }));
+            return Ok(After::Another(Task::Delete { node, chunk: id }));
         }
         // Retry: the daemon does not report a missing replica again.
         Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {
@@ -107,7 +107,7 @@ async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
 /// report may predate the last commits.
 async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) -> After {
     let id = ChunkId(chunk.chunk);
-    let again = After::Another(Job::Reconcile { node, chunk: id });
+    let again = After::Another(Task::Reconcile { node, chunk: id });
     // Fence at the current epoch, so that the writer can continue.
     let op = order::Op::Fence(v1::FenceOrder { chunk: chunk.chunk, epoch: chunk.epoch });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
@@ -119,7 +119,7 @@ async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::Chunk
             again
         }
         // Refused: its disk fails, or the chunk was fenced meanwhile.
-        Ok(_) | Err(OrderError::Refused(_)) => After::Another(Job::Seal(id)),
+        Ok(_) | Err(OrderError::Refused(_)) => After::Another(Task::Seal(id)),
     }
 }
 
@@ -132,7 +132,7 @@ fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
 /// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's
 /// claim. The replicas of a detached daemon are checked when it returns.
 pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) -> After {
-    let again = After::Another(Job::Delete { node, chunk: id });
+    let again = After::Another(Task::Delete { node, chunk: id });
     let Some(_claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else { return again };
     if !manager.nodes.is_attached(node) || !is_garbage(manager, node, id) || replicas::is_kept(manager, id) {
         return After::Done;
@@ -140,7 +140,7 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
 
     // A restored state may list daemons whose replicas moved to this one long ago.
     if !others_confirm_replicas(manager, node, id).await {
-        return After::Another(Job::Reconcile { node, chunk: id });
+        return After::Another(Task::Reconcile { node, chunk: id });
     }
 
     let op = order::Op::Delete(v1::DeleteOrder { chunk: id.get() });
@@ -203,7 +203,7 @@ fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
 /// What a daemon's report means for one chunk it has.
 pub enum Report {
     Fine,
-    Job(Job),
+    Task(Task),
     /// The cluster never had this chunk. The replica is ignored.
     Unknown,
     /// A listed replica is corrupt. An unsealed chunk must be sealed, because only sealed chunks are
@@ -223,7 +223,7 @@ pub fn evaluate(
     let id = ChunkId(found.chunk);
     let Some(chunk) = chunk else {
         return if state::was_given(cluster, id) {
-            Report::Job(Job::Delete { node, chunk: id })
+            Report::Task(Task::Delete { node, chunk: id })
         } else {
             Report::Unknown
         };
@@ -235,16 +235,16 @@ pub fn evaluate(
     let short = found.length < chunk.committed;
     match chunk.phase() {
         Phase::Open | Phase::Fenced if listed && found.damaged => Report::Damaged,
-        Phase::Open if listed && short => Report::Job(Job::Reconcile { node, chunk: id }),
+        Phase::Open if listed && short => Report::Task(Task::Reconcile { node, chunk: id }),
         Phase::Open => Report::Fine,
         Phase::Fenced if found.sealed && !listed => Report::Stray,
-        Phase::Fenced => Report::Job(Job::Seal(id)),
+        Phase::Fenced => Report::Task(Task::Seal(id)),
         Phase::Sealed => match (listed, found.damaged) {
             (true, true) => Report::Damaged,
             // A longer replica was copied for a seal that ended shorter. The daemon says so when it is asked.
             (true, false) if found.sealed && found.length == chunk.committed => Report::Fine,
-            (false, true) => Report::Job(Job::Delete { node, chunk: id }),
-            (_, false) => Report::Job(Job::Reconcile { node, chunk: id }),
+            (false, true) => Report::Task(Task::Delete { node, chunk: id }),
+            (_, false) => Report::Task(Task::Reconcile { node, chunk: id }),
         },
     }
 }

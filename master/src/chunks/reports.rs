@@ -7,7 +7,7 @@
 
 use super::manager::ChunkManager;
 use super::reconcile::{Report, evaluate};
-use super::seal_and_check_queue::Job;
+use super::task_queue::Task;
 use super::{nodes, repair};
 use crate::leader::store_failed;
 use crate::state;
@@ -163,7 +163,7 @@ impl Reconciler {
         }
         manager.nodes.reported(node, self.generation, unknown, report.last);
         if report.last {
-            manager.jobs.unpark();
+            manager.tasks.unpark();
         }
         Some(())
     }
@@ -201,18 +201,18 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
             // A write may have been lost while the disk hung. An order checks that the whole replica is
             // durable.
             Report::Fine if manager.repairs.is_away(id, node) => {
-                manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
+                manager.tasks.add(Task::Reconcile { node, chunk: id }, false);
             }
             // An order may have found the replica missing after this report was sent.
             Report::Fine if is_deferred && is_missing(manager, id, node) => {
-                manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
+                manager.tasks.add(Task::Reconcile { node, chunk: id }, false);
             }
             Report::Fine if is_deferred => {}
             Report::Fine => manager.repairs.is_there(id, node),
-            Report::Job(job) => manager.jobs.add(job, false),
+            Report::Task(task) => manager.tasks.add(task, false),
             Report::Stray => {
-                manager.strays.add(id, node);
-                manager.jobs.seal(id, false);
+                manager.tasks.strays.add(id, node);
+                manager.tasks.seal(id, false);
             }
             Report::Unknown => unknown += 1,
             Report::Damaged => {
@@ -222,7 +222,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
                     tracing::error!(chunk = %id, node = nodes::hex(node), "a replica is damaged");
                 }
                 if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
-                    manager.jobs.seal(id, false);
+                    manager.tasks.seal(id, false);
                 }
                 repair::consider(manager, id);
             }
@@ -249,7 +249,7 @@ fn find_missing(
         for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
             // Replicas already known to be missing must not crowd the others out of the queue.
             if !is_missing(manager, *chunk, node) {
-                manager.jobs.add(Job::Reconcile { node, chunk: *chunk }, false);
+                manager.tasks.add(Task::Reconcile { node, chunk: *chunk }, false);
             }
         }
         after = listed.get(MISSING_PAGE - 1).copied().unwrap_or(ChunkId(upto));

@@ -11,7 +11,7 @@ use super::manager::ChunkManager;
 use super::nodes::{OrderError, hex};
 use super::placement::{Health, Holder};
 use super::replicas::record_replica_error;
-use super::seal_and_check_queue::Job;
+use super::task_queue::Task;
 use super::{compact, repair, stripe, write_quorum};
 use crate::leader::context::cause_of;
 use crate::leader::job::record_error;
@@ -20,7 +20,50 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::GATHER_PIECE_MS;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::sync::Notify;
+
+/// What the jobs that rewrite chunks must agree on. Both locks are leaf locks.
+#[derive(Default)]
+pub struct Rewrites {
+    /// The chunks that are being built, compacted or converted.
+    busy: Mutex<BTreeSet<ChunkId>>,
+    /// Until this time since boot, data is rewritten even if it is still changing.
+    expedited_until: Mutex<Duration>,
+    pub(super) wake_compactor: Notify,
+}
+
+impl Rewrites {
+    /// Excludes a chunk from compaction and conversion until it is released.
+    pub fn hold(&self, chunk: ChunkId) {
+        self.busy.lock().insert(chunk);
+    }
+
+    pub fn release(&self, chunk: ChunkId) {
+        self.busy.lock().remove(&chunk);
+    }
+
+    pub fn is_busy(&self, chunk: ChunkId) -> bool {
+        self.busy.lock().contains(&chunk)
+    }
+
+    pub fn busy_chunks(&self) -> u64 {
+        self.busy.lock().len() as u64
+    }
+
+    /// Waives the idle time until `until`.
+    pub fn expedite(&self, until: Duration) {
+        *self.expedited_until.lock() = until;
+        self.wake_compactor.notify_one();
+    }
+
+    /// How long data must have been unchanged before it is rewritten.
+    pub fn required_idle_time(&self, now: Duration, usual: Duration) -> Duration {
+        if now < *self.expedited_until.lock() { Duration::ZERO } else { usual }
+    }
+}
 
 /// The description of a chunk to build.
 pub struct Rewrite<'w> {
@@ -54,7 +97,7 @@ pub struct RewrittenChunk<'t> {
 
 impl Drop for RewrittenChunk<'_> {
     fn drop(&mut self) {
-        self.manager.compactions.release(self.id);
+        self.manager.rewrites.release(self.id);
     }
 }
 
@@ -131,7 +174,7 @@ pub async fn reserve_placed(
                 return Err(RewriteError::Failed);
             }
         };
-    manager.compactions.hold(id);
+    manager.rewrites.hold(id);
     Ok(RewrittenChunk { manager, id, new })
 }
 
@@ -156,7 +199,7 @@ impl RewrittenChunk<'_> {
             record_error("releasing a reserved chunk id", &error);
         }
         for (node, chunk) in self.files() {
-            self.manager.jobs.add(Job::Delete { node, chunk }, false);
+            self.manager.tasks.add(Task::Delete { node, chunk }, false);
         }
         Ok(())
     }
@@ -165,7 +208,7 @@ impl RewrittenChunk<'_> {
     /// reserved, so this rechecks the replicas.
     pub fn settle(self) {
         for (node, chunk) in self.files() {
-            self.manager.jobs.add(Job::Reconcile { node, chunk }, false);
+            self.manager.tasks.add(Task::Reconcile { node, chunk }, false);
         }
         repair::consider(self.manager, self.id);
         if self.new.former_form.is_some() {

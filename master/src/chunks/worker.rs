@@ -4,7 +4,7 @@
 use super::manager::ChunkManager;
 use super::reconcile::{DELETED, delete, reconcile_replica};
 use super::seal::{SEALED, seal, show};
-use super::seal_and_check_queue::{After, Job, QueueKind};
+use super::task_queue::{After, QueueKind, Task};
 use crate::leader::NotLeading;
 use crate::leader::job::{BackgroundJob, Progress};
 use futures::StreamExt;
@@ -12,12 +12,12 @@ use futures::stream::FuturesUnordered;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Jobs carried out at once.
-const JOBS_AT_ONCE: usize = 32;
+/// Tasks carried out at once.
+const TASKS_AT_ONCE: usize = 32;
 /// The retry interval for chunks that had no long enough replica.
 const PARKED_RETRY: Duration = Duration::from_secs(10);
 
-/// The job that works through one kind of job in the chunk queue.
+/// The job that works through one kind of task in the chunk queue.
 pub struct QueueWorker(pub Arc<ChunkManager>, pub QueueKind);
 
 impl BackgroundJob for QueueWorker {
@@ -31,11 +31,11 @@ impl BackgroundJob for QueueWorker {
     fn progress(&self) -> Progress {
         match self.1 {
             QueueKind::Seals => Progress::default()
-                .reading("waiting_chunks", &self.0, |manager| manager.jobs.pending(QueueKind::Seals))
-                .reading("blocked_chunks", &self.0, |manager| manager.jobs.parked() as u64)
+                .reading("waiting_chunks", &self.0, |manager| manager.tasks.pending(QueueKind::Seals))
+                .reading("blocked_chunks", &self.0, |manager| manager.tasks.parked() as u64)
                 .total(SEALED),
             QueueKind::Replicas => Progress::default()
-                .reading("waiting_replicas", &self.0, |manager| manager.jobs.pending(QueueKind::Replicas))
+                .reading("waiting_replicas", &self.0, |manager| manager.tasks.pending(QueueKind::Replicas))
                 .total(DELETED),
         }
     }
@@ -48,42 +48,42 @@ impl BackgroundJob for QueueWorker {
 
         loop {
             tokio::select! {
-                job = manager.jobs.next(queue_kind), if running.len() < JOBS_AT_ONCE => {
-                    let Some(job) = job else { return };
-                    running.push(carry_out(Arc::clone(&manager), job));
+                task = manager.tasks.next(queue_kind), if running.len() < TASKS_AT_ONCE => {
+                    let Some(task) = task else { return };
+                    running.push(run_task(Arc::clone(&manager), task));
                 }
                 Some(result) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
                         return;
                     }
                 }
-                _ = retry.tick(), if queue_kind == QueueKind::Seals => manager.jobs.unpark(),
+                _ = retry.tick(), if queue_kind == QueueKind::Seals => manager.tasks.unpark(),
             }
         }
     }
 }
 
-async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeading> {
-    let after = match job {
-        Job::Seal(chunk) if seal(&manager, chunk).await? => After::Park(chunk),
-        Job::Seal(chunk) => {
-            // Before the job is done: another one may park it again.
-            manager.jobs.remove_parked(chunk);
+async fn run_task(manager: Arc<ChunkManager>, task: Task) -> Result<(), NotLeading> {
+    let after = match task {
+        Task::Seal(chunk) if seal(&manager, chunk).await? => After::Park(chunk),
+        Task::Seal(chunk) => {
+            // Before the task is done: another one may park it again.
+            manager.tasks.remove_parked(chunk);
             After::Done
         }
-        Job::Reconcile { node, chunk } => reconcile_replica(&manager, node, chunk).await?,
-        Job::Delete { node, chunk } => delete(&manager, node, chunk).await,
+        Task::Reconcile { node, chunk } => reconcile_replica(&manager, node, chunk).await?,
+        Task::Delete { node, chunk } => delete(&manager, node, chunk).await,
     };
 
-    manager.jobs.done(job);
+    manager.tasks.done(task);
     match after {
-        // Check after the job is marked done: a task that hides inodes from here on queues a new job.
-        After::Done => match job {
-            Job::Seal(chunk) if !show(&manager, chunk) => manager.jobs.park(chunk),
-            Job::Seal(_) | Job::Reconcile { .. } | Job::Delete { .. } => {}
+        // Check after the task is marked done: a caller that hides inodes from here on queues a new task.
+        After::Done => match task {
+            Task::Seal(chunk) if !show(&manager, chunk) => manager.tasks.park(chunk),
+            Task::Seal(_) | Task::Reconcile { .. } | Task::Delete { .. } => {}
         },
-        After::Park(chunk) => manager.jobs.park(chunk),
-        After::Another(job) => manager.jobs.add(job, false),
+        After::Park(chunk) => manager.tasks.park(chunk),
+        After::Another(task) => manager.tasks.add(task, false),
     }
     Ok(())
 }

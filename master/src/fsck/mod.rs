@@ -140,7 +140,7 @@ async fn check_chunks(
         let id = ChunkId(chunk.chunk);
         if chunk.phase() != Phase::Sealed {
             // A file may be waiting for the seal even if the chunk has no committed data.
-            if manager.jobs.is_parked(id) {
+            if manager.tasks.is_parked(id) {
                 lost.insert(id, true);
             }
         } else if chunk.form().has_replicas() && replicas::is_needed(manager, chunk) {

@@ -13,7 +13,6 @@ use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{TrashKey, TrashKeys, TrashRow, tree_step};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The most entries, which bounds what temporary files cost the masters.
@@ -69,7 +68,7 @@ fn shortage(namespace: &Namespace, live_bytes: u64, purged: &Purged) -> u64 {
     let share = |per_daemon: u64| {
         per_daemon.saturating_mul(chunks.nodes.registered() as u64).min(space.total / 10) / replicas
     };
-    if chunks.lacks_space.swap(false, Ordering::Relaxed) && !chunks.coming.is_imminent(namespace.now()) {
+    if chunks.space.take_demand(namespace.now()) {
         return share(RELIEF_BYTES).max(1);
     }
     let garbage =
@@ -109,7 +108,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> LeaderResult {
     let gives_way = bytes > 0;
     if gives_way {
         tracing::warn!(bytes, "the chunk daemons are nearly full; purging the oldest trash entries");
-        namespace.chunks.compactions.expedite(namespace.now() + EXPEDITE);
+        namespace.chunks.rewrites.expedite(namespace.now() + EXPEDITE);
         let settings = &namespace.leader.master.settings;
         purged.push((bytes, namespace.now() + settings.session_ttl.max(settings.keep_deleted) + EXPEDITE));
     }
@@ -134,7 +133,7 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> LeaderResult {
 
         if keys.len() == PURGE_MAX || (heads.is_empty() && !keys.is_empty()) {
             if gives_way {
-                namespace.chunks.coming.expect(namespace.now());
+                namespace.chunks.space.expect_relief(namespace.now());
             }
             let count = keys.len();
             step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys: std::mem::take(&mut keys) })).await?;

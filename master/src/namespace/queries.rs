@@ -346,7 +346,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
     match state::query_below(&*link.namespace.kv(), link.rule.root(), cred, query) {
         Ok(mut answer) => {
             if let Some(Body::Layout(layout)) = &answer.body {
-                link.namespace.chunks.notice(layout);
+                link.namespace.fragmented.note_layout(layout, || link.namespace.now());
             }
 
             // A write-only open may see the file's layout (for lseek), but gets no token to read it.
@@ -581,7 +581,7 @@ impl Opening {
         if open.read && attr.kind() == v1::Kind::File && attr.size > 0 {
             match state::layout(&*kv, self.ino, 0, attr.size, OPEN_SLICES) {
                 Ok(Ok(slices)) => {
-                    self.link.namespace.chunks.notice(&slices);
+                    self.link.namespace.fragmented.note_layout(&slices, || self.link.namespace.now());
                     layout = Some(slices);
                 }
                 // Only a prefetch: the client requests the layout when it reads.
@@ -657,7 +657,7 @@ fn seal_chunk(link: &SessionLink, seal: &v1::SealChunk) -> Answer {
                 }
             }
             if chunk.phase() != Phase::Sealed {
-                namespace.chunks.jobs.seal(id, seal.failed);
+                namespace.chunks.tasks.seal(id, seal.failed);
             }
             empty()
         }

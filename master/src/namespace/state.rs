@@ -7,6 +7,7 @@ use super::quotas::Quotas;
 use super::sessions::Session;
 use super::tables::SessionTables;
 use super::write_barrier::Barriers;
+use crate::chunks::defragment::FragmentedFiles;
 use crate::chunks::manager::{ChunkManager, SessionView};
 use crate::leader::job::{Total, record_error};
 use crate::leader::state::LeaderState;
@@ -95,6 +96,8 @@ pub struct Namespace {
     pub leader: Arc<LeaderState>,
     /// Places and locates chunks, and seals those of ended sessions.
     pub chunks: Arc<ChunkManager>,
+    /// Where queries leave work for the defragmentation job.
+    pub fragmented: Arc<FragmentedFiles>,
     pub barriers: Barriers,
     pub quotas: Quotas,
     /// Held while a row of contested locks is computed and logged. It is taken before the session tables.
@@ -107,6 +110,7 @@ impl Namespace {
         Self {
             leader,
             chunks,
+            fragmented: Arc::default(),
             barriers: Barriers::default(),
             quotas: Quotas::default(),
             contest_turn: tokio::sync::Mutex::default(),
@@ -213,7 +217,7 @@ impl Namespace {
                     return Ok(());
                 }
                 for chunk in chunks {
-                    self.chunks.jobs.seal(chunk, self.tables().hides(chunk));
+                    self.chunks.tasks.seal(chunk, self.tables().hides(chunk));
                 }
             }
             Ok(_) => {}

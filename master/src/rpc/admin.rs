@@ -193,8 +193,8 @@ impl v1::admin_server::Admin for AdminService {
         self.master.confirm().await.map_err(|_| redirect_to_leader())?;
         let reply = gc::survey(&term.chunks).await.map_err(|error| Status::internal(error.to_string()))?;
         if !dry_run {
-            term.chunks.compactions.expedite(term.leader.now() + EXPEDITE_TIME);
-            term.chunks.walk.notify_one();
+            term.chunks.rewrites.expedite(term.leader.now() + EXPEDITE_TIME);
+            term.chunks.scanner.request_scan();
             tracing::info!("compacting sparse chunks now");
         }
         Ok(Response::new(reply))

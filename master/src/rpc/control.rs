@@ -376,7 +376,7 @@ impl NodeLink {
         }
 
         // A daemon sends a full chunk report only when it reconnects.
-        if self.reports.is_complete() && self.manager.jobs.wants_report(self.node) {
+        if self.reports.is_complete() && self.manager.tasks.wants_report(self.node) {
             return Err(Over);
         }
         Ok(seq)

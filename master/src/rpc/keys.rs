@@ -92,7 +92,7 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
     }
     term.tier_upkeep.note_new_keys();
     seal_outdated(term).await?;
-    term.chunks.walk.notify_one();
+    term.chunks.scanner.request_scan();
     Ok(true)
 }
 
@@ -134,8 +134,8 @@ async fn seal_outdated(term: &Subsystems) -> io::Result<()> {
         let mut waits = false;
         for (_, id) in state::unsealed_chunks(&*kv)? {
             let outdated = state::chunk_state(&*kv, id)?.is_some_and(|chunk| chunk.data_key < current);
-            if outdated && !term.chunks.jobs.is_parked(id) {
-                term.chunks.jobs.seal(id, false);
+            if outdated && !term.chunks.tasks.is_parked(id) {
+                term.chunks.tasks.seal(id, false);
                 waits = true;
             }
         }

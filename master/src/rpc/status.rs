@@ -3,7 +3,7 @@
 use crate::chunks::nodes::{admission, millis};
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
-use crate::chunks::{compact, write_quorum};
+use crate::chunks::write_quorum;
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
 use crate::namespace::sessions::Session;
 use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
@@ -37,7 +37,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
 
     let raft = master.node.status();
     let cache = master.node.cache_hits();
-    let scan_summary = term.chunks.scan_summary.lock().clone();
+    let scan_summary = term.chunks.scanner.summary().clone();
     let storage = super::storage::status(term, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;
     let flawed = term.chunks.repairs.faults_by_node();
@@ -48,7 +48,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     }
 
     let space = term.chunks.nodes.space();
-    let parked = term.chunks.jobs.parked();
+    let parked = term.chunks.tasks.parked();
     let backups =
         state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
     let alerts =
@@ -103,7 +103,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         free_bytes: space.free / replicas,
         orphans: orphans as u64,
         repair: Some(repair(&term.chunks.repairs.progress(term.leader.now()))),
-        compaction: Some(compaction(&term.chunks.compactions.progress())),
+        compaction: Some(compaction(term)),
         backup_held_bytes: if backups.is_empty() { 0 } else { scan_summary.held_bytes },
         backups,
         min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
@@ -147,15 +147,16 @@ fn repair(progress: &RepairProgress) -> RepairStatus {
     }
 }
 
-fn compaction(progress: &compact::CompactionProgress) -> CompactionStatus {
+fn compaction(term: &Subsystems) -> CompactionStatus {
+    let progress = term.compactions.progress();
     CompactionStatus {
         waiting: progress.waiting,
         waiting_bytes: progress.waiting_bytes,
-        running: progress.running,
+        running: term.chunks.rewrites.busy_chunks(),
         compacted: progress.compacted,
         moved_bytes: progress.moved_bytes,
         failed: progress.failed,
-        defragmented: progress.defragmented,
+        defragmented: term.namespace.fragmented.merged_slices(),
     }
 }
 

@@ -10,8 +10,9 @@
 use super::plan::{self, Recipe, Waiting};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
-use crate::chunks::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
-use crate::chunks::{reencrypt, replicas};
+use crate::chunks::reencrypt::Reencryptor;
+use crate::chunks::replicas;
+use crate::chunks::rewrite::{self, Rewrite, RewriteError, Rewrites, RewrittenChunk};
 use crate::leader::context::MasterContext;
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
@@ -23,10 +24,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// How often the job checks for chunks that are due.
 const TICK: Duration = Duration::from_secs(1);
@@ -39,24 +38,18 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// The most passes that move a part of an extent's users. Only an extent with millions of clones needs many.
 const PASSES: usize = 4096;
 
-/// The compaction queue, behind one leaf lock. After a failover the chunk scanner refills it.
+/// The compaction job's queue, which the chunk scanner fills. Its lock is taken before that of [`Rewrites`].
 #[derive(Default)]
 pub struct Compactions {
     inner: Mutex<CompactionQueue>,
-    wake: Notify,
 }
 
 #[derive(Default)]
 struct CompactionQueue {
     waiting: Waiting,
-    /// Chunks that are being compacted.
-    busy: BTreeSet<ChunkId>,
-    /// Their live bytes: each daemon may have to take all of them.
+    /// The live bytes of the chunks that are being compacted: each daemon may have to take all of them.
     copied: u64,
     progress: CompactionProgress,
-    /// Until this time, chunks are compacted even if they are still losing bytes.
-    expedite: Duration,
-    closed: bool,
 }
 
 /// How a compaction ended.
@@ -77,13 +70,11 @@ pub struct CompactionProgress {
     pub waiting: u64,
     /// The bytes that compacting them would free, counting one replica of each.
     pub waiting_bytes: u64,
-    pub running: u64,
+
     /// Since this master was elected: chunks compacted, bytes moved, and failures.
     pub compacted: u64,
     pub moved_bytes: u64,
     pub failed: u64,
-    /// Slices merged by defragmentation since the election.
-    pub defragmented: u64,
 }
 
 impl Compactions {
@@ -96,63 +87,26 @@ impl Compactions {
         self.inner().waiting.note(chunk, current_key, now);
     }
 
-    /// Excludes a chunk from compaction while it is being built.
-    pub fn hold(&self, chunk: ChunkId) {
-        self.inner().busy.insert(chunk);
-    }
-
-    /// Whether a chunk is being built or compacted.
-    pub fn is_busy(&self, chunk: ChunkId) -> bool {
-        self.inner().busy.contains(&chunk)
-    }
-
-    /// Makes a held chunk eligible for compaction again.
-    pub fn release(&self, chunk: ChunkId) {
-        self.inner().busy.remove(&chunk);
-    }
-
-    /// Counts slices that defragmentation has merged.
-    pub fn defragmented(&self, pieces: usize) {
-        self.inner().progress.defragmented += pieces as u64;
-    }
-
-    /// The idle time required before a rewrite: normally `after`, and zero during a hurry.
-    pub fn required_idle_time(&self, now: Duration, after: Duration) -> Duration {
-        if now < self.inner().expedite { Duration::ZERO } else { after }
-    }
-
-    /// Waives the idle time until `until`.
-    pub fn expedite(&self, until: Duration) {
-        self.inner().expedite = until;
-        self.wake.notify_one();
-    }
-
     pub fn progress(&self) -> CompactionProgress {
         let inner = self.inner();
         let (waiting, waiting_bytes) = inner.waiting.total();
-        CompactionProgress { waiting, waiting_bytes, running: inner.busy.len() as u64, ..inner.progress }
-    }
-
-    /// The term is over.
-    pub fn close(&self) {
-        self.inner().closed = true;
-        self.wake.notify_one();
+        CompactionProgress { waiting, waiting_bytes, ..inner.progress }
     }
 
     /// The chunks that are due and not busy.
-    fn due(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
-        let after = self.required_idle_time(now, after);
+    fn due(&self, rewrites: &Rewrites, now: Duration, after: Duration) -> Vec<ChunkId> {
+        let after = rewrites.required_idle_time(now, after);
         let inner = self.inner();
         let mut due = inner.waiting.due(now, after);
-        due.retain(|chunk| !inner.busy.contains(chunk));
+        due.retain(|chunk| !rewrites.is_busy(*chunk));
         due
     }
 
-    fn ended(&self, sources: &[ChunkState], end: End, now: Duration) {
+    fn finish(&self, rewrites: &Rewrites, sources: &[ChunkState], end: End, now: Duration) {
         let mut inner = self.inner();
         inner.copied -= live_bytes(sources);
         for id in sources.iter().map(|chunk| ChunkId(chunk.chunk)) {
-            inner.busy.remove(&id);
+            rewrites.release(id);
             match end {
                 End::Made => inner.waiting.forget(id),
                 End::NoPlace => inner.waiting.back_off(id, now, BACKOFF, false),
@@ -169,7 +123,7 @@ impl Compactions {
             End::Failed { .. } => inner.progress.failed += 1,
         }
         drop(inner);
-        self.wake.notify_one();
+        rewrites.wake_compactor.notify_one();
     }
 }
 
@@ -178,7 +132,100 @@ fn live_bytes(chunks: &[ChunkState]) -> u64 {
 }
 
 /// The job that compacts sparse chunks.
-pub struct Compactor(pub Arc<ChunkManager>);
+pub struct Compactor {
+    pub manager: Arc<ChunkManager>,
+    pub queue: Arc<Compactions>,
+    pub reencryptor: Arc<Reencryptor>,
+}
+
+impl Compactor {
+    /// The sources of the next compaction.
+    fn select_sources(&self) -> Option<Vec<ChunkState>> {
+        let manager = &*self.manager;
+        let compactions = &self.queue;
+        let now = manager.now();
+        let mut chunks = Vec::new();
+        let current_key = manager.current_key();
+
+        let mut verdicts = BTreeMap::new();
+        for id in compactions.due(&manager.rewrites, now, manager.leader.master.settings.compact_after) {
+            let form = compactions.inner().waiting.form(id);
+            if form.is_some_and(|form| !*verdicts.entry(form).or_insert_with(|| may_expand(manager, form))) {
+                continue;
+            }
+
+            match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, current_key)) {
+                Some(chunk) => chunks.push(chunk),
+                None => compactions.inner().waiting.forget(id),
+            }
+            if chunks.len() == 2 * GATHER_SOURCES_MAX {
+                break;
+            }
+        }
+
+        let candidates = manager.nodes.candidates();
+        let mut inner = compactions.inner();
+        let is_suspect = |chunk: &ChunkState| inner.waiting.is_suspect(ChunkId(chunk.chunk));
+        if chunks.first().is_some_and(is_suspect) {
+            chunks.truncate(1);
+        } else {
+            // A chunk with lost bytes must not block the others for ever.
+            chunks.retain(|chunk| !is_suspect(chunk));
+        }
+
+        let attained = chunks.first()?.attained_form();
+        chunks.retain(|chunk| chunk.attained_form() == attained);
+        // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the
+        // middle of all of them.
+        let copied = ByteLen(inner.copied);
+        let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
+        sources.iter().for_each(|chunk| manager.rewrites.hold(ChunkId(chunk.chunk)));
+        inner.copied += live_bytes(&sources);
+        (!sources.is_empty()).then_some(sources)
+    }
+
+    async fn compact(&self, sources: Vec<ChunkState>) -> Result<(), NotLeading> {
+        let manager = &*self.manager;
+        let end = match recipe(manager, &sources).await {
+            Ok(recipe) => self.rewrite(&sources, &recipe).await?,
+            Err(error) => {
+                store_failed("reading a chunk's extents", &error);
+                End::Failed { suspect: false }
+            }
+        };
+        self.queue.finish(&manager.rewrites, &sources, end, manager.now());
+        Ok(())
+    }
+
+    /// Builds the new chunk and moves the extents. A failure leaves no chunk behind.
+    async fn rewrite(&self, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
+        let manager = &*self.manager;
+        let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
+        let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
+        let mut moves = recipe.moves.clone();
+        let made = if sources.iter().any(|chunk| chunk.data_key < manager.current_key()) {
+            self.reencryptor.rewrite_extents(&what, &mut moves).await
+        } else {
+            rewrite::make(manager, &what).await
+        };
+
+        let made = match made {
+            Ok(made) => made,
+            Err(RewriteError::NotLeading(lost)) => return Err(lost),
+            Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
+            Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
+            Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
+        };
+
+        let id = made.id;
+        if !commit(manager, made, &moves).await? {
+            return Ok(End::Failed { suspect: false });
+        }
+
+        tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
+        Ok(End::Made)
+    }
+}
 
 impl BackgroundJob for Compactor {
     fn name(&self) -> &'static str {
@@ -187,27 +234,26 @@ impl BackgroundJob for Compactor {
 
     fn progress(&self) -> Progress {
         Progress::default()
-            .reading("waiting_chunks", &self.0, |manager| manager.compactions.progress().waiting)
-            .reading("compacted_chunks", &self.0, |manager| manager.compactions.progress().compacted)
-            .reading("moved_bytes", &self.0, |manager| manager.compactions.progress().moved_bytes)
+            .reading("waiting_chunks", &self.queue, |queue| queue.progress().waiting)
+            .reading("compacted_chunks", &self.queue, |queue| queue.progress().compacted)
+            .reading("moved_bytes", &self.queue, |queue| queue.progress().moved_bytes)
     }
 
     async fn run(self) {
-        let Self(manager) = self;
-        let compactions = &manager.compactions;
+        let ended = self.manager.leader.ended();
         let mut running = FuturesUnordered::new();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
         loop {
-            if compactions.inner().closed {
+            if *ended.borrow() {
                 return;
             }
 
             while running.len() < COMPACTIONS_AT_ONCE
-                && let Some(sources) = next(&manager)
+                && let Some(sources) = self.select_sources()
             {
-                running.push(compact(&manager, sources));
+                running.push(self.compact(sources));
             }
 
             tokio::select! {
@@ -216,7 +262,7 @@ impl BackgroundJob for Compactor {
                         return;
                     }
                 }
-                () = compactions.wake.notified() => {}
+                () = self.manager.rewrites.wake_compactor.notified() => {}
                 _ = tick.tick() => {}
             }
         }
@@ -241,62 +287,6 @@ fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
     fits && (form.tier == 0 || manager.tiers.is_reachable(form.tier))
 }
 
-/// The sources of the next compaction.
-fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
-    let compactions = &manager.compactions;
-    let now = manager.now();
-    let mut chunks = Vec::new();
-    let current_key = manager.current_key();
-
-    let mut verdicts = BTreeMap::new();
-    for id in compactions.due(now, manager.leader.master.settings.compact_after) {
-        let form = compactions.inner().waiting.form(id);
-        if form.is_some_and(|form| !*verdicts.entry(form).or_insert_with(|| may_expand(manager, form))) {
-            continue;
-        }
-
-        match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, current_key)) {
-            Some(chunk) => chunks.push(chunk),
-            None => compactions.inner().waiting.forget(id),
-        }
-        if chunks.len() == 2 * GATHER_SOURCES_MAX {
-            break;
-        }
-    }
-
-    let candidates = manager.nodes.candidates();
-    let mut inner = compactions.inner();
-    let is_suspect = |chunk: &ChunkState| inner.waiting.is_suspect(ChunkId(chunk.chunk));
-    if chunks.first().is_some_and(is_suspect) {
-        chunks.truncate(1);
-    } else {
-        // A chunk with lost bytes must not block the others for ever.
-        chunks.retain(|chunk| !is_suspect(chunk));
-    }
-
-    let attained = chunks.first()?.attained_form();
-    chunks.retain(|chunk| chunk.attained_form() == attained);
-    // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the
-    // middle of all of them.
-    let copied = ByteLen(inner.copied);
-    let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
-    inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
-    inner.copied += live_bytes(&sources);
-    (!sources.is_empty()).then_some(sources)
-}
-
-async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(), NotLeading> {
-    let end = match recipe(manager, &sources).await {
-        Ok(recipe) => make(manager, &sources, &recipe).await?,
-        Err(error) => {
-            store_failed("reading a chunk's extents", &error);
-            End::Failed { suspect: false }
-        }
-    };
-    manager.compactions.ended(&sources, end, manager.now());
-    Ok(())
-}
-
 /// Collects the live extents of the sources. Extents that do not fit stay, and their chunk is found again.
 async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
     let mut recipe = Recipe::default();
@@ -319,34 +309,6 @@ async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Resu
     }
 
     Ok(recipe)
-}
-
-/// Builds the new chunk and moves the extents. A failure leaves no chunk behind.
-async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
-    let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
-    let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
-    let mut moves = recipe.moves.clone();
-    let made = if sources.iter().any(|chunk| chunk.data_key < manager.current_key()) {
-        reencrypt::extents(manager, &what, &mut moves).await
-    } else {
-        rewrite::make(manager, &what).await
-    };
-
-    let made = match made {
-        Ok(made) => made,
-        Err(RewriteError::NotLeading(lost)) => return Err(lost),
-        Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
-        Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
-        Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
-    };
-
-    let id = made.id;
-    if !commit(manager, made, &moves).await? {
-        return Ok(End::Failed { suspect: false });
-    }
-
-    tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
-    Ok(End::Made)
 }
 
 /// Points the files at a complete new chunk. False: the state machine refused the chunk, which is given up.

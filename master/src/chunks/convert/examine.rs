@@ -49,7 +49,7 @@ impl PeriodicJob for Examiner {
             if chunk.phase() == Phase::Sealed || due.is_empty() {
                 manager.conversions.queue().set_due(id, &due, manager.now());
             } else {
-                manager.jobs.seal(id, false);
+                manager.tasks.seal(id, false);
             }
             EXAMINED.add(1);
         }
@@ -122,7 +122,7 @@ pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo,
             .flatten()
             .is_some_and(|attr| attr.kind() == Kind::Dir)
     {
-        report.forms.clone_from(&manager.scan_summary.lock().forms);
+        report.forms.clone_from(&manager.scanner.summary().forms);
     }
 
     for at in 0..report.forms.len() {

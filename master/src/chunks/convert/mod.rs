@@ -20,7 +20,7 @@ pub use run::Converter;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// The conversion queue, behind one lock that is taken before those of compactions and tiers. After a
+/// The conversion queue, behind one lock that is taken before those of rewrites and tiers. After a
 /// failover the scanner refills it.
 #[derive(Default)]
 pub struct Conversions {

@@ -69,9 +69,9 @@ fn next(manager: &ChunkManager) -> Option<Batch> {
         manager.leader.master.settings.compact_after,
         manager.leader.chunk_size,
         |tier| manager.tiers.is_reachable(tier),
-        |chunk| manager.compactions.is_busy(chunk),
+        |chunk| manager.rewrites.is_busy(chunk),
     )?;
-    batch.chunks.iter().for_each(|chunk| manager.compactions.hold(*chunk));
+    batch.chunks.iter().for_each(|chunk| manager.rewrites.hold(*chunk));
     Some(batch)
 }
 
@@ -95,7 +95,7 @@ async fn carry_out(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
         tokio::time::sleep(TICK).await;
     }
     manager.conversions.queue().end(&batch, result, manager.now());
-    batch.chunks.iter().for_each(|chunk| manager.compactions.release(*chunk));
+    batch.chunks.iter().for_each(|chunk| manager.rewrites.release(*chunk));
     Ok(())
 }
 
@@ -143,7 +143,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
     }
 
     tracing::info!(chunk = %id, of = sources.len(), length, form = ?target, "data was converted");
-    manager.walk.notify_one();
+    manager.scanner.request_scan();
     upkeep.note_outdated(target.tier);
     Ok(length)
 }

@@ -4,9 +4,10 @@
 //! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has
 //! gone.
 
+use super::FragmentedFiles;
 use super::plan::{self, Plan};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::reencrypt;
+use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
 use crate::leader::context::cause_of;
 use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry};
@@ -62,14 +63,14 @@ impl Pass {
     }
 
     /// Carries out the plan.
-    async fn flush(&mut self, manager: &ChunkManager) -> LeaderResult {
+    async fn flush(&mut self, job: &Defragmenter) -> LeaderResult {
         let plan = std::mem::take(&mut self.plan);
         let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
         if files.is_empty() {
             return Ok(());
         }
 
-        let end = carry_out(manager, &plan, self.replicas).await;
+        let end = job.rewrite(&plan, self.replicas).await;
         match end {
             Ok(End::Complete) => {}
             // Skip the file until it changes. Otherwise everything before the lost byte would be copied again
@@ -86,14 +87,12 @@ impl Pass {
     }
 
     /// Records the outcomes once all due files have been scanned.
-    fn end(&mut self, manager: &ChunkManager) {
+    fn end(&mut self, Defragmenter { manager, files, .. }: &Defragmenter) {
         let now = manager.now();
         // Back off during a hurry too. Otherwise a failing file would be copied again each second.
-        let rest = manager
-            .compactions
-            .required_idle_time(now, manager.leader.master.settings.compact_after)
-            .max(TICK);
-        let mut fragmented = manager.fragmented();
+        let rest =
+            manager.rewrites.required_idle_time(now, manager.leader.master.settings.compact_after).max(TICK);
+        let mut fragmented = files.queue();
         for (ino, (version, end)) in std::mem::take(&mut self.files) {
             match end {
                 End::Complete => fragmented.done(ino, version),
@@ -104,7 +103,137 @@ impl Pass {
 }
 
 /// The job that defragments files.
-pub struct Defragmenter(pub Arc<ChunkManager>);
+pub struct Defragmenter {
+    pub manager: Arc<ChunkManager>,
+    pub files: Arc<FragmentedFiles>,
+    pub reencryptor: Arc<Reencryptor>,
+}
+
+impl Defragmenter {
+    /// Defragments a file if it is due.
+    async fn defragment_if_due(&self, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
+        let manager = &*self.manager;
+        let now = manager.now();
+        let usual = manager.leader.master.settings.compact_after;
+        if self.files.queue().is_backing_off(ino, now) {
+            return Ok(());
+        }
+        let Some(attr) = state::attr(&*manager.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
+            self.files.queue().forget(ino);
+            pass.isolated.remove(&ino);
+            return Ok(());
+        };
+
+        let after = manager.rewrites.required_idle_time(now, usual);
+        if !self.files.queue().is_due(ino, attr.version, now, after) {
+            return Ok(());
+        }
+        let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
+
+        let replicas = state::replication_factor_of(&cluster, &attr);
+        let alone = pass.isolated.remove(&ino);
+        if alone || replicas != pass.replicas {
+            pass.flush(self).await?;
+            pass.replicas = replicas;
+        }
+        pass.files.insert(ino, (attr.version, End::Complete));
+        self.plan_file(ino, pass).await?;
+
+        if alone {
+            pass.flush(self).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a file's worthwhile runs to the plan.
+    async fn plan_file(&self, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
+        let manager = &*self.manager;
+        let limit = ByteLen(manager.leader.chunk_size);
+        let mut from = ByteOffset(0);
+        loop {
+            let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
+            if page.is_empty() {
+                return Ok(());
+            }
+
+            let mut movable =
+                Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
+            let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
+            if movable.waits {
+                pass.mark_incomplete(ino);
+            }
+            for run in runs {
+                if !pass.plan.add(&run, limit) {
+                    pass.flush(self).await?;
+                    pass.plan.add(&run, limit);
+                }
+            }
+
+            from = next;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Builds the chunk and points the files at it.
+    async fn rewrite(&self, plan: &Plan, replicas: u32) -> LeaderResult<End> {
+        let manager = &*self.manager;
+        let kv = manager.kv();
+        let mut sources = Vec::with_capacity(plan.sources.len());
+        for id in &plan.sources {
+            // It was compacted since: its bytes are elsewhere.
+            let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
+            sources.push(chunk);
+        }
+
+        let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
+        let mut runs = plan.runs.clone();
+        // Daemons cannot merge encrypted units.
+        let made = if manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0) {
+            rewrite::make(manager, &what).await
+        } else {
+            self.reencryptor.rewrite_runs(&what, &mut runs).await
+        };
+
+        let made = match made {
+            Ok(made) => made,
+            Err(RewriteError::NotLeading(lost)) => return Err(lost.into()),
+            Err(RewriteError::DataLost) => return Ok(End::DataLost),
+            Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
+        };
+
+        let mut new = Some(made.new.clone());
+        let mut live = 0;
+        for runs in split_into_commands(&runs) {
+            if new.is_none() {
+                tokio::time::sleep(PAUSE).await;
+            }
+
+            let is_first = new.is_some();
+            let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
+            match manager.leader.master.system(system::Op::Defragment(op)).await {
+                Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
+                Err(lost @ LeaderError::NotLeading(_)) => return Err(lost),
+                other => {
+                    tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
+                    record_error("moving slices", cause_of(&other));
+                    if is_first {
+                        made.give_up().await?;
+                        return Ok(End::Incomplete);
+                    }
+                    break;
+                }
+            }
+        }
+
+        let pieces = plan.pieces.len();
+        let id = made.id;
+        let length = made.new.length;
+        tracing::info!(chunk = %id, pieces, length, live, "files were defragmented");
+        made.settle();
+        self.files.merged_slices.add(pieces as u64);
+        Ok(if live == length { End::Complete } else { End::Incomplete })
+    }
+}
 
 impl BackgroundJob for Defragmenter {
     fn name(&self) -> &'static str {
@@ -112,103 +241,42 @@ impl BackgroundJob for Defragmenter {
     }
 
     fn progress(&self) -> Progress {
-        Progress::default()
-            .reading("waiting_files", &self.0, |manager| manager.fragmented().waiting())
-            .reading("merged_slices", &self.0, |manager| manager.compactions.progress().defragmented)
+        Progress::default().reading("waiting_files", &self.files, |files| files.queue().waiting()).reading(
+            "merged_slices",
+            &self.files,
+            FragmentedFiles::merged_slices,
+        )
     }
 
     async fn run(self) {
-        let Self(manager) = self;
         let mut pass = Pass::default();
         loop {
             tokio::time::sleep(TICK).await;
             let mut last = InodeNo(0);
             loop {
-                let next = manager.fragmented().next(last);
+                let next = self.files.queue().next(last);
                 let Some(ino) = next else { break };
                 last = ino;
 
-                if let Err(error) = turn(&manager, ino, &mut pass).await {
+                if let Err(error) = self.defragment_if_due(ino, &mut pass).await {
                     if report_for_retry("reading a file's slices", error).is_err() {
                         return;
                     }
                     pass.files.remove(&ino);
-                    manager.fragmented().back_off(ino, manager.now(), BACKOFF);
+                    self.files.queue().back_off(ino, self.manager.now(), BACKOFF);
                 }
 
                 // The queue may be very long.
                 tokio::task::yield_now().await;
             }
 
-            if let Err(error) = pass.flush(&manager).await
+            if let Err(error) = pass.flush(&self).await
                 && report_for_retry("reading the chunks of fragmented files", error).is_err()
             {
                 return;
             }
-            pass.end(&manager);
+            pass.end(&self);
         }
-    }
-}
-
-/// Defragments a file if it is due.
-async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
-    let now = manager.now();
-    let usual = manager.leader.master.settings.compact_after;
-    if manager.fragmented().is_backing_off(ino, now) {
-        return Ok(());
-    }
-    let Some(attr) = state::attr(&*manager.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
-        manager.fragmented().forget(ino);
-        pass.isolated.remove(&ino);
-        return Ok(());
-    };
-
-    let after = manager.compactions.required_idle_time(now, usual);
-    if !manager.fragmented().is_due(ino, attr.version, now, after) {
-        return Ok(());
-    }
-    let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
-
-    let replicas = state::replication_factor_of(&cluster, &attr);
-    let alone = pass.isolated.remove(&ino);
-    if alone || replicas != pass.replicas {
-        pass.flush(manager).await?;
-        pass.replicas = replicas;
-    }
-    pass.files.insert(ino, (attr.version, End::Complete));
-    defragment(manager, ino, pass).await?;
-
-    if alone {
-        pass.flush(manager).await?;
-    }
-    Ok(())
-}
-
-/// Adds a file's worthwhile runs to the plan.
-async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
-    let limit = ByteLen(manager.leader.chunk_size);
-    let mut from = ByteOffset(0);
-    loop {
-        let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
-        if page.is_empty() {
-            return Ok(());
-        }
-
-        let mut movable =
-            Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
-        let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
-        if movable.waits {
-            pass.mark_incomplete(ino);
-        }
-        for run in runs {
-            if !pass.plan.add(&run, limit) {
-                pass.flush(manager).await?;
-                pass.plan.add(&run, limit);
-            }
-        }
-
-        from = next;
-        tokio::task::yield_now().await;
     }
 }
 
@@ -250,67 +318,8 @@ impl Movable<'_> {
     }
 }
 
-/// Builds the chunk and points the files at it.
-async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> LeaderResult<End> {
-    let kv = manager.kv();
-    let mut sources = Vec::with_capacity(plan.sources.len());
-    for id in &plan.sources {
-        // It was compacted since: its bytes are elsewhere.
-        let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
-        sources.push(chunk);
-    }
-
-    let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
-    let mut runs = plan.runs.clone();
-    // Daemons cannot merge encrypted units.
-    let made = if manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0) {
-        rewrite::make(manager, &what).await
-    } else {
-        reencrypt::runs(manager, &what, &mut runs).await
-    };
-
-    let made = match made {
-        Ok(made) => made,
-        Err(RewriteError::NotLeading(lost)) => return Err(lost.into()),
-        Err(RewriteError::DataLost) => return Ok(End::DataLost),
-        Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
-    };
-
-    let mut new = Some(made.new.clone());
-    let mut live = 0;
-    for runs in steps(&runs) {
-        if new.is_none() {
-            tokio::time::sleep(PAUSE).await;
-        }
-
-        let is_first = new.is_some();
-        let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
-        match manager.leader.master.system(system::Op::Defragment(op)).await {
-            Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
-            Err(lost @ LeaderError::NotLeading(_)) => return Err(lost),
-            other => {
-                tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
-                record_error("moving slices", cause_of(&other));
-                if is_first {
-                    made.give_up().await?;
-                    return Ok(End::Incomplete);
-                }
-                break;
-            }
-        }
-    }
-
-    let pieces = plan.pieces.len();
-    let id = made.id;
-    let length = made.new.length;
-    tracing::info!(chunk = %id, pieces, length, live, "files were defragmented");
-    made.settle();
-    manager.compactions.defragmented(pieces);
-    Ok(if live == length { End::Complete } else { End::Incomplete })
-}
-
 /// Splits runs into batches of one command each.
-fn steps(runs: &[Run]) -> Vec<&[Run]> {
+fn split_into_commands(runs: &[Run]) -> Vec<&[Run]> {
     let mut steps = Vec::new();
     let mut from = 0;
     let mut slices = 0;

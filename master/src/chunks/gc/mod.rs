@@ -11,4 +11,4 @@
 mod plan;
 mod run;
 
-pub(crate) use run::{GarbageCollector, PendingSpace, survey};
+pub(crate) use run::{GarbageCollector, survey};

@@ -2,9 +2,28 @@
 
 use crate::chunks::compact;
 use dfs_proto::ChunkId;
+use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{self, ChunkState, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
+
+/// How long idle chunks are kept.
+pub(super) struct Delays {
+    pub session_ttl: Duration,
+    pub keep_deleted: Duration,
+    /// Chunks that never held a byte. No backup refers to them, so `keep_deleted` does not apply.
+    pub empty_chunks: BTreeSet<ChunkId>,
+}
+
+impl Delays {
+    pub fn usual(&self) -> Duration {
+        self.session_ttl.max(self.keep_deleted)
+    }
+
+    fn of(&self, chunk: ChunkId) -> Duration {
+        if self.empty_chunks.contains(&chunk) { self.session_ttl } else { self.usual() }
+    }
+}
 
 /// Tracks which idle chunks are past their grace period.
 #[derive(Default)]
@@ -38,6 +57,29 @@ impl Grace {
         self.ahead.insert(chunk, seen);
         seen + grace < boot
     }
+
+    /// The chunks to drop from a page of idle ones. One that fences an old key outlives its access tokens.
+    pub fn select_due(
+        &mut self,
+        page: &[(ChunkId, Timestamp)],
+        delays: &Delays,
+        now: (SystemTime, Duration),
+        fences_old_key: impl Fn(ChunkId) -> bool,
+        may_drop: impl Fn(ChunkId) -> bool,
+    ) -> Vec<ChunkId> {
+        let token_ttl = Duration::from_millis(TOKEN_TTL_MS);
+        let mut due = Vec::new();
+        for &(chunk, since) in page {
+            if !self.is_over(chunk, since, delays.of(chunk), now) {
+                continue;
+            }
+            let is_still_fencing = fences_old_key(chunk) && !self.is_over(chunk, since, token_ttl, now);
+            if !is_still_fencing && may_drop(chunk) {
+                due.push(chunk);
+            }
+        }
+        due
+    }
 }
 
 /// Counts a chunk, with all its replicas.
@@ -56,6 +98,27 @@ pub(super) fn add(reply: &mut v1::GcReply, chunk: &ChunkState) {
 mod tests {
     use super::*;
     use dfs_proto::v1::chunk_state::Phase;
+
+    #[test]
+    fn each_reason_to_keep_an_idle_chunk_is_honoured() {
+        let all @ [plain, empty, fencing, held] = [1, 2, 3, 4].map(ChunkId);
+        let start = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
+        let page = all.map(|chunk| (chunk, Timestamp::from_system(start)));
+        let delays = Delays {
+            session_ttl: Duration::from_millis(20),
+            keep_deleted: Duration::from_millis(50),
+            empty_chunks: [empty, fencing].into(),
+        };
+        let due_after = |ms| {
+            let now = (start + Duration::from_millis(ms), Duration::ZERO);
+            Grace::default().select_due(&page, &delays, now, |id| id == fencing, |id| id != held)
+        };
+
+        assert!(due_after(20).is_empty());
+        assert_eq!(due_after(21), [empty]);
+        assert_eq!(due_after(51), [plain, empty]);
+        assert_eq!(due_after(TOKEN_TTL_MS + 1), [plain, empty, fencing]);
+    }
 
     #[test]
     fn a_chunk_that_is_idle_since_a_time_to_come_is_dropped_after_the_grace_all_the_same() {

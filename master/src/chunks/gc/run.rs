@@ -1,18 +1,19 @@
 //! The garbage collection job: proposes the drop of idle chunks and queues the deletion of their replicas.
 
-use super::plan::{Grace, add};
+use super::plan::{Delays, Grace, add};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas::{self, is_held, is_kept};
-use crate::chunks::seal_and_check_queue::Job;
+use crate::chunks::task_queue::Task;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
-use dfs_proto::limits::{OPERATION_MS, RECORD_MAX, TOKEN_TTL_MS};
+use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
 use dfs_proto::v1::{self, system, system_answer};
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId, SessionId};
-use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How often the job scans for idle chunks.
 const TICK: Duration = Duration::from_secs(1);
@@ -21,40 +22,20 @@ const BATCH: usize = 256;
 /// Chunks read at once, and the limit for counting orphans.
 const SURVEY_PAGE: usize = 1024;
 const ORPHANS_MAX: usize = 100_000;
-/// How long daemons may take to delete a dropped chunk and report the freed space.
-const SHOWN: Duration = Duration::from_secs(3);
+
 /// How long a client waits for space in a full cluster, and the fewest freed bytes that help it.
 const SPACE_WAIT: Duration = Duration::from_millis(OPERATION_MS);
 const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
 
 const DROPPED: Total = Total("dropped_chunks");
 
-/// Until when garbage collection is expected to free space, in time since boot. A leaf lock.
-pub struct PendingSpace(Mutex<Duration>);
-
-impl PendingSpace {
-    /// Expects space at first, because the idle chunks are scanned shortly after an election.
-    pub fn new(elected: Duration) -> Self {
-        Self(Mutex::new(elected + SHOWN))
-    }
-
-    fn until(&self) -> MutexGuard<'_, Duration> {
-        self.0.lock()
-    }
-
-    /// Records that space is being freed now.
-    pub fn expect(&self, now: Duration) {
-        *self.until() = now + SHOWN;
-    }
-
-    /// Whether a client that finds the cluster full should wait.
-    pub fn is_imminent(&self, now: Duration) -> bool {
-        now < *self.until()
-    }
-}
-
 /// The job that drops idle chunks.
-pub struct GarbageCollector(pub Arc<ChunkManager>);
+pub struct GarbageCollector {
+    manager: Arc<ChunkManager>,
+    /// The sealed chunks that never held a byte, as of the last chunk scan.
+    empty_chunks: watch::Receiver<BTreeSet<ChunkId>>,
+    grace: Grace,
+}
 
 impl BackgroundJob for GarbageCollector {
     fn name(&self) -> &'static str {
@@ -65,68 +46,68 @@ impl BackgroundJob for GarbageCollector {
         Progress::default().total(DROPPED)
     }
 
-    async fn run(self) {
-        let Self(manager) = self;
-        let mut idle = Grace::default();
+    async fn run(mut self) {
         loop {
             tokio::time::sleep(TICK).await;
-            idle.begin();
-            let empty = manager.empty.lock().clone();
-            let mut after = ChunkId(0);
-            let mut coming = 0;
+            if self.collect().await.is_err() {
+                return;
+            }
+        }
+    }
+}
 
-            loop {
-                let page = match state::idle_chunks(&*manager.kv(), after, BATCH) {
-                    Ok(page) => page,
-                    Err(error) => {
-                        store_failed("reading the idle chunks", &error);
-                        break;
-                    }
-                };
-                let Some((last, _)) = page.last() else { break };
+impl GarbageCollector {
+    pub fn new(manager: Arc<ChunkManager>, empty_chunks: watch::Receiver<BTreeSet<ChunkId>>) -> Self {
+        Self { manager, empty_chunks, grace: Grace::default() }
+    }
 
-                after = *last;
-                let full = page.len() == BATCH;
-                let current_key = manager.current_key();
-                let settings = &manager.leader.master.settings;
-                let grace = settings.session_ttl.max(settings.keep_deleted);
-                let now = (manager.leader.master.env.clock.system(), manager.now());
+    /// Makes one pass over the idle chunks.
+    async fn collect(&mut self) -> Result<(), NotLeading> {
+        let manager = &*self.manager;
+        let master = &manager.leader.master;
+        let delays = Delays {
+            session_ttl: master.settings.session_ttl,
+            keep_deleted: master.settings.keep_deleted,
+            empty_chunks: self.empty_chunks.borrow().clone(),
+        };
+        let nearly_due = delays.usual().saturating_sub(SPACE_WAIT);
 
-                for (chunk, since) in &page {
-                    if coming < USEFUL_BYTES_MIN
-                        && idle.is_over(*chunk, *since, grace.saturating_sub(SPACE_WAIT), now)
-                    {
-                        coming += bytes_freed_by(&manager, *chunk);
-                    }
+        self.grace.begin();
+        let mut after = ChunkId(0);
+        let mut freed_soon = 0;
+        loop {
+            let page = state::idle_chunks(&*manager.kv(), after, BATCH).unwrap_or_else(|error| {
+                store_failed("reading the idle chunks", &error);
+                Vec::new()
+            });
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = *last;
+            let current_key = manager.current_key();
+            let now = (master.env.clock.system(), manager.now());
+
+            for &(chunk, since) in &page {
+                if freed_soon < USEFUL_BYTES_MIN && self.grace.is_over(chunk, since, nearly_due, now) {
+                    freed_soon += bytes_freed_by(manager, chunk);
                 }
+            }
+            if freed_soon >= USEFUL_BYTES_MIN {
+                manager.space.expect_relief(now.1);
+            }
 
-                if coming >= USEFUL_BYTES_MIN {
-                    manager.coming.expect(now.1);
-                }
-
-                // No backup refers to a chunk that never held a byte.
-                let grace_of =
-                    |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
-                let due = page.into_iter().filter(|(chunk, since)| {
-                    idle.is_over(*chunk, *since, grace_of(chunk), now)
-                        && (!fences_old_key(&manager, *chunk, current_key)
-                            || idle.is_over(*chunk, *since, Duration::from_millis(TOKEN_TTL_MS), now))
-                });
-
-                let due: Vec<ChunkId> =
-                    due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
-                // If a dropped chunk's deletions did not fit into the queue, its replicas would be left
-                // behind. So the chunk stays idle.
-                if !due.is_empty()
-                    && !manager.jobs.is_backlogged()
-                    && drop_chunks(&manager, &due).await.is_err()
-                {
-                    return;
-                }
-
-                if !full {
-                    break;
-                }
+            let due = self.grace.select_due(
+                &page,
+                &delays,
+                now,
+                |chunk| fences_old_key(manager, chunk, current_key),
+                |chunk| may_drop(manager, chunk),
+            );
+            // If a dropped chunk's deletions did not fit into the queue, its replicas would be left behind.
+            // So the chunk stays idle.
+            if !due.is_empty() && !manager.tasks.is_backlogged() {
+                drop_chunks(manager, &due).await?;
+            }
+            if page.len() < BATCH {
+                return Ok(());
             }
         }
     }
@@ -216,7 +197,7 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
     for (whole, chunk, node) in replicas {
         if dropped.contains(&whole.get()) {
             manager.repairs.dropped(chunk);
-            manager.jobs.add(Job::Delete { node, chunk }, false);
+            manager.tasks.add(Task::Delete { node, chunk }, false);
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The leader's reads of file data: one request at a time, verified and decrypted, from any replica that has
 //! it.
 
-use super::{PROGRESS, address, connect, token, unavailable, within};
+use super::connection::{PROGRESS, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas;
 use crate::chunks::stripe;

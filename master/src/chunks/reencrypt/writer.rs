@@ -1,7 +1,7 @@
 //! The leader's writes of file data: encrypts envelopes into a reserved chunk, which it appends to like a
 //! client.
 
-use super::{PROGRESS, address, connect, token, unavailable, within};
+use super::connection::{PROGRESS, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::rewrite::RewrittenChunk;
 use crate::chunks::{repair, replicas};

@@ -9,8 +9,8 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{OrderError, hex};
 use crate::chunks::placement::Candidate;
 use crate::chunks::replicas::{self, record_replica_error};
-use crate::chunks::seal_and_check_queue::Job;
 use crate::chunks::stripe::{Member, Stripe};
+use crate::chunks::task_queue::Task;
 use crate::leader::NotLeading;
 use crate::leader::job::{BackgroundJob, Progress};
 use dfs_proto::limits::{COPIES_PER_NODE, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
@@ -216,7 +216,7 @@ fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
 fn sealed(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
     // Files may be about to move into a rewritten chunk; until then its replication factor is 1. Check this
     // before reading the chunk: if the rewrite is over, the factor that is read is that of the files.
-    let is_busy = manager.compactions.is_busy(id);
+    let is_busy = manager.rewrites.is_busy(id);
     let needed = |chunk: &ChunkState| {
         let awaits_files = chunk.live == 0 && is_busy;
         chunk.phase() == Phase::Sealed
@@ -344,7 +344,7 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
             // The chunk may have been dropped meanwhile. The next chunk report finds the copy.
             tracing::info!(chunk = %id, node = hex(node), %error, "a replica was created but not counted");
             record_replica_error("counting the replica of", id, node, &error);
-            manager.jobs.add(Job::Delete { node, chunk: id }, false);
+            manager.tasks.add(Task::Delete { node, chunk: id }, false);
             return Ok(false);
         }
     }
@@ -383,7 +383,7 @@ async fn drop_replica(
     if let Some(chunk) = replicas::read(manager, id) {
         manager.nodes.expect(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));
     }
-    manager.jobs.add(Job::Delete { node, chunk: id }, false);
+    manager.tasks.add(Task::Delete { node, chunk: id }, false);
     Ok(true)
 }
 

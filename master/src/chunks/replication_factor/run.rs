@@ -109,7 +109,7 @@ async fn update_files(manager: &ChunkManager, files: &[PendingChange]) -> Leader
     let mut planner = ReplicationPlanner::of(files);
     while let Some(todo) = planner.next(&*kv).await? {
         for chunk in todo.seals {
-            manager.jobs.seal(chunk, false);
+            manager.tasks.seal(chunk, false);
         }
         if !todo.wishes.is_empty() {
             set(manager, todo.wishes).await?;

@@ -8,3 +8,26 @@ pub(crate) mod plan;
 mod run;
 
 pub(crate) use run::ChunkScanner;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+/// How others reach the scanner.
+#[derive(Default)]
+pub struct ScannerHandle {
+    /// A leaf lock.
+    summary: Mutex<plan::ScanSummary>,
+    wake: Notify,
+}
+
+impl ScannerHandle {
+    /// The result of the last complete scan.
+    pub fn summary(&self) -> MutexGuard<'_, plan::ScanSummary> {
+        self.summary.lock()
+    }
+
+    /// Ends the pause between two scans.
+    pub fn request_scan(&self) {
+        self.wake.notify_one();
+    }
+}

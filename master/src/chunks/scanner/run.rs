@@ -3,6 +3,7 @@
 
 use super::dead_daemons::DeadDaemons;
 use super::plan::{ScanSummary, count, count_stripe, needs_another};
+use crate::chunks::compact::Compactions;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::repair::targets::MoveTargets;
@@ -17,6 +18,7 @@ use dfs_proto::{ChunkId, SessionId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Chunks read at once, the pause after each page, and the pause after a full scan.
 const PAGE: usize = 512;
@@ -27,7 +29,21 @@ const FINISHED: Total = Total("finished_scans");
 const SCANNED: Total = Total("scanned_chunks");
 
 /// The job that scans all chunks, over and over.
-pub struct ChunkScanner(pub Arc<ChunkManager>);
+pub struct ChunkScanner {
+    pub manager: Arc<ChunkManager>,
+    pub compactions: Arc<Compactions>,
+    /// For garbage collection: the sealed chunks that never held a byte.
+    pub empty_chunks: watch::Sender<BTreeSet<ChunkId>>,
+}
+
+/// What one scan has found so far.
+#[derive(Default)]
+struct Scan {
+    /// It is this leader's first.
+    is_first: bool,
+    summary: ScanSummary,
+    empty_chunks: BTreeSet<ChunkId>,
+}
 
 impl BackgroundJob for ChunkScanner {
     fn name(&self) -> &'static str {
@@ -39,77 +55,84 @@ impl BackgroundJob for ChunkScanner {
     }
 
     async fn run(self) {
-        let Self(manager) = self;
+        let manager = &*self.manager;
         let mut dead_daemons = DeadDaemons::default();
-        for walk in 0_u64.. {
-            let mut scan_summary = ScanSummary::default();
-            let mut empty = BTreeSet::new();
-            let mut after = ChunkId(0);
-            loop {
-                let page = match state::chunks(&*manager.kv(), after, PAGE) {
-                    Ok(page) => page,
-                    Err(error) => {
-                        store_failed("reading the chunks", &error);
-                        break;
-                    }
-                };
-
-                let candidates = manager.nodes.candidates();
-                let targets = MoveTargets::new(&candidates);
-                let current_key = manager.current_key();
-                let uses_forms = manager.uses_forms();
-                for chunk in page.iter().filter(|chunk| !chunk.is_fragment()) {
-                    if uses_forms {
-                        manager.conversions.queue().note(
-                            chunk,
-                            manager.now(),
-                            manager.leader.master.settings.compact_after,
-                        );
-                    }
-
-                    let needed = replicas::is_needed(&manager, chunk);
-                    count(&mut scan_summary, &manager.nodes, chunk, needed);
-                    // An earlier leader may have had a lower quorum. Later scans would also seal the chunks
-                    // of files with a lower quorum of their own.
-                    let outdated =
-                        walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&manager, chunk);
-                    let has_old_key = chunk.phase() == Phase::Open && chunk.data_key < current_key;
-                    if outdated || has_old_key || should_seal(&manager, chunk, &candidates) {
-                        manager.jobs.seal(ChunkId(chunk.chunk), false);
-                    }
-
-                    manager.compactions.note(chunk, current_key, manager.now());
-                    if chunk.phase() == Phase::Sealed && needed {
-                        if let Some(stripe) = Stripe::of(&manager, chunk) {
-                            count_stripe(&mut scan_summary, &manager.nodes, &stripe);
-                            repair::consider_stripe(&manager, &stripe, &targets);
-                        } else if !repair::consider_state(&manager, chunk, &targets) {
-                            scan_summary.lost += u64::from(chunk.live > 0);
-                        }
-                        if chunk.live == 0 && replicas::is_held(&manager, ChunkId(chunk.chunk)) {
-                            scan_summary.held_bytes += chunk.local_bytes(chunk.committed);
-                        }
-                    }
-
-                    if chunk.phase() == Phase::Sealed && chunk.committed == 0 {
-                        empty.insert(ChunkId(chunk.chunk));
-                    }
-                }
-
-                SCANNED.add(page.len());
-                let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
-                after = ChunkId(last.chunk);
-                dead_daemons.queue_page(&manager);
-                tokio::time::sleep(PAUSE).await;
+        let mut scan = Scan { is_first: true, ..Scan::default() };
+        loop {
+            if let Err(error) = self.scan_all(&mut scan, &mut dead_daemons).await {
+                store_failed("reading the chunks", &error);
             }
 
-            *manager.scan_summary.lock() = scan_summary;
-            *manager.empty.lock() = empty;
-            FINISHED.add(1);
+            let Scan { summary, empty_chunks, .. } = std::mem::take(&mut scan);
+            *manager.scanner.summary() = summary;
+            self.empty_chunks.send_replace(empty_chunks);
             manager.repairs.expire_backoffs(manager.now());
+
             tokio::select! {
                 () = tokio::time::sleep(REST) => {}
-                () = manager.walk.notified() => {}
+                () = manager.scanner.wake.notified() => {}
+            }
+        }
+    }
+}
+
+impl ChunkScanner {
+    async fn scan_all(&self, scan: &mut Scan, dead_daemons: &mut DeadDaemons) -> std::io::Result<()> {
+        let mut after = ChunkId(0);
+        loop {
+            let page = state::chunks(&*self.manager.kv(), after, PAGE)?;
+            self.scan_page(scan, &page);
+            SCANNED.add(page.len());
+
+            let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
+            after = ChunkId(last.chunk);
+            dead_daemons.queue_page(&self.manager);
+            tokio::time::sleep(PAUSE).await;
+        }
+        FINISHED.add(1);
+        Ok(())
+    }
+
+    fn scan_page(&self, scan: &mut Scan, page: &[ChunkState]) {
+        let manager = &*self.manager;
+        let candidates = manager.nodes.candidates();
+        let targets = MoveTargets::new(&candidates);
+        let current_key = manager.current_key();
+        let uses_forms = manager.uses_forms();
+        let merge_delay = manager.leader.master.settings.compact_after;
+
+        for chunk in page.iter().filter(|chunk| !chunk.is_fragment()) {
+            let id = ChunkId(chunk.chunk);
+            if uses_forms {
+                manager.conversions.queue().note(chunk, manager.now(), merge_delay);
+            }
+            let is_needed = replicas::is_needed(manager, chunk);
+            count(&mut scan.summary, &manager.nodes, chunk, is_needed);
+
+            // An earlier leader may have had a lower quorum. Later scans would also seal the chunks of files
+            // with a lower quorum of their own.
+            let is_open = chunk.phase() == Phase::Open;
+            let has_old_quorum = scan.is_first && is_open && is_below_quorum(manager, chunk);
+            let has_old_key = is_open && chunk.data_key < current_key;
+            if has_old_quorum || has_old_key || should_seal(manager, chunk, &candidates) {
+                manager.tasks.seal(id, false);
+            }
+            self.compactions.note(chunk, current_key, manager.now());
+
+            let is_sealed = chunk.phase() == Phase::Sealed;
+            if is_sealed && is_needed {
+                if let Some(stripe) = Stripe::of(manager, chunk) {
+                    count_stripe(&mut scan.summary, &manager.nodes, &stripe);
+                    repair::consider_stripe(manager, &stripe, &targets);
+                } else if !repair::consider_state(manager, chunk, &targets) {
+                    scan.summary.lost += u64::from(chunk.live > 0);
+                }
+                if chunk.live == 0 && replicas::is_held(manager, id) {
+                    scan.summary.held_bytes += chunk.local_bytes(chunk.committed);
+                }
+            }
+            if is_sealed && chunk.committed == 0 {
+                scan.empty_chunks.insert(id);
             }
         }
     }

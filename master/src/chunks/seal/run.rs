@@ -7,7 +7,7 @@ use crate::chunks::nodes::{self, OrderError};
 use crate::chunks::repair;
 use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
 use crate::chunks::replicas::{cut_one, read, record_replica_error};
-use crate::chunks::seal_and_check_queue::Job;
+use crate::chunks::task_queue::Task;
 use crate::leader::context::cause_of;
 use crate::leader::job::{Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
@@ -54,7 +54,7 @@ pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
 pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, NotLeading> {
     let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
     let Some(chunk) = read(manager, id) else { return Ok(false) };
-    let (mut sealing, mut action) = Sealing::begin(chunk, prepared, manager.strays.of(id));
+    let (mut sealing, mut action) = Sealing::begin(chunk, prepared, manager.tasks.strays.of(id));
     loop {
         action = match action {
             Action::Fence => {
@@ -100,11 +100,11 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                     Ok(_) => {
                         // An unlisted stray would otherwise keep its replica until its next chunk report.
                         let strays =
-                            manager.strays.forget(id).into_iter().filter(|node| !nodes.contains(node));
+                            manager.tasks.strays.forget(id).into_iter().filter(|node| !nodes.contains(node));
                         for node in given_up.into_iter().chain(strays) {
                             // An unlisted replica needs no repair.
                             manager.repairs.clear_fault(id, node);
-                            manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
+                            manager.tasks.add(Task::Reconcile { node, chunk: id }, false);
                         }
 
                         // The listed daemons have just confirmed that every byte is on their disks.
@@ -130,7 +130,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 // Use the replica queue: these daemons were not contacted before, and a hung one would hold
                 // up other seals.
                 for node in nodes {
-                    manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
+                    manager.tasks.add(Task::Reconcile { node, chunk: id }, false);
                 }
                 return Ok(false);
             }
@@ -281,13 +281,13 @@ async fn fill(
         let sources = [from, nodes].concat();
         match repair::copy(manager, longer, other, &sources, false, 0).await {
             Ok(()) => {
-                manager.strays.add(id, other);
+                manager.tasks.strays.add(id, other);
                 return false;
             }
             Err(error) => {
                 if !matches!(error, OrderError::Refused(_)) {
                     // The daemon may still be copying. Query it before ordering yet another copy.
-                    manager.strays.add(id, other);
+                    manager.tasks.strays.add(id, other);
                 }
                 failed.push(error);
             }
@@ -332,7 +332,7 @@ async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteL
             tracing::info!(%chunk, node = nodes::hex(node), %error, "not closed");
             record_replica_error("closing", chunk, node, &error);
             // The retry reveals whether the replica is corrupt.
-            manager.jobs.add(Job::Reconcile { node, chunk }, false);
+            manager.tasks.add(Task::Reconcile { node, chunk }, false);
         }
     });
     futures::future::join_all(orders).await;
@@ -372,7 +372,7 @@ mod tests {
             evaluate(NodeId(1), &found, Some(&chunk), &v1::ClusterRow::default())
         };
         assert!(matches!(report(50), Report::Fine));
-        assert!(matches!(report(90), Report::Job(Job::Reconcile { .. })));
-        assert!(matches!(report(40), Report::Job(Job::Reconcile { .. })));
+        assert!(matches!(report(90), Report::Task(Task::Reconcile { .. })));
+        assert!(matches!(report(40), Report::Task(Task::Reconcile { .. })));
     }
 }

@@ -3,26 +3,27 @@
 //! It has two queues, so that seals, which clients wait for, never queue behind daemons that are slow to
 //! delete.
 
+use super::seal::unlisted_replicas::StrayReplicas;
 use dfs_env::Seldom;
 use dfs_proto::{ChunkId, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::Notify;
 
-/// What follows a job.
+/// What follows a task.
 pub(super) enum After {
     Done,
     Park(ChunkId),
-    Another(Job),
+    Another(Task),
 }
 
-/// The most queued jobs in one queue. The chunk scanner finds a seal that did not fit. A replica job that did
+/// The most queued tasks in one queue. The chunk scanner finds a seal that did not fit. A replica task that did
 /// not fit is found by the daemon's next chunk report.
-const JOBS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+const TASKS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// A job for one chunk.
+/// A task for one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Job {
+pub enum Task {
     /// Seal it.
     Seal(ChunkId),
     /// Check a daemon's replica of a sealed chunk: it is not closed yet, is not listed, or is listed but
@@ -32,14 +33,14 @@ pub enum Job {
     Delete { node: NodeId, chunk: ChunkId },
 }
 
-/// A queue for one kind of job. The queues run concurrently.
+/// A queue for one kind of task. The queues run concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueueKind {
     Seals,
     Replicas,
 }
 
-impl Job {
+impl Task {
     const fn queue_kind(self) -> QueueKind {
         match self {
             Self::Seal(_) => QueueKind::Seals,
@@ -50,74 +51,76 @@ impl Job {
 
 /// The chunk work queue, behind one leaf lock.
 #[derive(Default)]
-pub struct Jobs {
-    inner: Mutex<JobQueues>,
+pub struct TaskQueue {
+    inner: Mutex<Queues>,
     /// For each queue.
     wake: [Notify; 2],
+    /// What the reports have found for the queued seals. It has a leaf lock of its own.
+    pub(super) strays: StrayReplicas,
 }
 
 #[derive(Default)]
-struct JobQueues {
+struct Queues {
     /// For each queue.
-    queues: [VecDeque<Job>; 2],
-    /// The queued and running jobs of each queue.
-    known: [BTreeSet<Job>; 2],
+    queues: [VecDeque<Task>; 2],
+    /// The queued and running tasks of each queue.
+    known: [BTreeSet<Task>; 2],
     /// Fenced chunks for which no replica was long enough, including those being retried.
     parked: BTreeSet<ChunkId>,
-    /// Daemons with replica jobs that did not fit into the queue.
+    /// Daemons with replica tasks that did not fit into the queue.
     overflowed: BTreeSet<NodeId>,
     closed: bool,
 }
 
-impl Jobs {
-    fn inner(&self) -> MutexGuard<'_, JobQueues> {
+impl TaskQueue {
+    fn inner(&self) -> MutexGuard<'_, Queues> {
         self.inner.lock()
     }
 
     /// Queues a seal. `urgent`: a client waits for it, so it goes first.
     pub fn seal(&self, chunk: ChunkId, urgent: bool) {
-        self.add(Job::Seal(chunk), urgent);
+        self.add(Task::Seal(chunk), urgent);
     }
 
-    /// Adds a job unless it is there already.
-    pub fn add(&self, job: Job, urgent: bool) {
-        let queue_kind = job.queue_kind() as usize;
+    /// Adds a task unless it is there already.
+    pub fn add(&self, task: Task, urgent: bool) {
+        let queue_kind = task.queue_kind() as usize;
         let mut inner = self.inner();
-        if inner.known[queue_kind].contains(&job) {
+        if inner.known[queue_kind].contains(&task) {
             return;
         }
 
-        if inner.known[queue_kind].len() >= JOBS_MAX {
+        if inner.known[queue_kind].len() >= TASKS_MAX {
             static FULL: Seldom = Seldom::new();
             if let Some(unsaid) = FULL.now() {
-                tracing::warn!(?job, unsaid, "the job queue is full; deferring the job");
+                tracing::warn!(job = ?task, unsaid, "the job queue is full; deferring the job");
             }
-            if let Job::Reconcile { node, .. } | Job::Delete { node, .. } = job {
+            if let Task::Reconcile { node, .. } | Task::Delete { node, .. } = task {
                 inner.overflowed.insert(node);
             }
             return;
         }
 
-        inner.known[queue_kind].insert(job);
+        inner.known[queue_kind].insert(task);
         if urgent {
-            inner.queues[queue_kind].push_front(job);
+            inner.queues[queue_kind].push_front(task);
         } else {
-            inner.queues[queue_kind].push_back(job);
+            inner.queues[queue_kind].push_back(task);
         }
         drop(inner);
         self.wake[queue_kind].notify_one();
     }
 
-    /// The next job of a queue; None when the term is over.
-    pub async fn next(&self, queue_kind: QueueKind) -> Option<Job> {
+    /// The next task of a queue; None when the term is over.
+    pub async fn next(&self, queue_kind: QueueKind) -> Option<Task> {
         loop {
             {
                 let mut inner = self.inner();
                 if inner.closed {
                     return None;
                 }
-                if let Some(job) = inner.queues[queue_kind as usize].pop_front() {
-                    return Some(job);
+                if let Some(task) = inner.queues[queue_kind as usize].pop_front() {
+                    return Some(task);
                 }
             }
             // One consumer per queue: a permit stored in between is taken at once.
@@ -125,17 +128,17 @@ impl Jobs {
         }
     }
 
-    /// A job was done.
-    pub fn done(&self, job: Job) {
-        self.inner().known[job.queue_kind() as usize].remove(&job);
+    /// A task was done.
+    pub fn done(&self, task: Task) {
+        self.inner().known[task.queue_kind() as usize].remove(&task);
     }
 
-    /// Whether the replica queue is so full that callers should defer jobs that can wait.
+    /// Whether the replica queue is so full that callers should defer tasks that can wait.
     pub fn is_backlogged(&self) -> bool {
-        self.inner().known[QueueKind::Replicas as usize].len() >= JOBS_MAX / 2
+        self.inner().known[QueueKind::Replicas as usize].len() >= TASKS_MAX / 2
     }
 
-    /// Whether a daemon must resend its chunk report: some of its jobs did not fit into the queue, which has
+    /// Whether a daemon must resend its chunk report: some of its tasks did not fit into the queue, which has
     /// space now. True only once.
     pub fn wants_report(&self, node: NodeId) -> bool {
         !self.is_backlogged() && self.inner().overflowed.remove(&node)
@@ -169,7 +172,7 @@ impl Jobs {
         self.inner().parked.len()
     }
 
-    /// The number of queued and running jobs.
+    /// The number of queued and running tasks.
     pub fn pending(&self, queue_kind: QueueKind) -> u64 {
         self.inner().known[queue_kind as usize].len() as u64
     }
@@ -187,49 +190,49 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_is_sealed_however_many_replicas_are_to_be_deleted() {
-        let jobs = Jobs::default();
+        let tasks = TaskQueue::default();
         let node = NodeId(1);
-        let deletes = (1..).map(|chunk| Job::Delete { node, chunk: ChunkId(chunk) });
-        for (job, count) in deletes.zip(0..=JOBS_MAX) {
-            assert_eq!(jobs.is_backlogged(), count >= JOBS_MAX / 2);
-            jobs.add(job, false);
+        let deletes = (1..).map(|chunk| Task::Delete { node, chunk: ChunkId(chunk) });
+        for (task, count) in deletes.zip(0..=TASKS_MAX) {
+            assert_eq!(tasks.is_backlogged(), count >= TASKS_MAX / 2);
+            tasks.add(task, false);
         }
-        jobs.seal(ChunkId(1), true);
-        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (0, 1));
-        assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(ChunkId(1))));
+        tasks.seal(ChunkId(1), true);
+        assert_eq!((tasks.parked(), tasks.pending(QueueKind::Seals)), (0, 1));
+        assert_eq!(tasks.next(QueueKind::Seals).await, Some(Task::Seal(ChunkId(1))));
     }
 
     #[tokio::test]
     async fn a_daemon_whose_jobs_overflowed_reports_again_once_the_queue_drains() {
-        let jobs = Jobs::default();
+        let tasks = TaskQueue::default();
         let node = NodeId(1);
-        for (chunk, _) in (1..).zip(0..JOBS_MAX) {
-            jobs.add(Job::Reconcile { node, chunk: ChunkId(chunk) }, false);
+        for (chunk, _) in (1..).zip(0..TASKS_MAX) {
+            tasks.add(Task::Reconcile { node, chunk: ChunkId(chunk) }, false);
         }
-        jobs.add(Job::Reconcile { node: NodeId(2), chunk: ChunkId(1) }, false);
-        assert!(!jobs.wants_report(NodeId(2)), "the queue is still full");
+        tasks.add(Task::Reconcile { node: NodeId(2), chunk: ChunkId(1) }, false);
+        assert!(!tasks.wants_report(NodeId(2)), "the queue is still full");
 
-        while jobs.is_backlogged() {
-            let job = jobs.next(QueueKind::Replicas).await.expect("a job");
-            jobs.done(job);
+        while tasks.is_backlogged() {
+            let task = tasks.next(QueueKind::Replicas).await.expect("a job");
+            tasks.done(task);
         }
-        assert!(!jobs.wants_report(node), "all of its replicas are known");
-        assert!(jobs.wants_report(NodeId(2)));
-        assert!(!jobs.wants_report(NodeId(2)), "once");
+        assert!(!tasks.wants_report(node), "all of its replicas are known");
+        assert!(tasks.wants_report(NodeId(2)));
+        assert!(!tasks.wants_report(NodeId(2)), "once");
     }
 
     #[tokio::test]
     async fn a_chunk_that_is_tried_again_waits_until_it_is_sealed() {
-        let jobs = Jobs::default();
+        let tasks = TaskQueue::default();
         let chunk = ChunkId(5);
-        jobs.park(chunk);
-        jobs.unpark();
-        jobs.unpark();
-        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (1, 1));
-        assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(chunk)));
-        assert!(jobs.is_parked(chunk), "nobody has it yet");
-        jobs.remove_parked(chunk);
-        jobs.done(Job::Seal(chunk));
-        assert_eq!((jobs.parked(), jobs.pending(QueueKind::Seals)), (0, 0));
+        tasks.park(chunk);
+        tasks.unpark();
+        tasks.unpark();
+        assert_eq!((tasks.parked(), tasks.pending(QueueKind::Seals)), (1, 1));
+        assert_eq!(tasks.next(QueueKind::Seals).await, Some(Task::Seal(chunk)));
+        assert!(tasks.is_parked(chunk), "nobody has it yet");
+        tasks.remove_parked(chunk);
+        tasks.done(Task::Seal(chunk));
+        assert_eq!((tasks.parked(), tasks.pending(QueueKind::Seals)), (0, 0));
     }
 }
