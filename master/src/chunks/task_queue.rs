@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::Notify;
 
 /// What follows a task.
-pub(super) enum After {
+pub enum After {
     Done,
     Park(ChunkId),
     Another(Task),

@@ -3,10 +3,11 @@
 //!
 //! What a hold covers is decided in [`crate::state::retention`].
 
-use super::state::Backups;
+use super::plan::{self, Step};
+use crate::backup::state::Backups;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
-use crate::state::retention::{self, UNBOUNDED};
+use crate::state::retention;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
 use dfs_proto::v1::{self, BackupHold, ErrorCode, Timestamp, system, system_answer};
@@ -87,23 +88,24 @@ async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
     });
 
     // Checked after the holds were read: a free permit then shows that their backups have ended.
-    if backups.permit.available_permits() == 0 {
-        return Ok(());
-    }
+    let is_backup_running = backups.permit.available_permits() == 0;
 
     let now = Timestamp::from_system(backups.leader.master.env.clock.system());
-    for BackupHold { id, until, chunk_bound, .. } in holds {
+    for hold in holds {
+        let id = hold.id;
         // A command that fails is repeated at the next tick.
-        if until.unwrap_or_default().key() < now.key() {
-            match release(backups, id, "the hold has expired").await {
+        match plan::next_step(&hold, is_backup_running, now) {
+            Step::Keep => {}
+            Step::Release => match release(backups, id, "the hold has expired").await {
                 Ok(existed) => RELEASED.add(existed.into()),
                 Err(error) => record_error(format_args!("releasing the hold of backup {id}"), error),
+            },
+            Step::Bound => {
+                let bound = system::Op::BoundHold(v1::BoundHold { id });
+                if let Err(error) = backups.leader.master.system(bound).await {
+                    record_error(format_args!("bounding the hold of backup {id}"), error.into_failure()?);
+                }
             }
-        } else if chunk_bound == UNBOUNDED
-            && let Err(error) =
-                backups.leader.master.system(system::Op::BoundHold(v1::BoundHold { id })).await
-        {
-            record_error(format_args!("bounding the hold of backup {id}"), error.into_failure()?);
         }
     }
     Ok(())

@@ -1,12 +1,14 @@
-//! Replica reconciliation: compares a daemon's chunk report with the applied state, then closes, re-adds or
-//! deletes each replica that differs.
+//! The tasks that check and delete one replica.
 
-use super::manager::ChunkManager;
-use super::nodes::{self, OrderError};
-use super::repair;
-use super::repair::plan::Replicas;
-use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault, record_replica_error};
-use super::task_queue::{After, Task};
+use super::plan;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::nodes::{self, OrderError};
+use crate::chunks::repair;
+use crate::chunks::repair::plan::Replicas;
+use crate::chunks::replicas::{
+    self, ORDER_WAIT, cut_one, is_there, read, record_fault, record_replica_error,
+};
+use crate::chunks::task_queue::{After, Task};
 use crate::leader::job::Total;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
@@ -23,7 +25,7 @@ pub(crate) const DELETED: Total = Total("deleted_replicas");
 
 /// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that
 /// cannot be closed is missing or corrupt.
-pub(super) async fn reconcile_replica(
+pub(crate) async fn reconcile_replica(
     manager: &ChunkManager,
     node: NodeId,
     id: ChunkId,
@@ -131,7 +133,7 @@ fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
 
 /// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's
 /// claim. The replicas of a detached daemon are checked when it returns.
-pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) -> After {
+pub(crate) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) -> After {
     let again = After::Another(Task::Delete { node, chunk: id });
     let Some(_claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else { return again };
     if !manager.nodes.is_attached(node) || !is_garbage(manager, node, id) || replicas::is_kept(manager, id) {
@@ -178,73 +180,18 @@ async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: Chunk
 /// without it.
 fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let kv = manager.kv();
-    // Read in this order. An id that was not yet allocated at the first read is not ours. A reserved id may
-    // become a chunk at any moment; an unreserved one never does.
+    // In the order that `plan.rs` requires.
     let read = state::cluster_row(&*kv)
         .and_then(|cluster| Ok((cluster, state::is_reserved(&*kv, id)?, state::chunk_state(&*kv, id)?)));
-    match read {
-        Ok((_, false, Some(chunk))) => {
-            let holders = manager.nodes.holders(&chunk);
-            let faults = manager.repairs.faults(id);
-            let safe = !replicas::is_needed(manager, &chunk)
-                || Replicas::new(&chunk, &holders, &faults).is_safe_without(node);
-            chunk.phase() == Phase::Sealed && !chunk.nodes.contains(&node.get()) && safe
-        }
-        // Ids are never reused: an allocated id without a chunk was dropped.
-        Ok((Some(cluster), false, None)) => state::was_given(&cluster, id),
-        Ok((_, true, _) | (None, false, None)) => false,
-        Err(error) => {
-            store_failed("reading a chunk", &error);
-            false
-        }
-    }
-}
-
-/// What a daemon's report means for one chunk it has.
-pub enum Report {
-    Fine,
-    Task(Task),
-    /// The cluster never had this chunk. The replica is ignored.
-    Unknown,
-    /// A listed replica is corrupt. An unsealed chunk must be sealed, because only sealed chunks are
-    /// repaired.
-    Damaged,
-    /// A sealed replica on an unlisted daemon, of a chunk that this state has not sealed yet.
-    Stray,
-}
-
-/// Compares one reported replica with the applied state.
-pub fn evaluate(
-    node: NodeId,
-    found: &v1::ChunkFound,
-    chunk: Option<&v1::ChunkState>,
-    cluster: &v1::ClusterRow,
-) -> Report {
-    let id = ChunkId(found.chunk);
-    let Some(chunk) = chunk else {
-        return if state::was_given(cluster, id) {
-            Report::Task(Task::Delete { node, chunk: id })
-        } else {
-            Report::Unknown
-        };
+    let Ok((cluster, is_reserved, chunk)) = read.map_err(|error| store_failed("reading a chunk", &error))
+    else {
+        return false;
     };
 
-    let listed = chunk.nodes.contains(&node.get());
-    // A replica that was short when the report began may have been filled and sealed since, so the daemon is
-    // asked again.
-    let short = found.length < chunk.committed;
-    match chunk.phase() {
-        Phase::Open | Phase::Fenced if listed && found.damaged => Report::Damaged,
-        Phase::Open if listed && short => Report::Task(Task::Reconcile { node, chunk: id }),
-        Phase::Open => Report::Fine,
-        Phase::Fenced if found.sealed && !listed => Report::Stray,
-        Phase::Fenced => Report::Task(Task::Seal(id)),
-        Phase::Sealed => match (listed, found.damaged) {
-            (true, true) => Report::Damaged,
-            // A longer replica was copied for a seal that ended shorter. The daemon says so when it is asked.
-            (true, false) if found.sealed && found.length == chunk.committed => Report::Fine,
-            (false, true) => Report::Task(Task::Delete { node, chunk: id }),
-            (_, false) => Report::Task(Task::Reconcile { node, chunk: id }),
-        },
-    }
+    let is_dispensable = |chunk: &v1::ChunkState| {
+        let holders = manager.nodes.holders(chunk);
+        let faults = manager.repairs.faults(id);
+        !replicas::is_needed(manager, chunk) || Replicas::new(chunk, &holders, &faults).is_safe_without(node)
+    };
+    plan::ChunkRows { id, cluster, is_reserved, chunk }.is_garbage_on(node, is_dispensable)
 }

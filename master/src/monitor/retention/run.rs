@@ -1,8 +1,9 @@
 //! The job that deletes the oldest audit records, by age and by the size of the log.
 
-use super::Monitor;
+use super::plan;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress};
+use crate::monitor::Monitor;
 use crate::state::audit::read;
 use dfs_proto::v1::audit_step;
 use std::sync::Arc;
@@ -29,13 +30,13 @@ impl PeriodicJob for Retention {
         let monitor = &*self.0;
         let kv = monitor.namespace.kv();
         let settings = monitor.master.settings.audit;
+
         let log = read::state(&*kv)?;
-        let expired = read::seek(&*kv, monitor.now_ms().saturating_sub(settings.keep_s * 1000))?;
-        let mean_bytes = (log.bytes / (log.next - log.first).max(1)).max(1);
-        let surplus = log.bytes.saturating_sub(settings.max_size.get()).div_ceil(mean_bytes);
-        let before = expired.max(log.first + surplus).min(log.next);
-        while read::state(&*kv)?.first < before {
-            monitor.step(audit_step::Op::Trim(before)).await?;
+        let first_unexpired = read::seek(&*kv, plan::cutoff_ms(monitor.now_ms(), settings.keep_s))?;
+        let first_kept = plan::first_kept(&log, first_unexpired, settings.max_size.get());
+
+        while read::state(&*kv)?.first < first_kept {
+            monitor.step(audit_step::Op::Trim(first_kept)).await?;
         }
         Ok(())
     }

@@ -1,15 +1,11 @@
-//! The life of an intrusion alert, and of the snapshot that a mass change gets.
-//!
-//! ```text
-//!   alert      open ──cleared, or its time is over──▶ ended ──displaced by newer ones──▶ gone
-//!   snapshot   named ──▶ taken and locked ──the alert's time is over──▶ deleted, or left if an operator has extended the lock
-//! ```
+//! The jobs that raise and end alerts, and that take and delete their snapshots.
 
-use super::Monitor;
-use super::detector::{Detector, WINDOW_MS};
+use super::plan::{self, SnapshotStep};
 use crate::history::change_snapshots;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
+use crate::monitor::Monitor;
+use crate::monitor::detector::{Detector, WINDOW_MS};
 use crate::state::audit::read;
 use crate::state::snapshots;
 use dfs_proto::monitor::chain;
@@ -20,46 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(250);
-/// A mass change that goes on for this long gets another alert and snapshot.
-const REPEAT_MS: u64 = 3_600_000;
-/// The alerts that are kept for each rule, and the snapshots of all alerts.
-const ALERTS_MAX: usize = 32;
-const SNAPSHOTS_MAX: usize = 16;
 
 const EXAMINED: Total = Total("examined_records");
 const RAISED: Total = Total("raised_alerts");
 const TAKEN: Total = Total("taken_snapshots");
 const DELETED: Total = Total("deleted_snapshots");
 
-/// Adds an alert, unless it repeats an open one or none can make way for it.
-fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
-    let source =
-        |alert: &Alert| (alert.rule, alert.actor.clone().map(|actor| (actor.identity, actor.address)));
-    let is_recent = |old: &Alert| old.rule() != Rule::MassChange || new.raised_ms < old.raised_ms + REPEAT_MS;
-    if row.alerts.iter().any(|old| old.open && is_recent(old) && source(old) == source(&new)) {
-        return None;
-    }
-
-    new.id = row.alerts.last().map_or(1, |last| last.id + 1);
-    if row.alerts.iter().filter(|old| old.rule == new.rule).count() >= ALERTS_MAX {
-        let has_effect = |old: &Alert| !old.snapshot.is_empty() || (old.open && old.read_only);
-        let (oldest, _) = row
-            .alerts
-            .iter()
-            .enumerate()
-            .filter(|(_, old)| old.rule == new.rule && !has_effect(old))
-            .min_by_key(|(_, old)| old.open)?;
-        row.alerts.remove(oldest);
-    }
-
-    if row.alerts.iter().filter(|old| !old.snapshot.is_empty()).count() >= SNAPSHOTS_MAX {
-        new.snapshot.clear();
-    }
-    row.alerts.push(new.clone());
-    Some(new)
-}
-
-fn unless(harmless: ErrorCode, result: LeaderResult) -> LeaderResult {
+fn ignore_code(harmless: ErrorCode, result: LeaderResult) -> LeaderResult {
     match result {
         Err(LeaderError::Failed(error)) if error.code == harmless => Ok(()),
         result => result,
@@ -107,7 +70,7 @@ impl Monitor {
 
         let raised = self.change_alerts(|row| {
             row.examined = block + 1;
-            insert(row, alert)
+            plan::insert(row, alert)
         });
         if let Some(alert) = raised.await? {
             let v1::Actor { identity, address, uid } = actor;
@@ -131,7 +94,7 @@ impl Monitor {
         let _changing = if delete_snapshot { Some(self.changing_snapshots.lock().await) } else { None };
         let alert = self.update(id, |alert| alert.open = false).await?;
         if delete_snapshot && !alert.snapshot.is_empty() {
-            unless(ErrorCode::ErrorNotFound, self.step(audit_step::Op::UnlockSnapshot(id)).await)?;
+            ignore_code(ErrorCode::ErrorNotFound, self.step(audit_step::Op::UnlockSnapshot(id)).await)?;
             self.delete_snapshot(&alert).await?;
         }
         Ok(())
@@ -146,7 +109,7 @@ impl Monitor {
         let locked_until = Some(Timestamp::from_millis(alert.until_ms));
         let create =
             tree_change::Op::CreateSnapshot(v1::CreateSnapshot { name, locked_until, ..Default::default() });
-        unless(ErrorCode::ErrorExists, self.change_root(create).await)?;
+        ignore_code(ErrorCode::ErrorExists, self.change_root(create).await)?;
         self.update(alert.id, |alert| alert.snapshot_taken = true).await?;
         tracing::info!(id = alert.id, snapshot = alert.snapshot, "took a locked snapshot for an alert");
         TAKEN.add(1);
@@ -154,11 +117,8 @@ impl Monitor {
     }
 
     async fn delete_snapshot(&self, alert: &Alert) -> LeaderResult {
-        let is_ours = |row: &v1::SnapshotRow| {
-            row.name == alert.snapshot
-                && row.locked_until.is_none_or(|until| until.millis() == alert.until_ms)
-        };
-        if snapshots::of_directory(&*self.namespace.kv(), InodeNo::ROOT)?.iter().any(is_ours) {
+        let existing = snapshots::of_directory(&*self.namespace.kv(), InodeNo::ROOT)?;
+        if existing.iter().any(|snapshot| plan::owns_snapshot(alert, snapshot)) {
             self.change_root(tree_change::Op::DeleteSnapshot(alert.snapshot.clone().into())).await?;
             DELETED.add(1);
         }
@@ -237,51 +197,24 @@ impl PeriodicJob for AlertKeeper {
     }
 
     async fn pass(&mut self) -> LeaderResult {
-        keep(&self.0).await
-    }
-}
+        let monitor = &*self.0;
+        let _changing = monitor.changing_snapshots.lock().await;
 
-async fn keep(monitor: &Monitor) -> LeaderResult {
-    let _changing = monitor.changing_snapshots.lock().await;
-    let mut result = Ok(());
-    for alert in read::alerts(&*monitor.namespace.kv())?.alerts {
-        let is_over = alert.until_ms < monitor.now_ms();
-        let has_snapshot = !alert.snapshot.is_empty();
-        if is_over && alert.open {
-            monitor.update(alert.id, |alert| alert.open = false).await?;
-        }
-        if is_over && has_snapshot {
-            result = result.and(monitor.delete_snapshot(&alert).await);
-        } else if has_snapshot && !alert.snapshot_taken {
-            result = result.and(monitor.take_snapshot(&alert).await);
-        }
-    }
+        // One snapshot's failure must not hold up the others.
+        let mut result = Ok(());
+        for alert in read::alerts(&*monitor.namespace.kv())?.alerts {
+            let now_ms = monitor.now_ms();
+            if alert.open && plan::is_over(&alert, now_ms) {
+                monitor.update(alert.id, |alert| alert.open = false).await?;
+            }
 
-    result
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_of_alerts_is_bounded_and_displaces_no_snapshot() {
-        let mut row = AlertsRow::default();
-        for number in 0..100 {
-            let actor = Some(v1::Actor { address: number.to_string(), ..Default::default() });
-            let alert = Alert {
-                rule: Rule::MassChange.into(),
-                actor,
-                open: true,
-                snapshot: "s".to_owned(),
-                ..Alert::default()
+            let outcome = match plan::snapshot_step(&alert, now_ms) {
+                Some(SnapshotStep::Take) => monitor.take_snapshot(&alert).await,
+                Some(SnapshotStep::Delete) => monitor.delete_snapshot(&alert).await,
+                None => Ok(()),
             };
-            assert_eq!(insert(&mut row, alert.clone()).unwrap().id, number + 1);
-            assert_eq!(insert(&mut row, alert), None);
+            result = result.and(outcome);
         }
-
-        let with_snapshot: Vec<_> =
-            row.alerts.iter().filter(|alert| !alert.snapshot.is_empty()).map(|alert| alert.id).collect();
-        assert_eq!((row.alerts.len(), with_snapshot), (ALERTS_MAX, (1..=16).collect()));
+        result
     }
 }

@@ -1,0 +1,155 @@
+//! Which snapshots a schedule takes and deletes, as pure decisions.
+//!
+//! Periods follow UTC, and weeks begin on Monday. A snapshot is named after the start of its period, so a new
+//! leader sees from the names alone what is due.
+//!
+//! For each kind of period, the new snapshot comes first and the deletions follow. `run.rs` stops at the first
+//! failure, so a snapshot is deleted only after its successor is taken. A schedule never deletes:
+//!
+//! * a manual snapshot, or one of a period that the schedule no longer has;
+//! * a locked snapshot;
+//! * another user's snapshot, unless root has set the schedule;
+//! * anything while a mass-change alert is open. That is checked just before each deletion.
+
+use crate::history::seconds_of;
+use dfs_proto::v1::tree_change::Op;
+use dfs_proto::v1::{CreateSnapshot, Period, Schedule, SnapshotRow};
+use std::cmp::Reverse;
+use std::time::{Duration, UNIX_EPOCH};
+
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+/// 1970 began three days after a Monday.
+const SINCE_MONDAY: u64 = 3 * DAY;
+/// The seconds after which a failed change is tried again.
+const RETRY: u64 = 60;
+
+/// The last run of a directory's schedule. Times are Unix seconds.
+#[derive(Clone, Copy)]
+pub struct LastRun {
+    schedule: Schedule,
+    next_at: u64,
+}
+
+impl LastRun {
+    pub fn succeeded(schedule: Schedule, now: u64) -> Self {
+        Self { schedule, next_at: (now / HOUR + 1) * HOUR }
+    }
+
+    pub fn failed(schedule: Schedule, now: u64) -> Self {
+        Self { schedule, next_at: now + RETRY }
+    }
+
+    /// Whether the directory needs no other run yet.
+    pub fn is_current(&self, schedule: Schedule, now: u64) -> bool {
+        self.schedule == schedule && now < self.next_at
+    }
+}
+
+/// The changes that a schedule requires now, in order.
+pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op> {
+    existing.sort_by_key(|row| Reverse(row.id));
+    let periods = [
+        (Period::Hourly, "hourly", HOUR, schedule.hourly),
+        (Period::Daily, "daily", DAY, schedule.daily),
+        (Period::Weekly, "weekly", 7 * DAY, schedule.weekly),
+    ];
+
+    let mut ops = Vec::new();
+    for (period, prefix, length, keep) in periods.into_iter().filter(|(.., keep)| *keep > 0) {
+        let name = snapshot_name(prefix, length, now);
+        let is_due = existing.iter().all(|row| row.name != name);
+        if is_due {
+            let create = CreateSnapshot { name: name.into(), locked_until: None, period: period.into() };
+            ops.push(Op::CreateSnapshot(create));
+        }
+
+        let surplus = existing
+            .iter()
+            .filter(|row| row.period() == period)
+            .filter(|row| schedule.uid == 0 || row.uid == schedule.uid)
+            .skip(keep as usize - usize::from(is_due));
+        let unlocked = surplus.filter(|row| seconds_of(row.locked_until) < now);
+        ops.extend(unlocked.map(|row| Op::DeleteSnapshot(row.name.clone())));
+    }
+    ops
+}
+
+/// Whether a change is left out because of an alert.
+pub fn is_suspended(op: &Op, is_expiry_paused: impl FnOnce() -> bool) -> bool {
+    matches!(op, Op::DeleteSnapshot(_)) && is_expiry_paused()
+}
+
+fn snapshot_name(prefix: &str, period_s: u64, now: u64) -> String {
+    let start = now.saturating_sub((now + SINCE_MONDAY) % period_s);
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(start)).to_string();
+    let cut_at = if period_s == HOUR { ':' } else { 'T' };
+    format!("{prefix}-{}", time.split(cut_at).next().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::v1::Timestamp;
+
+    const NEW_YEAR_2026: u64 = 1_767_225_600;
+    const ONE_HOURLY: Schedule = Schedule { hourly: 1, daily: 0, weekly: 0, uid: 0 };
+
+    /// The changes in a directory with one old hourly snapshot of user 5.
+    fn changes_of(schedule: Schedule) -> Vec<Op> {
+        let old = SnapshotRow { period: Period::Hourly.into(), uid: 5, ..SnapshotRow::default() };
+        changes(schedule, vec![old], NEW_YEAR_2026)
+    }
+
+    #[test]
+    fn a_schedule_keeps_the_newest_of_each_period_and_spares_locked_and_manual_snapshots() {
+        let mut rows = vec![SnapshotRow { name: "manual".into(), ..SnapshotRow::default() }];
+        for now in (NEW_YEAR_2026..NEW_YEAR_2026 + 20 * DAY).step_by(1800) {
+            for op in changes(Schedule { hourly: 2, daily: 1, weekly: 2, uid: 0 }, rows.clone(), now) {
+                match op {
+                    Op::CreateSnapshot(CreateSnapshot { name, period, .. }) => {
+                        let for_ever = Timestamp { seconds: i64::MAX, nanos: 0 };
+                        let locked_until = (name == "daily-2026-01-03").then_some(for_ever);
+                        rows.push(SnapshotRow { id: now, name, period, locked_until, ..Default::default() });
+                    }
+                    Op::DeleteSnapshot(name) => rows.retain(|row| row.name != name),
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+
+        let names: Vec<_> = rows.iter().map(|row| String::from_utf8_lossy(&row.name)).collect();
+        assert_eq!(
+            names.join(" "),
+            "manual daily-2026-01-03 weekly-2026-01-12 weekly-2026-01-19 daily-2026-01-20 \
+             hourly-2026-01-20T22 hourly-2026-01-20T23"
+        );
+    }
+
+    #[test]
+    fn the_successor_comes_first_and_an_alert_suspends_only_the_deletion() {
+        let ops = changes_of(ONE_HOURLY);
+        assert!(matches!(ops[..], [Op::CreateSnapshot(_), Op::DeleteSnapshot(_)]));
+        assert!(!is_suspended(&ops[0], || true));
+        assert!(is_suspended(&ops[1], || true));
+        assert!(!is_suspended(&ops[1], || false));
+    }
+
+    #[test]
+    fn snapshots_of_other_users_and_of_other_periods_stay() {
+        let deletes = |schedule| changes_of(schedule).iter().any(|op| matches!(op, Op::DeleteSnapshot(_)));
+        assert!(deletes(Schedule { uid: 5, ..ONE_HOURLY }));
+        assert!(!deletes(Schedule { uid: 6, ..ONE_HOURLY }));
+        assert!(!deletes(Schedule { hourly: 0, daily: 1, ..ONE_HOURLY }));
+    }
+
+    #[test]
+    fn a_schedule_runs_on_the_hour_after_a_change_and_soon_after_a_failure() {
+        let succeeded = LastRun::succeeded(ONE_HOURLY, 100);
+        assert_eq!([HOUR - 1, HOUR].map(|now| succeeded.is_current(ONE_HOURLY, now)), [true, false]);
+        assert!(!succeeded.is_current(Schedule { daily: 1, ..ONE_HOURLY }, 100));
+
+        let failed = LastRun::failed(ONE_HOURLY, 100);
+        assert_eq!([159, 160].map(|now| failed.is_current(ONE_HOURLY, now)), [true, false]);
+    }
+}

@@ -1,0 +1,108 @@
+//! The schedule job: finds the directories that have a schedule, and proposes their changes.
+
+use super::plan::{self, LastRun};
+use crate::history::unix_seconds;
+use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
+use crate::leader::{LeaderError, LeaderResult};
+use crate::namespace::state::Namespace;
+use crate::namespace::write_barrier::Barrier;
+use crate::state::kv::Tx;
+use crate::state::snapshots;
+use crate::state::{Applied, usage};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::tree_change::Op;
+use dfs_proto::v1::{self, Answer, Cred, Schedule, command};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAGE: usize = 256;
+
+const TAKEN: Total = Total("taken_snapshots");
+const DELETED: Total = Total("deleted_snapshots");
+
+/// The job that takes scheduled snapshots, and deletes those beyond their retention.
+pub struct Scheduler {
+    namespace: Arc<Namespace>,
+    last_runs: BTreeMap<InodeNo, LastRun>,
+}
+
+impl Scheduler {
+    pub fn new(namespace: Arc<Namespace>) -> Self {
+        Self { namespace, last_runs: BTreeMap::new() }
+    }
+}
+
+impl PeriodicJob for Scheduler {
+    const NAME: &'static str = "snapshot-schedules";
+    const ACTIVITY: &'static str = "taking scheduled snapshots";
+    const TICK: Duration = Duration::from_secs(2);
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(TAKEN).total(DELETED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        let kv = self.namespace.kv();
+        let previous = std::mem::take(&mut self.last_runs);
+        let mut after = InodeNo(0);
+        loop {
+            let page = usage::policies(&Tx::new(&*kv), after, PAGE)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = *last;
+
+            for (dir, row) in page {
+                let Some(schedule) = row.schedule else { continue };
+                let now = unix_seconds(&self.namespace);
+                let run = match previous.get(&dir) {
+                    Some(run) if run.is_current(schedule, now) => *run,
+                    _ => run_schedule(&self.namespace, dir, schedule, now).await?,
+                };
+                self.last_runs.insert(dir, run);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn run_schedule(
+    namespace: &Arc<Namespace>,
+    dir: InodeNo,
+    schedule: Schedule,
+    now: u64,
+) -> LeaderResult<LastRun> {
+    let is_expiry_paused = || namespace.leader.master.cluster().is_ok_and(|cluster| cluster.pauses_expiry());
+    let existing = snapshots::of_directory(&*namespace.kv(), dir)?;
+
+    for op in plan::changes(schedule, existing, now) {
+        if plan::is_suspended(&op, is_expiry_paused) {
+            continue;
+        }
+
+        let total = if matches!(op, Op::DeleteSnapshot(_)) { DELETED } else { TAKEN };
+        if let Err(error) = change_snapshots(namespace, dir, op).await {
+            let error = error.into_failure()?;
+            tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
+            record_error(format_args!("the schedule of directory inode {dir}"), error);
+            return Ok(LastRun::failed(schedule, now));
+        }
+        total.add(1);
+    }
+    Ok(LastRun::succeeded(schedule, now))
+}
+
+/// Takes or deletes a snapshot on behalf of the cluster.
+pub async fn change_snapshots(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) -> LeaderResult {
+    let _barrier = Barrier::raise(namespace, dir, &op).await?;
+
+    let body = Some(command::Body::Mutation(v1::Mutation { op: Some(op.on(dir)) }));
+    let actor = namespace.leader.master.settings.audit.enabled.then(v1::Actor::default);
+    let command = v1::Command { cred: Some(Cred::default()), body, actor, ..v1::Command::default() };
+    match namespace.leader.master.propose_in_turn(Box::new(command), ()).await? {
+        Applied::Answer(Answer { body: Some(Body::Failure(failure)) }) => {
+            Err(LeaderError::Failed(failure.into()))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,6 @@
+//! Trash expiry: purges entries after their retention, or earlier if space or the entry limit requires it.
+
+mod plan;
+mod run;
+
+pub use run::TrashExpiry;

@@ -1,0 +1,6 @@
+//! Intrusion alerts, and the snapshots that they take.
+
+mod plan;
+mod run;
+
+pub use run::{AlertKeeper, Examiner};
