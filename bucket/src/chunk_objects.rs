@@ -105,6 +105,8 @@ impl ChunkObjects {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     #[test]
     fn the_format_is_pinned_and_detects_damage_and_misplacement() {
@@ -140,6 +142,51 @@ mod tests {
                 ),
                 (None, None)
             );
+        }
+    }
+
+    /// Chunks of up to three objects, which often end at or next to the end of a block or an object.
+    fn chunks() -> impl Strategy<Value = ChunkObjects> {
+        let whole_blocks = prop::sample::select(vec![0, 1, 7, 8, 16]);
+        let last_block = prop_oneof![Just(1), Just(BLOCK), 1..BLOCK];
+        (any::<(u64, u64)>(), whole_blocks, last_block).prop_map(|((owner, chunk), blocks, rest)| {
+            ChunkObjects { history: "h".to_owned(), owner, chunk, length: blocks * BLOCK + rest }
+        })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn a_chunk_round_trips(objects in chunks(), pattern in prop::collection::vec(any::<u8>(), 251)) {
+            let data = pattern.repeat(objects.length as usize / pattern.len() + 1);
+            let mut bucket = BTreeMap::new();
+            let mut object = Vec::new();
+            for offset in objects.blocks() {
+                let block = &data[offset as usize..][..objects.block_len(offset) as usize];
+                objects.encode(offset, block, &mut object);
+                if objects.ends_object(offset) {
+                    bucket.insert(objects.name(offset), Bytes::from(std::mem::take(&mut object)));
+                }
+            }
+
+            let mut read = Vec::new();
+            for offset in objects.blocks() {
+                let Range { start, end } = objects.stored_range(offset);
+                let stored = bucket[&objects.name(offset)].slice(start as usize..end as usize);
+                read.extend_from_slice(&objects.decode(offset, &stored).unwrap());
+            }
+            prop_assert!(read == data[..objects.length as usize]);
+            prop_assert!(objects.names().eq(bucket.into_keys()), "a deletion finds every object");
+        }
+
+        #[test]
+        fn every_name_leads_back_to_its_chunk(objects in chunks()) {
+            let prefix = directory(&objects.history, objects.owner) + "/";
+            prop_assert_eq!(objects.names().count() as u64, objects.length.div_ceil(OBJECT_PAYLOAD));
+            for name in objects.names() {
+                prop_assert_eq!(name.strip_prefix(&prefix).and_then(chunk_of), Some(ChunkId(objects.chunk)));
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 //! manifest that is written last.
 
 use super::export::Export;
+use crate::chunks::tiers::sweep::DELETED;
 use crate::encryption::backup::MAGIC;
 use bytes::{Bytes, BytesMut};
 use dfs_bucket::{Bucket, OBJECT_PAYLOAD};
@@ -20,12 +21,19 @@ pub struct BackupStore {
 }
 
 /// What the names of a backup's objects say about it.
+#[derive(Debug, PartialEq)]
 pub struct BackupName {
     pub backup: TierBackup,
     pub history: String,
 }
 
 impl BackupName {
+    /// The name of one of its objects, relative to the directory.
+    fn object(&self, suffix: &str) -> String {
+        let TierBackup { taken_ms, owner, id, .. } = self.backup;
+        format!("{taken_ms:013}-{owner:016x}-{id}-{}.{suffix}", self.history)
+    }
+
     pub fn describe(&self, now_ms: u64) -> String {
         let age = Duration::from_secs(now_ms.saturating_sub(self.backup.taken_ms) / 1000);
         format!("backup {}, taken {} ago", self.backup.id, humantime::format_duration(age))
@@ -45,16 +53,32 @@ fn parse(name: &str) -> Option<(BackupName, bool)> {
     Some((BackupName { backup, history: history.to_owned() }, suffix == MANIFEST))
 }
 
+fn part_suffix(number: u32) -> String {
+    format!("part{number}")
+}
+
+/// Splits the next part off. Only the last part of a backup may be short, and none is empty.
+fn take_part(unsent: &mut BytesMut, part_len: usize, is_at_end: bool) -> Option<Bytes> {
+    let is_ready = unsent.len() >= part_len || (is_at_end && !unsent.is_empty());
+    is_ready.then(|| unsent.split_to(unsent.len().min(part_len)).freeze())
+}
+
+fn encode_manifest(parts: u32) -> Bytes {
+    format!("{parts}\n").into()
+}
+
+/// The number of parts.
+fn decode_manifest(manifest: &[u8]) -> Option<u32> {
+    str::from_utf8(manifest).ok()?.trim().parse().ok()
+}
+
 impl BackupStore {
     pub fn new(bucket: Bucket, cluster_id: &str) -> Self {
         Self { bucket, directory: format!("backups-v1/{cluster_id}") }
     }
 
-    fn name(&self, BackupName { backup, history }: &BackupName, suffix: &str) -> String {
-        format!(
-            "{}/{:013}-{:016x}-{}-{history}.{suffix}",
-            self.directory, backup.taken_ms, backup.owner, backup.id
-        )
+    fn name(&self, backup: &BackupName, suffix: &str) -> String {
+        format!("{}/{}", self.directory, backup.object(suffix))
     }
 
     pub async fn upload(&self, backup: &BackupName, mut export: Export) -> FsResult<()> {
@@ -65,17 +89,13 @@ impl BackupStore {
                 export.next().await.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
             unsent.extend_from_slice(&data);
 
-            while unsent.len() >= if last { 1 } else { OBJECT_PAYLOAD as usize } {
-                let part = unsent.split_to(unsent.len().min(OBJECT_PAYLOAD as usize));
-                self.bucket.put_verified(&self.name(backup, &format!("part{parts}")), part.freeze()).await?;
+            while let Some(part) = take_part(&mut unsent, OBJECT_PAYLOAD as usize, last) {
+                self.bucket.put_verified(&self.name(backup, &part_suffix(parts)), part).await?;
                 parts += 1;
             }
 
             if last {
-                return self
-                    .bucket
-                    .put_verified(&self.name(backup, MANIFEST), format!("{parts}\n").into())
-                    .await;
+                return self.bucket.put_verified(&self.name(backup, MANIFEST), encode_manifest(parts)).await;
             }
         }
     }
@@ -87,6 +107,7 @@ impl BackupStore {
             for name in page {
                 if parse(&name).is_some_and(|(found, _)| is_garbage(&found.backup)) {
                     self.bucket.delete(&format!("{}/{name}", self.directory)).await?;
+                    DELETED.add(1);
                 }
             }
         }
@@ -142,14 +163,12 @@ impl BackupStore {
 
     pub async fn parts(&self, backup: &BackupName) -> FsResult<u32> {
         let manifest = self.bucket.get(&self.name(backup, MANIFEST)).await?;
-        String::from_utf8_lossy(&manifest)
-            .trim()
-            .parse()
-            .map_err(|_| FsError::new(ErrorCode::ErrorCorrupt, "its manifest is corrupt"))
+        decode_manifest(&manifest)
+            .ok_or_else(|| FsError::new(ErrorCode::ErrorCorrupt, "its manifest is corrupt"))
     }
 
     pub async fn part(&self, backup: &BackupName, number: u32) -> FsResult<Bytes> {
-        let part = self.bucket.get(&self.name(backup, &format!("part{number}"))).await?;
+        let part = self.bucket.get(&self.name(backup, &part_suffix(number))).await?;
         // The encryption also authenticates it. Anyone with the bucket's keys could write a plain one.
         if number == 0 && !part.starts_with(MAGIC) {
             return Err(FsError::new(
@@ -158,5 +177,73 @@ impl BackupStore {
             ));
         }
         Ok(part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn backup_name(taken_ms: u64, owner: u64, id: u64, history: &str) -> BackupName {
+        let backup = TierBackup { id, taken_ms, owner, ..TierBackup::default() };
+        BackupName { backup, history: history.to_owned() }
+    }
+
+    #[test]
+    fn the_format_is_pinned() {
+        let backup = backup_name(1500, 26, 3, "h");
+        assert_eq!(backup.object(MANIFEST), "0000000001500-000000000000001a-3-h.complete");
+        assert_eq!(backup.object(&part_suffix(12)), "0000000001500-000000000000001a-3-h.part12");
+        assert_eq!(encode_manifest(13), "13\n");
+    }
+
+    #[test]
+    fn foreign_names_and_corrupt_manifests_are_refused() {
+        for name in ["", "notes.txt", "1-1a-3.complete", "1-1a-3-h", "1-xy-3-h.part0"] {
+            assert_eq!(parse(name), None, "{name}");
+        }
+        for manifest in [&b""[..], b"-1\n", b"1 2\n", b"4294967296\n", b"1\xff"] {
+            assert_eq!(decode_manifest(manifest), None, "{manifest:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn names_and_manifests_round_trip(
+            (taken_ms, owner, id, number) in any::<(u64, u64, u64, u32)>(),
+            history in "[0-9a-f-]{1,36}",
+        ) {
+            let backup = || backup_name(taken_ms, owner, id, &history);
+            let manifest = backup().object(MANIFEST);
+            let part = backup().object(&part_suffix(number));
+
+            prop_assert_eq!(parse(&manifest), Some((backup(), true)));
+            prop_assert_eq!(parse(&part), Some((backup(), false)));
+            prop_assert!(manifest < part, "a sweep deletes the manifest first");
+            prop_assert_eq!(decode_manifest(&encode_manifest(number)), Some(number));
+        }
+
+        #[test]
+        fn a_listing_has_the_oldest_backup_first(taken_ms in 0_u64..1 << 42, later_by in 1_u64..1 << 42) {
+            let older = backup_name(taken_ms, 2, 2, "h").object(MANIFEST);
+            prop_assert!(older < backup_name(taken_ms + later_by, 1, 1, "h").object(MANIFEST));
+        }
+
+        #[test]
+        fn parts_round_trip_however_the_export_is_cut(
+            pieces in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..8),
+            part_len in 1_usize..10,
+        ) {
+            let mut unsent = BytesMut::new();
+            let mut parts = Vec::new();
+            for (number, piece) in (1..).zip(&pieces) {
+                unsent.extend_from_slice(piece);
+                parts.extend(std::iter::from_fn(|| take_part(&mut unsent, part_len, number == pieces.len())));
+            }
+
+            let file = pieces.concat();
+            prop_assert_eq!(parts, file.chunks(part_len).collect::<Vec<_>>());
+        }
     }
 }
