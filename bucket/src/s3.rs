@@ -59,21 +59,23 @@ impl S3 {
 
 /// Keeps only the root cause, and of an S3 error document only its code: the rest may quote the access key,
 /// and clients see the text.
+///
+/// `object_store` keeps the response in a private error type, so its text is the only source of that code.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: Error) -> FsError {
     let root = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source()).last();
     let text = root.map(ToString::to_string).unwrap_or_default();
-    let cause = match (text.split_once("<Code>"), text.split_once("status code: ")) {
-        (Some((_, rest)), _) | (_, Some((_, rest))) => {
-            format!("the bucket answered {}", rest.split(['<', ':']).next().unwrap_or_default())
-        }
-        _ => format!("the request to the bucket failed: {text}"),
+    let answer = text.split_once("<Code>").or_else(|| text.split_once("status code: "));
+    let answer = answer.and_then(|(_, rest)| rest.split(['<', ':']).next());
+    let cause = match answer {
+        Some(answer) => format!("the bucket answered {answer}"),
+        None => format!("the request to the bucket failed: {text}"),
     };
 
     let code = match error {
-        Error::NotFound { .. } if !cause.ends_with("NoSuchBucket") => ErrorCode::ErrorNotFound,
+        Error::NotFound { .. } if answer != Some("NoSuchBucket") => ErrorCode::ErrorNotFound,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorCode::ErrorAccess,
-        _ if cause.ends_with("InvalidRange") => ErrorCode::ErrorCorrupt,
+        _ if answer == Some("InvalidRange") => ErrorCode::ErrorCorrupt,
         _ => ErrorCode::ErrorUnavailable,
     };
     FsError::new(code, cause.chars().filter(|c| !c.is_control()).take(CAUSE_CHARS_MAX).collect::<String>())
@@ -113,5 +115,23 @@ impl ObjectStore for S3 {
         let relative =
             |path: Path| path.as_ref().get(directory.as_ref().len() + 1..).unwrap_or_default().to_owned();
         objects.take(PAGE).map_ok(|object| relative(object.location)).try_collect().await.map_err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_bucket_is_not_taken_for_a_missing_object_and_no_key_is_quoted() {
+        let not_found = |code: &str| {
+            let text = format!("status code: 404 Not Found: <Code>{code}</Code><Key>secret</Key>");
+            failed(Error::NotFound { path: String::new(), source: text.into() })
+        };
+        assert_eq!(
+            not_found("NoSuchKey"),
+            FsError::new(ErrorCode::ErrorNotFound, "the bucket answered NoSuchKey")
+        );
+        assert_eq!(not_found("NoSuchBucket").code, ErrorCode::ErrorUnavailable);
     }
 }

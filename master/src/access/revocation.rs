@@ -69,8 +69,10 @@ impl BackgroundJob for Revoker {
         let mut next_expiry_ms = 0;
         loop {
             let refreshed = access.versions().and_then(|versions| {
-                if published != Some(versions) || access.now_ms() >= next_expiry_ms {
-                    (published, next_expiry_ms) = (Some(versions), access.publish_policy()?);
+                let is_outdated = published != Some(versions) || access.now_ms() >= next_expiry_ms;
+                if is_outdated {
+                    next_expiry_ms = access.publish_policy()?;
+                    published = Some(versions);
                 }
                 Ok(())
             });

@@ -77,9 +77,9 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
     }
 
     let has_trash = manager.leader.master.tree().trash_bytes > 0;
-    let nothing_comes =
+    let nothing_can_be_freed =
         !has_trash && manager.sessions.is_reclaimed() && !manager.space.is_relief_imminent(manager.now());
-    if are_full && nothing_comes && !yield_orphans(manager) {
+    if are_full && nothing_can_be_freed && !yield_orphans(manager) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.

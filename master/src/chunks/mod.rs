@@ -1,9 +1,9 @@
 //! Chunk management: the leader's view of the chunk daemons, replica placement, and the background jobs that
 //! maintain chunks.
 //!
-//! `manager.rs` holds what they share. Each job has a folder, in which `plan.rs` decides and `run.rs` proposes
-//! commands and sends orders to the daemons. The folder reaches client sessions only through the trait
-//! `SessionView`.
+//! `manager.rs` holds what they share. Each job has a folder, in which `plan.rs` decides and `run.rs`
+//! proposes commands and sends orders to the daemons. The folder reaches client sessions only through the
+//! trait `SessionView`.
 
 pub(crate) mod allocate;
 pub mod compact;

@@ -393,7 +393,8 @@ mod tests {
                     let distinct: BTreeSet<NodeId> = places.iter().copied().collect();
                     prop_assert_eq!(distinct.len(), places.len());
                     prop_assert_eq!(places.len(), replicas.min(usable.len()));
-                    let host = |node: &NodeId| usable.iter().find(|c| c.node == *node).map(|c| &c.domain.host);
+                    let host = |node: &NodeId|
+                        usable.iter().find(|c| c.node == *node).map(|c| &c.domain.host);
                     prop_assert!(places.iter().all(|node| host(node).is_some()));
                     let hosts: BTreeSet<_> = usable.iter().map(|c| &c.domain.host).collect();
                     let used: BTreeSet<_> = places.iter().filter_map(host).collect();

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// The timeout for an order that no client waits for.
 pub(super) const ORDER_WAIT: Duration = Duration::from_secs(30);
 
-pub(super) async fn cut_one(
+pub(super) async fn close_replica(
     manager: &ChunkManager,
     chunk: ChunkId,
     epoch: Epoch,
@@ -55,9 +55,9 @@ pub(super) fn record_fault(manager: &ChunkManager, id: ChunkId, node: NodeId, er
 }
 
 /// Asks a daemon whether it has a complete replica of a sealed chunk, and records any fault.
-pub async fn is_there(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
+pub async fn check_replica(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
     let Some(chunk) = read(manager, id).filter(|chunk| chunk.phase() == Phase::Sealed) else { return false };
-    let asked = cut_one(manager, id, Epoch(chunk.epoch), ByteLen(chunk.committed), node).await;
+    let asked = close_replica(manager, id, Epoch(chunk.epoch), ByteLen(chunk.committed), node).await;
     confirms_replica(manager, id, node, asked.map(drop))
 }
 

@@ -208,7 +208,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
                 manager.tasks.add(Task::Reconcile { node, chunk: id }, false);
             }
             Report::Fine if is_deferred => {}
-            Report::Fine => manager.repairs.is_there(id, node),
+            Report::Fine => manager.repairs.mark_present(id, node),
             Report::Task(task) => manager.tasks.add(task, false),
             Report::Stray => {
                 manager.tasks.strays.add(id, node);

@@ -2,7 +2,7 @@
 //! Each daemon builds its own replica.
 //!
 //! ```text
-//!   Reserve (Raft) ──▶ Gather orders, one to each new replica ──▶ all durable and equal ──▶ files are updated (Raft)
+//!   Reserve (Raft) ──▶ a Gather order for each replica ──▶ all durable and equal ──▶ files updated (Raft)
 //!        │                                └── one fails ──▶ Release (Raft) ──▶ Delete orders
 //!        └── leadership is lost: the next leader releases the number before it reads any chunk report
 //! ```
@@ -66,7 +66,7 @@ impl Rewrites {
 }
 
 /// The description of a chunk to build.
-pub struct Rewrite<'w> {
+pub struct ChunkSpec<'w> {
     /// The chunks that hold its pieces. It is built on the daemons of the first one if possible.
     pub sources: &'w [ChunkState],
     pub pieces: &'w [v1::GatherPiece],
@@ -88,11 +88,11 @@ pub enum RewriteError {
 }
 
 /// A new chunk that is durable on all its daemons, while the state has only reserved its id. The caller must
-/// give it up or settle it. Until then it is not compacted itself.
+/// abandon or settle it. Until then it is not compacted itself.
 pub struct RewrittenChunk<'t> {
     manager: &'t ChunkManager,
     pub id: ChunkId,
-    pub new: v1::NewChunk,
+    pub description: v1::NewChunk,
 }
 
 impl Drop for RewrittenChunk<'_> {
@@ -102,39 +102,43 @@ impl Drop for RewrittenChunk<'_> {
 }
 
 /// Builds a chunk from the stored bytes of sources that have one data key, or none.
-pub async fn make<'t>(
+pub async fn build<'t>(
     manager: &'t ChunkManager,
-    what: &Rewrite<'_>,
+    spec: &ChunkSpec<'_>,
 ) -> Result<RewrittenChunk<'t>, RewriteError> {
-    let data_key = what.sources.first().map_or(0, |chunk| chunk.data_key);
-    let made = reserve(manager, what, data_key).await?;
+    let data_key = spec.sources.first().map_or(0, |chunk| chunk.data_key);
+    let new_chunk = reserve(manager, spec, data_key).await?;
 
-    let order = gather_order(manager, made.id, what, manager.leader.master.settings.compaction_bandwidth);
-    if let Err(error) = build_replicas(&made, order).await {
-        made.give_up().await?;
+    let order =
+        gather_order(manager, new_chunk.id, spec, manager.leader.master.settings.compaction_bandwidth);
+    if let Err(error) = build_replicas(&new_chunk, order).await {
+        new_chunk.abandon().await?;
         return Err(error);
     }
-    Ok(made)
+    Ok(new_chunk)
 }
 
 /// Chooses the daemons of a new chunk and reserves its id. The caller builds the replicas.
 pub async fn reserve<'t>(
     manager: &'t ChunkManager,
-    what: &Rewrite<'_>,
+    spec: &ChunkSpec<'_>,
     data_key: u32,
 ) -> Result<RewrittenChunk<'t>, RewriteError> {
-    let Some(nodes) = choose(manager, what) else {
+    let Some(nodes) = choose_daemons(manager, spec) else {
         tracing::debug!(
-            chunk = what.sources.first().map(|chunk| chunk.chunk),
+            chunk = spec.sources.first().map(|chunk| chunk.chunk),
             "no chunk daemon can take the rewritten data"
         );
-        record_error("placing a new chunk", RewriteError::NoPlace);
+        // It is no error if all the data was deleted meanwhile.
+        if spec.length > 0 {
+            record_error("placing a new chunk", RewriteError::NoPlace);
+        }
         return Err(RewriteError::NoPlace);
     };
 
-    if !defect::has(Defect::QuorumIgnored)
-        && !write_quorum::satisfies_files(manager, what.sources, what.replicas, nodes.len()).await
-    {
+    let meets_quorum = defect::has(Defect::QuorumIgnored)
+        || write_quorum::satisfies_files(manager, spec.sources, spec.replicas, nodes.len()).await;
+    if !meets_quorum {
         tracing::debug!(
             replicas = nodes.len(),
             "a rewrite waits for more chunk daemons (min_replicas of its files)"
@@ -147,11 +151,11 @@ pub async fn reserve<'t>(
     reserve_placed(
         manager,
         v1::NewChunk {
-            length: what.length,
+            length: spec.length,
             nodes,
-            replicas: what.replicas,
+            replicas: spec.replicas,
             data_key,
-            former_form: what.sources.iter().map(ChunkState::attained_form).min().flatten(),
+            former_form: spec.sources.iter().map(ChunkState::attained_form).min().flatten(),
             ..v1::NewChunk::default()
         },
     )
@@ -175,23 +179,15 @@ pub async fn reserve_placed(
             }
         };
     manager.rewrites.hold(id);
-    Ok(RewrittenChunk { manager, id, new })
+    Ok(RewrittenChunk { manager, id, description: new })
 }
 
 impl RewrittenChunk<'_> {
     /// Releases the id, and only then deletes the replicas. A daemon that is still building its replica
     /// reports it later.
-    pub async fn give_up(self) -> Result<(), NotLeading> {
-        let release = v1::ReleaseChunks {
-            chunks: self
-                .new
-                .form
-                .unwrap_or_default()
-                .fragments(self.id)
-                .chain([self.id])
-                .map(ChunkId::get)
-                .collect(),
-        };
+    pub async fn abandon(self) -> Result<(), NotLeading> {
+        let fragments = self.description.form.unwrap_or_default().fragments(self.id);
+        let release = v1::ReleaseChunks { chunks: fragments.chain([self.id]).map(ChunkId::get).collect() };
 
         if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await {
             let error = error.into_failure()?;
@@ -211,28 +207,29 @@ impl RewrittenChunk<'_> {
             self.manager.tasks.add(Task::Reconcile { node, chunk }, false);
         }
         repair::consider(self.manager, self.id);
-        if self.new.former_form.is_some() {
+        if self.description.former_form.is_some() {
             self.manager.conversions.queue().reexamine(self.id);
         }
     }
 
     /// Each daemon, with the id of its replica or fragment.
     pub fn files(&self) -> impl Iterator<Item = (NodeId, ChunkId)> {
-        self.nodes()
-            .zip(self.new.form.unwrap_or_default().fragments(self.id).chain(std::iter::repeat(self.id)))
+        self.nodes().zip(
+            self.description.form.unwrap_or_default().fragments(self.id).chain(std::iter::repeat(self.id)),
+        )
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.new.nodes.iter().copied().map(NodeId)
+        self.description.nodes.iter().copied().map(NodeId)
     }
 }
 
-fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
-    let first = what.sources.first().filter(|_| what.length > 0)?;
+fn choose_daemons(manager: &ChunkManager, spec: &ChunkSpec<'_>) -> Option<Vec<NodeId>> {
+    let first = spec.sources.first().filter(|_| spec.length > 0)?;
     let good = |chunk: &ChunkState| {
         // I16: data leaves fragments or a tier only for all its replicas.
         if chunk.form.is_some() {
-            return write_quorum::required(manager, what.replicas, what.replicas);
+            return write_quorum::required(manager, spec.replicas, spec.replicas);
         }
 
         let holders = manager.nodes.holders(chunk);
@@ -242,24 +239,29 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
 
         // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So
         // the new chunk needs the write quorum, however few replicas the source lists.
-        let quorum = write_quorum::required(manager, 0, what.replicas);
+        let quorum = write_quorum::required(manager, 0, spec.replicas);
         holders.iter().filter(is_good).count().max(quorum)
     };
 
     let mut random = || manager.leader.master.env.random();
     compact::plan::targets(
-        &ChunkState { wanted_replicas: what.replicas, ..first.clone() },
+        &ChunkState { wanted_replicas: spec.replicas, ..first.clone() },
         &manager.nodes.holders(first),
-        what.sources.iter().map(good).max().unwrap_or(0),
+        spec.sources.iter().map(good).max().unwrap_or(0),
         &manager.nodes.candidates(),
         &*manager.placement,
-        ByteLen(what.length),
+        ByteLen(spec.length),
         &mut random,
     )
 }
 
 /// Describes a new chunk's contents to a daemon, which may copy `limit` bytes a second.
-pub fn gather_order(manager: &ChunkManager, id: ChunkId, what: &Rewrite<'_>, limit: u64) -> v1::GatherOrder {
+pub fn gather_order(
+    manager: &ChunkManager,
+    id: ChunkId,
+    spec: &ChunkSpec<'_>,
+    limit: u64,
+) -> v1::GatherOrder {
     let source = |chunk: &ChunkState| {
         let faults = manager.repairs.faults(ChunkId(chunk.chunk));
         let (mut nodes, locator) = stripe::route(manager, chunk);
@@ -269,14 +271,14 @@ pub fn gather_order(manager: &ChunkManager, id: ChunkId, what: &Rewrite<'_>, lim
         v1::GatherSource { chunk: chunk.chunk, addresses, locator }
     };
 
-    let wait = repair::transfer_timeout(what.length, limit)
-        + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
+    let wait = repair::transfer_timeout(spec.length, limit)
+        + Duration::from_millis(GATHER_PIECE_MS * spec.pieces.len() as u64);
     v1::GatherOrder {
         chunk: id.get(),
         epoch: Epoch::FIRST.next().get(),
-        length: what.length,
-        sources: what.sources.iter().map(source).collect(),
-        pieces: what.pieces.to_vec(),
+        length: spec.length,
+        sources: spec.sources.iter().map(source).collect(),
+        pieces: spec.pieces.to_vec(),
         bytes_per_second: limit,
         wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         is_conversion: false,
@@ -284,36 +286,43 @@ pub fn gather_order(manager: &ChunkManager, id: ChunkId, what: &Rewrite<'_>, lim
 }
 
 /// Orders each daemon to build its own replica. Succeeds if all replicas are durable and identical.
-pub async fn build_replicas(made: &RewrittenChunk<'_>, order: v1::GatherOrder) -> Result<(), RewriteError> {
-    let manager = made.manager;
-    let id = made.id;
-    let nodes = Vec::from_iter(made.nodes());
+pub async fn build_replicas(
+    new_chunk: &RewrittenChunk<'_>,
+    order: v1::GatherOrder,
+) -> Result<(), RewriteError> {
+    let manager = new_chunk.manager;
+    let id = new_chunk.id;
+    let nodes = Vec::from_iter(new_chunk.nodes());
     let wait = Duration::from_millis(order.wait_ms);
     let op = order::Op::Gather(order);
     let orders = nodes.iter().map(|node| repair::order_within(manager, *node, &op, wait));
-    let mut alike: Option<OrderDone> = None;
-    let mut end = Ok(());
+    let mut previous: Option<OrderDone> = None;
+    let mut outcome = Ok(());
 
     for (node, done) in nodes.iter().zip(futures::future::join_all(orders).await) {
         match done {
             Ok(done) => {
                 let same = |other: &OrderDone| (other.length, other.checksum) == (done.length, done.checksum);
-                if done.length != made.new.length || !alike.as_ref().is_none_or(same) {
-                    tracing::error!(chunk = %id, node = hex(*node), "replicas of a new chunk differ; abandoning it");
+                if done.length != new_chunk.description.length || !previous.as_ref().is_none_or(same) {
+                    tracing::error!(
+                        chunk = %id,
+                        node = hex(*node),
+                        "replicas of a new chunk differ; abandoning it"
+                    );
                     record_error(format_args!("building chunk {id}"), "its replicas differ");
-                    end = Err(RewriteError::Failed);
+                    outcome = Err(RewriteError::Failed);
                 }
-                alike = Some(done);
+                previous = Some(done);
             }
             Err(error) => {
                 tracing::warn!(chunk = %id, node = hex(*node), %error, "a rewrite did not create its chunk");
                 record_replica_error("building", id, *node, &error);
-                let lacking = matches!(&error, OrderError::Refused(error)
+                let lacks_data = matches!(&error, OrderError::Refused(error)
                     if matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk));
-                end = Err(if lacking { RewriteError::DataLost } else { RewriteError::Failed });
+                outcome = Err(if lacks_data { RewriteError::DataLost } else { RewriteError::Failed });
             }
         }
     }
 
-    end
+    outcome
 }

@@ -33,7 +33,7 @@ impl Member {
         holder.health < Health::Suspect && !self.faults.contains_key(&holder.node)
     }
 
-    fn best(&self) -> Option<&Holder> {
+    fn healthiest_holder(&self) -> Option<&Holder> {
         self.holders.iter().min_by_key(|holder| (!self.is_healthy(holder), holder.health))
     }
 
@@ -91,11 +91,11 @@ impl Stripe {
         let ChunkState { chunk, committed: length, form, owner, .. } = self.chunk;
         let mut locator = Locator { chunk, length, form, owner, ..Locator::default() };
         for (index, fragment) in self.members.iter().take(self.chunk.form().width()).enumerate() {
-            locator.fragments.push(
-                fragment.best().and_then(|holder| manager.nodes.address(holder.node)).unwrap_or_default(),
-            );
-            locator.unhealthy |=
-                u32::from(!fragment.best().is_some_and(|holder| fragment.is_healthy(holder))) << index;
+            let holder = fragment.healthiest_holder();
+            let address = holder.and_then(|holder| manager.nodes.address(holder.node));
+            let is_healthy = holder.is_some_and(|holder| fragment.is_healthy(holder));
+            locator.fragments.push(address.unwrap_or_default());
+            locator.unhealthy |= u32::from(!is_healthy) << index;
         }
         locator
     }
@@ -108,7 +108,7 @@ impl Stripe {
     /// The daemons to read from: the holders, in the order of their fragments, and others for the tier if no
     /// holder is up.
     pub fn servers(&self, manager: &ChunkManager) -> Vec<NodeId> {
-        let mut holders: Vec<&Holder> = self.members.iter().filter_map(Member::best).collect();
+        let mut holders: Vec<&Holder> = self.members.iter().filter_map(Member::healthiest_holder).collect();
         if self.chunk.form().has_replicas() {
             holders = self.members.iter().flat_map(|member| &member.holders).collect();
             holders.sort_by_key(|holder| holder.health);

@@ -4,7 +4,7 @@
 //! delete.
 
 use super::seal::unlisted_replicas::StrayReplicas;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_proto::{ChunkId, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, VecDeque};
@@ -17,8 +17,8 @@ pub enum After {
     Another(Task),
 }
 
-/// The most queued tasks in one queue. The chunk scanner finds a seal that did not fit. A replica task that did
-/// not fit is found by the daemon's next chunk report.
+/// The most queued tasks in one queue. The chunk scanner finds a seal that did not fit. A replica task that
+/// did not fit is found by the daemon's next chunk report.
 const TASKS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// A task for one chunk.
@@ -91,7 +91,7 @@ impl TaskQueue {
         }
 
         if inner.known[queue_kind].len() >= TASKS_MAX {
-            static FULL: Seldom = Seldom::new();
+            static FULL: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = FULL.now() {
                 tracing::warn!(job = ?task, unsaid, "the job queue is full; deferring the job");
             }

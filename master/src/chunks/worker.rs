@@ -3,7 +3,7 @@
 
 use super::manager::ChunkManager;
 use super::reconcile::{DELETED, delete, reconcile_replica};
-use super::seal::{SEALED, seal, show};
+use super::seal::{SEALED, reveal_if_sealed, seal};
 use super::task_queue::{After, QueueKind, Task};
 use crate::leader::NotLeading;
 use crate::leader::job::{BackgroundJob, Progress};
@@ -79,7 +79,7 @@ async fn run_task(manager: Arc<ChunkManager>, task: Task) -> Result<(), NotLeadi
     match after {
         // Check after the task is marked done: a caller that hides inodes from here on queues a new task.
         After::Done => match task {
-            Task::Seal(chunk) if !show(&manager, chunk) => manager.tasks.park(chunk),
+            Task::Seal(chunk) if !reveal_if_sealed(&manager, chunk) => manager.tasks.park(chunk),
             Task::Seal(_) | Task::Reconcile { .. } | Task::Delete { .. } => {}
         },
         After::Park(chunk) => manager.tasks.park(chunk),

@@ -275,7 +275,7 @@ async fn check_replica(
         return Replica::Away;
     }
 
-    let mut whole = replicas::is_there(manager, id, node).await;
+    let mut whole = replicas::check_replica(manager, id, node).await;
     if whole && deep {
         let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
         let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);

@@ -24,7 +24,7 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
 }
 
 /// Proposes one step, and then leaves as much time to other commands.
-async fn step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult {
+async fn propose_step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult {
     let began = namespace.now();
     let answer = namespace.leader.master.system(system::Op::TreeStep(v1::TreeStep { op: Some(op) })).await?;
     if let system_answer::Body::Tree(report) = answer {

@@ -1,6 +1,6 @@
 //! The job that counts usage after an upgrade or a repair, and releases the history of deleted snapshots.
 
-use super::step;
+use super::propose_step;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
@@ -31,10 +31,10 @@ impl PeriodicJob for Upkeep {
             let has_counters = FeatureLevel::of(cluster.format) >= FeatureLevel::V4;
             let is_uncounted = cluster.tree.is_none_or(|tree| tree.uncounted.is_some());
             if has_counters && is_uncounted {
-                step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
+                propose_step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
                 COUNTING.add(1);
             } else if release::is_pending(&*namespace.kv())? {
-                step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;
+                propose_step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;
                 RELEASE.add(1);
             } else {
                 return Ok(());

@@ -74,7 +74,8 @@ pub async fn begin_term(master: &MasterContext, cluster: &v1::ClusterRow) -> Lea
 
     if cluster.next_chunk > 1 || FeatureLevel::of(cluster.format) < FeatureLevel::V3 {
         tracing::warn!(
-            "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys enable`"
+            "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys \
+             enable`"
         );
         return Ok(());
     }
@@ -87,7 +88,9 @@ pub async fn begin_term(master: &MasterContext, cluster: &v1::ClusterRow) -> Lea
 /// The first wrapping key that this master's settings give now.
 pub async fn newest_wrapping_key(master: &MasterContext) -> Result<WrappingKey, KeyError> {
     master.keys.reload(&master.env).await?.into_iter().next().ok_or_else(|| {
-        KeyError("there is no wrapping key: set wrapping_key_file or wrapping_key_command on every master, and restart them".to_owned())
+        let text = "there is no wrapping key: set wrapping_key_file or wrapping_key_command on every \
+         master, and restart them";
+        KeyError(text.to_owned())
     })
 }
 

@@ -14,9 +14,9 @@ const TICK: Duration = Duration::from_millis(250);
 const SPACE_PROBE_ROUNDS: u32 = 4;
 
 /// Clears the cached free space of the other masters when the term ends.
-struct Forget(Arc<LeaderState>);
+struct SpaceProbeGuard(Arc<LeaderState>);
 
-impl Drop for Forget {
+impl Drop for SpaceProbeGuard {
     fn drop(&mut self) {
         self.0.master.node.invalidate_space_probe();
     }
@@ -41,14 +41,14 @@ impl BackgroundJob for MembershipKeeper {
 
     async fn run(self) {
         let Self(leader) = self;
-        let _forget = Forget(Arc::clone(&leader));
+        let _guard = SpaceProbeGuard(Arc::clone(&leader));
         let mut last_logged = String::new();
-        let mut turn = 0_u32;
+        let mut round = 0_u32;
         loop {
             tokio::time::sleep(TICK).await;
-            turn += 1;
-            let short = !leader.master.node.has_disk_space();
-            if short || turn.is_multiple_of(SPACE_PROBE_ROUNDS) {
+            round += 1;
+            let lacks_space = !leader.master.node.has_disk_space();
+            if lacks_space || round.is_multiple_of(SPACE_PROBE_ROUNDS) {
                 leader.master.node.manage_disk_space().await;
             }
             match leader.master.node.maintain_members().await {

@@ -73,7 +73,8 @@ impl Refusals {
         };
 
         if waiting.len() >= WAITING_MAX && find(&record).is_none() {
-            (record.actor, record.detail) = (None, "too many to list".to_owned());
+            record.actor = None;
+            record.detail = "too many to list".to_owned();
         }
         match find(&record) {
             Some(at) => waiting[at].repeats += 1,

@@ -20,9 +20,9 @@ pub struct UsedSignatures {
 
 /// Why an authentic signature is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bad {
+pub enum SignatureError {
     /// Its timestamp is further from the leader's time than the allowed clock skew.
-    OtherTime,
+    OutsideWindow,
     /// It was used, or cannot be distinguished from one that was.
     Used,
 }
@@ -33,9 +33,9 @@ impl UsedSignatures {
     ///
     /// # Errors
     /// The signature is outside its time window, or counts as used.
-    pub fn take(&mut self, now_ms: u64, at_ms: u64, proof: Bytes) -> Result<(), Bad> {
+    pub fn take(&mut self, now_ms: u64, at_ms: u64, proof: Bytes) -> Result<(), SignatureError> {
         if now_ms.abs_diff(at_ms) > PROOF_MS {
-            return Err(Bad::OtherTime);
+            return Err(SignatureError::OutsideWindow);
         }
 
         // The floor keeps evicted signatures invalid, even if the clock is set back.
@@ -47,7 +47,7 @@ impl UsedSignatures {
         }
 
         if at_ms <= self.floor_ms || !self.used.insert((at_ms, proof)) {
-            return Err(Bad::Used);
+            return Err(SignatureError::Used);
         }
         Ok(())
     }
@@ -67,10 +67,10 @@ mod tests {
     fn a_signature_is_valid_once_and_only_near_its_time() {
         let mut signatures = UsedSignatures::default();
         assert_eq!(signatures.take(NOW, NOW, proof(1)), Ok(()));
-        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(Bad::Used));
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(SignatureError::Used));
         assert_eq!(signatures.take(NOW + 5, NOW, proof(2)), Ok(()), "another order in the same moment");
         for at in [NOW - PROOF_MS - 1, NOW + PROOF_MS + 1, 0, u64::MAX] {
-            assert_eq!(signatures.take(NOW, at, proof(3)), Err(Bad::OtherTime));
+            assert_eq!(signatures.take(NOW, at, proof(3)), Err(SignatureError::OutsideWindow));
         }
         assert_eq!(signatures.take(NOW, NOW - PROOF_MS, proof(4)), Ok(()));
         assert_eq!(signatures.take(NOW, NOW + PROOF_MS, proof(5)), Ok(()));
@@ -83,7 +83,7 @@ mod tests {
         let later = NOW + PROOF_MS + 1;
         assert_eq!(signatures.take(later, later, proof(2)), Ok(()));
         assert_eq!(signatures.used.len(), 1, "the first is too old to be shown again");
-        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(Bad::Used));
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(SignatureError::Used));
         assert_eq!(signatures.take(NOW, NOW + 1, proof(3)), Ok(()));
     }
 
@@ -95,7 +95,11 @@ mod tests {
             assert!(signatures.used.len() <= PROOFS_MAX);
         }
         for number in 0..PROOFS_MAX + 10 {
-            assert_eq!(signatures.take(NOW, NOW + number as u64, proof(number)), Err(Bad::Used), "{number}");
+            assert_eq!(
+                signatures.take(NOW, NOW + number as u64, proof(number)),
+                Err(SignatureError::Used),
+                "{number}"
+            );
         }
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 /// How long a master may take to describe itself, connection included.
-const ANSWER: Duration = Duration::from_millis(2 * limits::MASTER_PROBE_MS);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(2 * limits::MASTER_PROBE_MS);
 /// The pause between two surveys of the masters: while an upgrade is pending, and at the newest level.
 const SURVEY_PENDING: Duration = Duration::from_secs(1);
 const SURVEY: Duration = Duration::from_secs(5);
@@ -34,8 +34,19 @@ struct Description {
     clock_offset_ms: Option<i64>,
 }
 
+/// Why a master could not be asked.
+#[derive(Clone, Debug, thiserror::Error)]
+enum SurveyError {
+    #[error("{}", rpc::without_address(source, address))]
+    Connect { address: String, source: Arc<std::io::Error> },
+    #[error("{}", rpc::root_cause(.0))]
+    Call(#[source] Status),
+    #[error("no answer within {ANSWER_TIMEOUT:?}")]
+    TimedOut,
+}
+
 /// Each master's description, or why it could not be asked.
-type Survey = BTreeMap<u64, Result<Description, String>>;
+type Survey = BTreeMap<u64, Result<Description, SurveyError>>;
 
 /// The leader's state for upgrades.
 #[derive(Default)]
@@ -65,10 +76,11 @@ pub fn describe(master: &MasterContext) -> DescribeReply {
     DescribeReply { max_level: FeatureLevel::NEWEST.get(), now_ms: master.env.clock.system_ms() }
 }
 
-async fn ask(master: &MasterContext, address: &str) -> Result<Description, String> {
+async fn ask(master: &MasterContext, address: &str) -> Result<Description, SurveyError> {
     let asking = async {
         let channel = rpc::connect_master(&master.env, address, Tuning::default()).await;
-        let channel = channel.map_err(|error| rpc::without_address(&error, address))?;
+        let channel = channel
+            .map_err(|error| SurveyError::Connect { address: address.to_owned(), source: error.into() })?;
         match AdminClient::new(channel).describe(DescribeRequest {}).await {
             Ok(reply) => {
                 let DescribeReply { max_level, now_ms } = reply.into_inner();
@@ -78,10 +90,10 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Strin
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok(Description { max_level: FeatureLevel::V1, clock_offset_ms: None })
             }
-            Err(status) => Err(rpc::root_cause(&status)),
+            Err(status) => Err(SurveyError::Call(status)),
         }
     };
-    tokio::time::timeout(ANSWER, asking).await.unwrap_or_else(|_| Err(format!("no answer within {ANSWER:?}")))
+    tokio::time::timeout(ANSWER_TIMEOUT, asking).await.unwrap_or(Err(SurveyError::TimedOut))
 }
 
 /// Asks all masters, learners included, at the same time.
@@ -211,7 +223,8 @@ pub async fn raise(
         let blockers = blockers_by(leader, &survey(master).await, daemons);
         if !blockers.is_empty() {
             return Err(Status::failed_precondition(format!(
-                "cannot raise the feature level to {target}: {}; upgrade and start them, or remove them from the cluster",
+                "cannot raise the feature level to {target}: {}; upgrade and start them, or remove them \
+                 from the cluster",
                 blockers.join("; ")
             )));
         }
@@ -233,7 +246,8 @@ pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(
         && max_level < level
     {
         return Err(Status::failed_precondition(format!(
-            "the master at {address} supports feature level {max_level}, the cluster is at level {level}: upgrade its dfs-master"
+            "the master at {address} supports feature level {max_level}, the cluster is at level {level}: \
+             upgrade its dfs-master"
         )));
     }
     Ok(())

@@ -65,12 +65,10 @@ impl Detector {
 
     /// Examines the next record. An alert has only its rule, actor, count and path.
     pub fn examine(&mut self, time_ms: u64, record: &AuditRecord) -> Option<Alert> {
+        let detects_mass_changes = self.settings.mass_change_files > 0;
+        let affects_losses = record.loss.is_some() || record.op == "create";
         let (rule, limit) = match record.error.as_str() {
-            "" if self.settings.mass_change_files == 0
-                || (record.loss.is_none() && record.op != "create") =>
-            {
-                return None;
-            }
+            "" if !detects_mass_changes || !affects_losses => return None,
             "" => (Rule::MassChange, self.settings.mass_change_files as u64),
             REVOKED => (Rule::RevokedCredential, 1),
             UNAUTHENTICATED => (Rule::FailedAuthentication, FAILED_AUTHENTICATIONS),
@@ -87,7 +85,8 @@ impl Detector {
             if !counts || source.events.iter().any(|event| event.ino == loss.ino) {
                 return None;
             }
-            (event.ino, event.unlinked) = (loss.ino, (record.op == "unlink").then(|| hash(&record.path)));
+            event.ino = loss.ino;
+            event.unlinked = (record.op == "unlink").then(|| hash(&record.path));
         } else if rule == Rule::MassChange {
             // git and tar update a file by removing it and creating it again.
             let created = Some(hash(&record.path));

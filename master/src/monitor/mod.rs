@@ -53,7 +53,7 @@ impl Monitor {
     pub fn spawn_jobs(self: &Arc<Self>, jobs: &mut JobSet) {
         jobs.spawn(recorder::Recorder(Arc::clone(self)));
         jobs.spawn(retention::Retention(Arc::clone(self)));
-        jobs.spawn(alerts::Examiner::new(Arc::clone(self)));
+        jobs.spawn(alerts::IntrusionDetection::new(Arc::clone(self)));
         jobs.spawn(alerts::AlertKeeper(Arc::clone(self)));
     }
 
@@ -93,7 +93,7 @@ impl Monitor {
         self.master.env.clock.system_ms()
     }
 
-    async fn step(&self, op: audit_step::Op) -> LeaderResult {
+    async fn propose_step(&self, op: audit_step::Op) -> LeaderResult {
         self.master.system(system::Op::AuditStep(v1::AuditStep { op: Some(op) })).await.map(drop)
     }
 }

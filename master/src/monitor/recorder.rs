@@ -126,7 +126,7 @@ impl BackgroundJob for Recorder {
                 ..AuditRecord::default()
             }));
 
-            match monitor.step(audit_step::Op::Append(AuditRecords { records })).await {
+            match monitor.propose_step(audit_step::Op::Append(AuditRecords { records })).await {
                 Ok(()) => {
                     unreported = 0;
                     WRITTEN.add(count as usize);

@@ -111,7 +111,8 @@ impl RequestObserver {
                 && state::is_answered(&*self.link.namespace.kv(), sessions, seq).unwrap_or(false)
         };
 
-        if changes && self.monitor.read_only.borrow().contains(&self.link.actor.identity) && !is_applied() {
+        let is_read_only = || self.monitor.read_only.borrow().contains(&self.link.actor.identity);
+        if changes && is_read_only() && !is_applied() {
             return Err(FsError::new(
                 ErrorCode::ErrorReadOnly,
                 "an alert has made this identity read-only: see `dfs alerts`",
@@ -152,7 +153,7 @@ impl RequestObserver {
     }
 
     /// Counts the reads and writes that the client reports.
-    pub fn reported(&self, files: &[v1::FileActivity]) {
+    pub fn count_reported(&self, files: &[v1::FileActivity]) {
         for file in files.iter().take(REPORTED_FILES_MAX + 1) {
             let uid = self.link.rule.cred(Some(Cred { uid: file.uid, ..Cred::nobody() })).uid;
             self.monitor.watchers.add(
@@ -180,20 +181,20 @@ impl RequestObserver {
 
         let mode = request.target.opens;
         let record = match reply.answer.as_ref()?.body.as_ref()? {
-            Body::Failure(failure) => self.denial(&request, failure.code()),
+            Body::Failure(failure) => self.denial_record(&request, failure.code()),
             // The response names the file, so a repeated sequence number cannot hide an open.
-            Body::Opened(opened) => self.open(opened.attr?.ino, mode.unwrap_or_default()),
+            Body::Opened(opened) => self.open_record(opened.attr?.ino, mode.unwrap_or_default()),
             Body::Tree(_) if request.op == "set_audit_opens" => self.monitor.refresh().map(|()| None),
-            _ => self.open(request.target.ino, mode?),
+            _ => self.open_record(request.target.ino, mode?),
         };
         self.attribute(record, reply.seq, request.uid)
     }
 
     /// Records the opens that a reconnecting client claims, which need not have been opened before.
-    pub async fn reclaimed(&self, readers: Vec<(u64, u32)>) -> Result<(), NotLeading> {
+    pub async fn record_reopens(&self, readers: Vec<(u64, u32)>) -> Result<(), NotLeading> {
         for group in readers.chunks(BATCH) {
             let records =
-                group.iter().filter_map(|(ino, uid)| self.attribute(self.open(*ino, "read"), 0, *uid));
+                group.iter().filter_map(|(ino, uid)| self.attribute(self.open_record(*ino, "read"), 0, *uid));
             self.monitor
                 .record(records.map(|record| AuditRecord { op: "reopen".to_owned(), ..record }).collect())
                 .await?;
@@ -212,7 +213,7 @@ impl RequestObserver {
         Some(record)
     }
 
-    fn open(&self, ino: u64, mode: &str) -> io::Result<Option<AuditRecord>> {
+    fn open_record(&self, ino: u64, mode: &str) -> io::Result<Option<AuditRecord>> {
         if !self.monitor.directives.borrow().report_opens {
             return Ok(None);
         }
@@ -227,7 +228,7 @@ impl RequestObserver {
         }))
     }
 
-    fn denial(&self, request: &Pending, code: ErrorCode) -> io::Result<Option<AuditRecord>> {
+    fn denial_record(&self, request: &Pending, code: ErrorCode) -> io::Result<Option<AuditRecord>> {
         request.operation.span().fail(code);
         let kv = self.link.namespace.kv();
         let ino = InodeNo(request.target.ino);

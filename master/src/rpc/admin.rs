@@ -6,7 +6,7 @@ use super::status::{add_levels_and_clocks, overview, sessions};
 use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
 use crate::leader::context::MasterContext;
-use crate::leader::signatures::Bad;
+use crate::leader::signatures::SignatureError;
 use crate::leader::state::LeaderState;
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{NotLeading, keyring, redirect_to_leader, upgrade};
@@ -14,7 +14,7 @@ use crate::raft::ChangeError;
 use crate::subsystems::Subsystems;
 use crate::{config, fsck};
 use bytes::Bytes;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_proto::limits::BACKUP_KEEP_S;
 use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change;
@@ -84,10 +84,10 @@ impl v1::admin_server::Admin for AdminService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let term = match self.supervisor.term().await {
             Ok(term) => term,
-            Err(gone) => return elsewhere(gone),
+            Err(gone) => return name_the_leader(gone),
         };
         if let Err(gone) = self.master.confirm().await {
-            return elsewhere(gone);
+            return name_the_leader(gone);
         }
 
         gate::caller(&self.master)?;
@@ -115,8 +115,8 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn fsck(&self, request: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
         let v1::FsckRequest { deep, now_ms, proof, repair } = request.into_inner();
-        let what = if repair { "fsck repair" } else { "fsck" };
-        let term = self.authorize_admin(what, 0, now_ms, proof).await?;
+        let purpose = if repair { "fsck repair" } else { "fsck" };
+        let term = self.authorize_admin(purpose, 0, now_ms, proof).await?;
         let exclusive = Arc::clone(&term.fsck).try_acquire_owned();
         let exclusive = exclusive.map_err(|_| Status::resource_exhausted("another check is under way"))?;
         let (replies, outgoing) = mpsc::channel(1);
@@ -230,7 +230,7 @@ impl v1::admin_server::Admin for AdminService {
         let request = request.into_inner();
         let change = request.change();
         let node = NodeId(request.node);
-        let what = match change {
+        let purpose = match change {
             Change::Drain => "drain node",
             Change::Undrain => "undrain node",
             Change::Remove => "remove node",
@@ -241,7 +241,7 @@ impl v1::admin_server::Admin for AdminService {
             }
         };
 
-        let term = self.authorize_admin(what, request.node, request.now_ms, request.proof).await?;
+        let term = self.authorize_admin(purpose, request.node, request.now_ms, request.proof).await?;
         let op = if change == Change::Remove {
             if !term.chunks.nodes.is_gone(node) {
                 let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
@@ -259,7 +259,7 @@ impl v1::admin_server::Admin for AdminService {
             Change::None => {}
         }
 
-        tracing::info!(node = format_args!("{:016x}", node.get()), "{what}");
+        tracing::info!(node = format_args!("{:016x}", node.get()), "{purpose}");
         Ok(Response::new(v1::ChangeNodeReply {}))
     }
 
@@ -288,19 +288,19 @@ impl AdminService {
     /// [`Self::verify_admin`] for a command, which gets an audit record before it runs.
     pub(super) async fn authorize_admin(
         &self,
-        what: &str,
+        purpose: &str,
         number: u64,
         at_ms: u64,
         proof: Bytes,
     ) -> Result<Arc<Subsystems>, Status> {
-        let term = self.verify_admin(what, number, at_ms, proof).await?;
+        let term = self.verify_admin(purpose, number, at_ms, proof).await?;
         let action =
             i32::try_from(number).ok().and_then(|number| v1::keys_request::Action::try_from(number).ok());
-        let command = match (what, action) {
+        let command = match (purpose, action) {
             ("keys", Some(action)) => format!("keys {}", action.as_str_name().to_lowercase()),
-            _ if what.ends_with(" node") => format!("{what} {number:016x}"),
-            _ if number == 0 => what.to_owned(),
-            _ => format!("{what} {number}"),
+            ("drain node" | "undrain node" | "remove node", _) => format!("{purpose} {number:016x}"),
+            _ if number == 0 => purpose.to_owned(),
+            _ => format!("{purpose} {number}"),
         };
         super::monitor::record_command(&term, &command).await.map(|()| term)
     }
@@ -309,7 +309,7 @@ impl AdminService {
     /// a credential, whose role the gate has checked, may leave it out. Returns the current term.
     pub(super) async fn verify_admin(
         &self,
-        what: &str,
+        purpose: &str,
         number: u64,
         at_ms: u64,
         proof: Bytes,
@@ -318,38 +318,43 @@ impl AdminService {
         if gate::caller(&self.master)?.is_some() && proof.is_empty() {
             return Ok(term);
         }
-        self.judge(&term.leader, what, number, at_ms, proof).inspect_err(|status| {
-            static REFUSED: Seldom = Seldom::new();
+        self.check_signature(&term.leader, purpose, number, at_ms, proof).inspect_err(|status| {
+            static REFUSED: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = REFUSED.now() {
-                tracing::warn!(what, error = status.message(), unsaid, "an admin command was refused");
+                tracing::warn!(
+                    what = purpose,
+                    error = status.message(),
+                    unsaid,
+                    "an admin command was refused"
+                );
             }
         })?;
         Ok(term)
     }
 
-    fn judge(
+    fn check_signature(
         &self,
         leader: &LeaderState,
-        what: &str,
+        purpose: &str,
         number: u64,
         at_ms: u64,
         proof: Bytes,
     ) -> Result<(), Status> {
-        if !self.master.key.verify_proof(what, number, at_ms, leader.challenge, &proof) {
+        if !self.master.key.verify_proof(purpose, number, at_ms, leader.challenge, &proof) {
             return Err(Status::unauthenticated("the request signature is invalid: check the cluster key"));
         }
         let now_ms = self.master.env.clock.system_ms();
         let taken = leader.signatures.lock().take(now_ms, at_ms, proof);
-        taken.map_err(|bad| match bad {
-            Bad::OtherTime => {
+        taken.map_err(|error| match error {
+            SignatureError::OutsideWindow => {
                 Status::unauthenticated("the request signature is outside its time window: check the clocks")
             }
-            Bad::Used => Status::aborted("the request signature was already used"),
+            SignatureError::Used => Status::aborted("the request signature was already used"),
         })
     }
 }
 
-fn elsewhere(gone: NotLeading) -> Result<Response<StatusReply>, Status> {
+fn name_the_leader(gone: NotLeading) -> Result<Response<StatusReply>, Status> {
     if gone.leader.is_empty() {
         return Err(Status::unavailable("no master leads at the moment"));
     }

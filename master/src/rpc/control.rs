@@ -13,7 +13,7 @@ use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, LeaderResult, refusals, store_failed};
 use crate::state;
 use crate::subsystems::Subsystems;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::HEARTBEAT_MS;
 use dfs_proto::v1::{self, ErrorCode, NodeFrame, NodeHello, NodeRow, NodeWelcome, Order, OrderFrame, system};
@@ -105,7 +105,7 @@ async fn hello(
 
 fn refuse(master: &MasterContext, node: u64, why: LeaderError) -> Step {
     if let LeaderError::Failed(error) = &why {
-        static REFUSED: Seldom = Seldom::new();
+        static REFUSED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = REFUSED.now() {
             tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
         }

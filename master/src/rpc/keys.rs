@@ -109,7 +109,8 @@ fn check_levels(term: &Subsystems) -> Result<(), Status> {
 
     if let Some(absent) = sessions(term, |session| session.max_level.is_none()).first() {
         return Err(Status::failed_precondition(format!(
-            "session {} on {} has not reconnected to this leader, so its version is unknown: try again, or evict it",
+            "session {} on {} has not reconnected to this leader, so its version is unknown: try again, or \
+             evict it",
             absent.session, absent.host
         )));
     }

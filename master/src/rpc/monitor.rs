@@ -88,8 +88,8 @@ impl AuditReader {
             ..read::page(&*leader.kv(), self.from).map_err(internal)?
         };
 
-        (self.from, self.is_at_end) =
-            (page.next, page.state.as_ref().is_none_or(|state| state.next == page.next));
+        self.from = page.next;
+        self.is_at_end = page.state.as_ref().is_none_or(|state| state.next == page.next);
         Ok(Some((page, self)))
     }
 }
@@ -138,8 +138,8 @@ impl v1::monitor_server::Monitor for AdminService {
         if delete_snapshot && proof.is_empty() {
             return Err(Status::failed_precondition("deleting a locked snapshot needs the cluster key"));
         }
-        let what = if delete_snapshot { "clear alert and delete snapshot" } else { "clear alert" };
-        let term = self.authorize_admin(what, id, now_ms, proof).await?;
+        let purpose = if delete_snapshot { "clear alert and delete snapshot" } else { "clear alert" };
+        let term = self.authorize_admin(purpose, id, now_ms, proof).await?;
         term.monitor.clear_alert(id, delete_snapshot).await.map_err(|error| match error {
             LeaderError::Store(error) => internal(error),
             other => other.into(),

@@ -18,7 +18,7 @@ use crate::namespace::state::Namespace;
 use crate::state;
 use crate::subsystems::Subsystems;
 use bytes::Bytes;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, MasterFrame, Timestamp, Welcome};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId, Versions, history};
@@ -120,7 +120,7 @@ async fn hello(
 
 /// The frame for a client that is not served.
 fn refusal(supervisor: &Supervisor<Subsystems>, peer: &IdentifiedPeer, error: LeaderError) -> MasterFrame {
-    static REFUSED: Seldom = Seldom::new();
+    static REFUSED: LogRateLimit = LogRateLimit::new();
     let error = match error.into_failure() {
         Ok(error) => error,
         Err(lost) => return MasterFrame { masters: supervisor.master.node.voters(), ..gone(lost) },
@@ -210,10 +210,17 @@ async fn attach(
     }
 
     let observer = RequestObserver::new(Arc::clone(&term.monitor), Arc::clone(&link));
-    observer.reclaimed(readers).await?;
+    observer.record_reopens(readers).await?;
     // Encryption may have been enabled since the first check, while this session's level was unknown.
     state::feature_level::check_client(&master.cluster()?, max_level)?;
-    tracing::info!(%session, client = hello.client, host = hello.host, identity = identity.name, resumed = hello.session != 0, "attached");
+    tracing::info!(
+        %session,
+        client = hello.client,
+        host = hello.host,
+        identity = identity.name,
+        resumed = hello.session != 0,
+        "attached"
+    );
 
     let inherited = locks.iter().filter(|_| predecessor.is_some());
     let kept_locks: BTreeSet<u64> = inherited.map(|(ino, _)| ino.get()).collect();

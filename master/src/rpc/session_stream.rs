@@ -220,7 +220,7 @@ impl Connection {
 
         self.unanswered += frame.requests.len();
         let mut reads = Vec::new();
-        self.observer.reported(&frame.activity);
+        self.observer.count_reported(&frame.activity);
 
         for mut request in frame.requests {
             let link = Arc::clone(&self.link);

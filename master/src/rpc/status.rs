@@ -24,7 +24,8 @@ const PENDING_CHANGES_MAX: usize = 100_000;
 pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let master = &term.leader.master;
     let kv = master.node.kv();
-    let failed = |what: &str, error: std::io::Error| Status::internal(store_failed(what, &error).to_string());
+    let failed =
+        |activity: &str, error: std::io::Error| Status::internal(store_failed(activity, &error).to_string());
     let cluster = state::cluster_row(&*kv)
         .map_err(|error| failed("reading the cluster's counters", error))?
         .unwrap_or_default();
@@ -121,7 +122,8 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
 /// Adds what the leader knows of feature levels, refused chunk daemons and clocks.
 pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) -> Result<(), Status> {
     let level = term.leader.master.level().map_err(|error| Status::internal(error.to_string()))?;
-    (reply.level, reply.max_level) = (level.get(), FeatureLevel::NEWEST.get());
+    reply.level = level.get();
+    reply.max_level = FeatureLevel::NEWEST.get();
     if level < FeatureLevel::NEWEST {
         reply.upgrade_blockers = upgrade::blockers(&term.leader, || term.chunks.daemons());
     }
@@ -177,13 +179,15 @@ fn warnings(
         warnings.push("no chunk daemon is up: nothing can be written, and files cannot be read".to_owned());
     } else if up.len() < min_replicas {
         warnings.push(format!(
-            "a write needs {min_replicas} replicas (min_replicas), but only {} of {} chunk daemons are up: writes wait, then fail",
+            "a write needs {min_replicas} replicas (min_replicas), but only {} of {} chunk daemons are up: \
+             writes wait, then fail",
             up.len(),
             nodes.len()
         ));
     } else if up.len() < wanted {
         warnings.push(format!(
-            "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer replicas",
+            "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer \
+             replicas",
             up.len()
         ));
     } else if hosts.len() < wanted {
@@ -232,7 +236,8 @@ fn warnings(
     }
     if scan_summary.lost > 0 {
         warnings.push(format!(
-            "{} chunks cannot be repaired: their data is lost unless a chunk daemon with a replica returns; `dfs fsck` names the files",
+            "{} chunks cannot be repaired: their data is lost unless a chunk daemon with a replica \
+             returns; `dfs fsck` names the files",
             scan_summary.lost
         ));
     }

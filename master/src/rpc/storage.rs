@@ -58,7 +58,10 @@ pub fn warnings(status: &StorageStatus) -> Vec<String> {
             warnings.push(format!("tier {name}: {upkeep_error}"));
         }
         if *awaits_adoption {
-            warnings.push(format!("tier {name} gets no backups since the restore: once the original cluster is gone for good, run `dfs tier adopt {name}`"));
+            warnings.push(format!(
+                "tier {name} gets no backups since the restore: once the original cluster is gone for \
+                 good, run `dfs tier adopt {name}`"
+            ));
         }
     }
     warnings

@@ -84,7 +84,9 @@ impl Waiting {
 
         let seen = self.0.entry(id).or_insert(fresh);
         if seen.live != chunk.live {
-            (seen.live, seen.gain, seen.changed_at) = (chunk.live, gain(chunk), now);
+            seen.live = chunk.live;
+            seen.gain = gain(chunk);
+            seen.changed_at = now;
         }
     }
 
@@ -98,7 +100,8 @@ impl Waiting {
     pub fn back_off(&mut self, chunk: ChunkId, now: Duration, rest: Duration, suspect: bool) {
         if let Some(seen) = self.0.get_mut(&chunk) {
             seen.backoff_until = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
-            (seen.failures, seen.suspect) = (seen.failures.saturating_add(1), seen.suspect || suspect);
+            seen.failures = seen.failures.saturating_add(1);
+            seen.suspect |= suspect;
         }
     }
 

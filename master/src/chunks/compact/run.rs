@@ -12,7 +12,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::replicas;
-use crate::chunks::rewrite::{self, Rewrite, RewriteError, Rewrites, RewrittenChunk};
+use crate::chunks::rewrite::{self, ChunkSpec, RewriteError, Rewrites, RewrittenChunk};
 use crate::leader::context::MasterContext;
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
@@ -54,8 +54,8 @@ struct CompactionQueue {
 
 /// How a compaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    Made,
+enum Outcome {
+    Compacted,
     /// There are not enough daemons with space.
     NoPlace,
     /// A source or a target failed; `suspect`: a source, as far as is known.
@@ -70,7 +70,6 @@ pub struct CompactionProgress {
     pub waiting: u64,
     /// The bytes that compacting them would free, counting one replica of each.
     pub waiting_bytes: u64,
-
     /// Since this master was elected: chunks compacted, bytes moved, and failures.
     pub compacted: u64,
     pub moved_bytes: u64,
@@ -102,25 +101,25 @@ impl Compactions {
         due
     }
 
-    fn finish(&self, rewrites: &Rewrites, sources: &[ChunkState], end: End, now: Duration) {
+    fn finish(&self, rewrites: &Rewrites, sources: &[ChunkState], outcome: Outcome, now: Duration) {
         let mut inner = self.inner();
         inner.copied -= live_bytes(sources);
         for id in sources.iter().map(|chunk| ChunkId(chunk.chunk)) {
             rewrites.release(id);
-            match end {
-                End::Made => inner.waiting.forget(id),
-                End::NoPlace => inner.waiting.back_off(id, now, BACKOFF, false),
-                End::Failed { suspect } => inner.waiting.back_off(id, now, BACKOFF, suspect),
+            match outcome {
+                Outcome::Compacted => inner.waiting.forget(id),
+                Outcome::NoPlace => inner.waiting.back_off(id, now, BACKOFF, false),
+                Outcome::Failed { suspect } => inner.waiting.back_off(id, now, BACKOFF, suspect),
             }
         }
 
-        match end {
-            End::Made => {
+        match outcome {
+            Outcome::Compacted => {
                 inner.progress.compacted += sources.len() as u64;
                 inner.progress.moved_bytes += live_bytes(sources);
             }
-            End::NoPlace => {}
-            End::Failed { .. } => inner.progress.failed += 1,
+            Outcome::NoPlace => {}
+            Outcome::Failed { .. } => inner.progress.failed += 1,
         }
         drop(inner);
         rewrites.wake_compactor.notify_one();
@@ -150,7 +149,8 @@ impl Compactor {
         let mut verdicts = BTreeMap::new();
         for id in compactions.due(&manager.rewrites, now, manager.leader.master.settings.compact_after) {
             let form = compactions.inner().waiting.form(id);
-            if form.is_some_and(|form| !*verdicts.entry(form).or_insert_with(|| may_expand(manager, form))) {
+            let has_room_for = |form| *verdicts.entry(form).or_insert_with(|| may_expand(manager, form));
+            if !form.is_none_or(has_room_for) {
                 continue;
             }
 
@@ -175,8 +175,8 @@ impl Compactor {
 
         let attained = chunks.first()?.attained_form();
         chunks.retain(|chunk| chunk.attained_form() == attained);
-        // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the
-        // middle of all of them.
+        // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in
+        // the middle of all of them.
         let copied = ByteLen(inner.copied);
         let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
         sources.iter().for_each(|chunk| manager.rewrites.hold(ChunkId(chunk.chunk)));
@@ -186,44 +186,50 @@ impl Compactor {
 
     async fn compact(&self, sources: Vec<ChunkState>) -> Result<(), NotLeading> {
         let manager = &*self.manager;
-        let end = match recipe(manager, &sources).await {
+        let outcome = match collect_extents(manager, &sources).await {
             Ok(recipe) => self.rewrite(&sources, &recipe).await?,
             Err(error) => {
                 store_failed("reading a chunk's extents", &error);
-                End::Failed { suspect: false }
+                Outcome::Failed { suspect: false }
             }
         };
-        self.queue.finish(&manager.rewrites, &sources, end, manager.now());
+        self.queue.finish(&manager.rewrites, &sources, outcome, manager.now());
         Ok(())
     }
 
     /// Builds the new chunk and moves the extents. A failure leaves no chunk behind.
-    async fn rewrite(&self, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
+    async fn rewrite(&self, sources: &[ChunkState], recipe: &Recipe) -> Result<Outcome, NotLeading> {
         let manager = &*self.manager;
         let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
-        let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
+        let spec = ChunkSpec { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
         let mut moves = recipe.moves.clone();
-        let made = if sources.iter().any(|chunk| chunk.data_key < manager.current_key()) {
-            self.reencryptor.rewrite_extents(&what, &mut moves).await
+        let has_old_key = sources.iter().any(|chunk| chunk.data_key < manager.current_key());
+        let new_chunk = if has_old_key {
+            self.reencryptor.rewrite_extents(&spec, &mut moves).await
         } else {
-            rewrite::make(manager, &what).await
+            rewrite::build(manager, &spec).await
         };
 
-        let made = match made {
-            Ok(made) => made,
+        let new_chunk = match new_chunk {
+            Ok(new_chunk) => new_chunk,
             Err(RewriteError::NotLeading(lost)) => return Err(lost),
-            Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
-            Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
-            Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
+            Err(RewriteError::NoPlace) => return Ok(Outcome::NoPlace),
+            Err(RewriteError::Failed) => return Ok(Outcome::Failed { suspect: false }),
+            Err(RewriteError::DataLost) => return Ok(Outcome::Failed { suspect: true }),
         };
 
-        let id = made.id;
-        if !commit(manager, made, &moves).await? {
-            return Ok(End::Failed { suspect: false });
+        let id = new_chunk.id;
+        if !commit(manager, new_chunk, &moves).await? {
+            return Ok(Outcome::Failed { suspect: false });
         }
 
-        tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
-        Ok(End::Made)
+        tracing::info!(
+            chunk = %id,
+            of = sources.len(),
+            length = recipe.length,
+            "sparse chunks were compacted"
+        );
+        Ok(Outcome::Compacted)
     }
 }
 
@@ -278,7 +284,8 @@ fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
     let waiting = manager.conversions.queue().bytes_due_for(form);
     let fills: Vec<u64> =
         manager.nodes.candidates().iter().filter(|one| one.is_open()).map(Candidate::fill).collect();
-    let fits = if fills.iter().sum::<u64>() <= FILL_MAX * fills.len() as u64 {
+    let disks_have_room = fills.iter().sum::<u64>() <= FILL_MAX * fills.len() as u64;
+    let fits = if disks_have_room {
         waiting < WAITING_MAX * manager.leader.chunk_size
     } else {
         // Local data must go on: under an old key it is neither compacted nor uploaded.
@@ -288,7 +295,7 @@ fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
 }
 
 /// Collects the live extents of the sources. Extents that do not fit stay, and their chunk is found again.
-async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
+async fn collect_extents(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
     let mut recipe = Recipe::default();
     let kv = manager.kv();
     let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(manager.leader.chunk_size));
@@ -314,16 +321,15 @@ async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Resu
 /// Points the files at a complete new chunk. False: the state machine refused the chunk, which is given up.
 pub async fn commit(
     manager: &ChunkManager,
-    made: RewrittenChunk<'_>,
+    new_chunk: RewrittenChunk<'_>,
     moves: &[Move],
 ) -> Result<bool, NotLeading> {
-    if !relocate(manager, made.id, Some(made.new.clone()), &moves[..moves.len().min(MOVES_PER_COMMAND)])
-        .await?
-    {
-        return made.give_up().await.map(|()| false);
+    let first_moves = &moves[..moves.len().min(MOVES_PER_COMMAND)];
+    if !relocate(manager, new_chunk.id, Some(new_chunk.description.clone()), first_moves).await? {
+        return new_chunk.abandon().await.map(|()| false);
     }
-    move_rest(manager, made.id, moves).await?;
-    made.settle();
+    move_rest(manager, new_chunk.id, moves).await?;
+    new_chunk.settle();
     Ok(true)
 }
 
@@ -347,21 +353,18 @@ async fn relocate(
 async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Result<(), NotLeading> {
     for _ in 0..PASSES {
         let kv = manager.kv();
-        let there = |extent: &&Move| match state::has_extent(
-            &*kv,
-            ChunkId(extent.chunk),
-            ByteOffset(extent.extent),
-        ) {
-            Ok(there) => there,
-            Err(error) => {
-                store_failed("reading an extent", &error);
-                false
-            }
+        let is_unmoved = |extent: &&Move| {
+            state::has_extent(&*kv, ChunkId(extent.chunk), ByteOffset(extent.extent)).unwrap_or_else(
+                |error| {
+                    store_failed("reading an extent", &error);
+                    false
+                },
+            )
         };
 
         let mut left: Vec<Move> = Vec::new();
-        for some in moves.chunks(PAGE) {
-            left.extend(some.iter().filter(there).copied());
+        for page in moves.chunks(PAGE) {
+            left.extend(page.iter().filter(is_unmoved).copied());
             tokio::task::yield_now().await;
         }
         if left.is_empty() {

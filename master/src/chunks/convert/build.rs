@@ -3,7 +3,7 @@
 use super::error::ConvertError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::OrderError;
-use crate::chunks::rewrite::{self, Rewrite, RewrittenChunk};
+use crate::chunks::rewrite::{self, ChunkSpec, RewrittenChunk};
 use crate::chunks::{reencrypt, repair, replicas, stripe};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::token::Rights;
@@ -16,20 +16,20 @@ use std::time::Duration;
 /// Succeeds when every replica, fragment and object is durable and verified. `limit`: bytes a second.
 pub async fn build(
     manager: &ChunkManager,
-    made: &RewrittenChunk<'_>,
-    what: &Rewrite<'_>,
+    new_chunk: &RewrittenChunk<'_>,
+    spec: &ChunkSpec<'_>,
     limit: u64,
 ) -> Result<(), ConvertError> {
-    let form = made.new.form.unwrap_or_default();
+    let form = new_chunk.description.form.unwrap_or_default();
     let mut gather =
-        GatherOrder { is_conversion: true, ..rewrite::gather_order(manager, made.id, what, limit) };
-    if form.tier != 0 || what.sources[0].form().tier_only {
-        gather.wait_ms += 2000 * what.length / dfs_bucket::BYTES_PER_SECOND_MIN;
+        GatherOrder { is_conversion: true, ..rewrite::gather_order(manager, new_chunk.id, spec, limit) };
+    if form.tier != 0 || spec.sources[0].form().tier_only {
+        gather.wait_ms += 2000 * spec.length / dfs_bucket::BYTES_PER_SECOND_MIN;
     }
 
     // A daemon that has the first source reads it locally. The choice is random, so that a retry can avoid a
     // faulty one.
-    let (servers, _) = stripe::route(manager, &what.sources[0]);
+    let (servers, _) = stripe::route(manager, &spec.sources[0]);
     let worker = servers
         .into_iter()
         .min_by_key(|node| (manager.nodes.health(*node), manager.leader.master.env.random()));
@@ -43,7 +43,7 @@ pub async fn build(
         order(Op::Upload(UploadOrder {
             contents: Some(gather.clone()),
             tier: form.tier,
-            owner: made.new.owner,
+            owner: new_chunk.description.owner,
         }))
         .await?;
     }
@@ -53,15 +53,15 @@ pub async fn build(
             address: manager.nodes.address(node).unwrap_or_default(),
             token: reencrypt::token(manager, id, Rights::APPEND),
         };
-        let targets = made.files().map(target).collect();
+        let targets = new_chunk.files().map(target).collect();
         let encoded =
             order(Op::Encode(EncodeOrder { contents: Some(gather), form: Some(form), targets })).await?;
-        if read_back(manager, made, form.fragment_len(what.length)).await? != encoded.fragments {
+        if read_back(manager, new_chunk, form.fragment_len(spec.length)).await? != encoded.fragments {
             return Err(ConvertError::FragmentsDiffer);
         }
     } else if form.has_replicas() {
-        rewrite::build_replicas(made, gather).await.map_err(ConvertError::Replica)?;
-        read_back(manager, made, what.length).await?;
+        rewrite::build_replicas(new_chunk, gather).await.map_err(ConvertError::Replica)?;
+        read_back(manager, new_chunk, spec.length).await?;
     }
 
     Ok(())
@@ -70,10 +70,10 @@ pub async fn build(
 /// Seals each file, which syncs it, and has its daemon read it from the disk. Returns their checksums.
 async fn read_back(
     manager: &ChunkManager,
-    made: &RewrittenChunk<'_>,
+    new_chunk: &RewrittenChunk<'_>,
     length: u64,
 ) -> Result<Vec<u32>, ConvertError> {
-    let files: Vec<_> = made.files().collect();
+    let files: Vec<_> = new_chunk.files().collect();
     let results =
         join_all(files.clone().into_iter().map(|(node, id)| verify(manager, node, id, length))).await;
     files
@@ -89,7 +89,7 @@ async fn verify(
     id: ChunkId,
     length: u64,
 ) -> Result<OrderDone, OrderError> {
-    let sealed = replicas::cut_one(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
+    let sealed = replicas::close_replica(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
     if defect::has(Defect::FragmentsUnverified) {
         return Ok(sealed);
     }

@@ -116,12 +116,11 @@ pub async fn reexamine_file(manager: &ChunkManager, ino: InodeNo) -> io::Result<
 /// for.
 pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo, report: &mut StorageReport) {
     // A confined identity does not get the cluster's totals.
-    if root == InodeNo::ROOT
-        && state::attr(&*manager.kv(), InodeNo(query.ino))
-            .ok()
-            .flatten()
-            .is_some_and(|attr| attr.kind() == Kind::Dir)
-    {
+    let is_directory = || {
+        let attr = state::attr(&*manager.kv(), InodeNo(query.ino)).ok().flatten();
+        attr.is_some_and(|attr| attr.kind() == Kind::Dir)
+    };
+    if root == InodeNo::ROOT && is_directory() {
         report.forms.clone_from(&manager.scanner.summary().forms);
     }
 

@@ -2,8 +2,8 @@
 //! compacts chunks that have one.
 //!
 //! ```text
-//!   scanner ──▶ examine ──▶ queue ──▶ reserve ──▶ encode, upload or copy ──▶ read back ──▶ Relocate ──▶ the old chunk is collected
-//!                                        └────────────── any failure, or a new leader ──▶ release, delete what was built
+//!   scanner ──▶ examine ──▶ queue ──▶ reserve ──▶ encode, upload or copy ──▶ read back ──▶ Relocate
+//!                                        └── any failure, or a new leader ──▶ release, delete what was built
 //! ```
 //!
 //! The old chunk is untouched until the new one is complete and verified (I16). It then follows the rules of

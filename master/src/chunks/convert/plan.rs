@@ -16,18 +16,18 @@ pub const TIER_AT_ONCE: usize = 2;
 const QUEUED_MAX: usize = 1 << 16;
 /// How long the result of an examination is used at most, and if the queue was full. Some changes, such as
 /// the end of a clone, leave no mark in the chunk's row.
-const VALID: Duration = Duration::from_secs(6 * 3600);
-const VALID_IF_FULL: Duration = Duration::from_secs(600);
+const RESULT_TTL: Duration = Duration::from_secs(6 * 3600);
+const RESULT_TTL_IF_FULL: Duration = Duration::from_secs(600);
 /// An open chunk is examined after this many merge delays.
 const OPEN_DELAYS: u32 = 3;
 /// The merge delay while a user waits, and how long one request shortens it.
 const HURRIED_DELAY: Duration = Duration::from_secs(1);
 const HURRY: Duration = Duration::from_secs(5);
-/// The first backoff, and how often it doubles. After `ALONE` failures a chunk is converted by itself: it may
-/// lack bytes.
+/// The first backoff, and how often it doubles. After `ISOLATE_AFTER` failures a chunk is converted by
+/// itself: it may lack bytes.
 const BACKOFF: Duration = Duration::from_secs(1);
 const DOUBLINGS: u32 = 5;
-const ALONE: u32 = 3;
+const ISOLATE_AFTER: u32 = 3;
 
 /// What the sources of one conversion have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,7 +142,7 @@ impl Queue {
     /// Begins an examination. A change during it has the chunk examined again.
     pub fn next_unexamined(&mut self, now: Duration) -> Option<ChunkId> {
         let chunk = self.unexamined.pop_first()?;
-        self.examined.entry(chunk).and_modify(|(_, until)| *until = now + VALID);
+        self.examined.entry(chunk).and_modify(|(_, until)| *until = now + RESULT_TTL);
         Some(chunk)
     }
 
@@ -160,7 +160,7 @@ impl Queue {
                     .or_insert(Waiting { bytes: 0, since: now, retry_at: now, failures: 0 })
                     .bytes = *bytes;
             } else {
-                self.expire_by(chunk, now + VALID_IF_FULL);
+                self.expire_by(chunk, now + RESULT_TTL_IF_FULL);
             }
         }
     }
@@ -183,9 +183,9 @@ impl Queue {
     ) -> Option<Batch> {
         let delay = if now < self.hurry_until { delay.min(HURRIED_DELAY) } else { delay };
         let may_run = |class: &Class| {
-            self.running.get(&class.pool()).copied().unwrap_or(0)
-                < class.pool().map_or(LOCAL_AT_ONCE, |_| TIER_AT_ONCE)
-                && class.tiers().all(&is_reachable)
+            let running = self.running.get(&class.pool()).copied().unwrap_or(0);
+            let slots = class.pool().map_or(LOCAL_AT_ONCE, |_| TIER_AT_ONCE);
+            running < slots && class.tiers().all(&is_reachable)
         };
 
         let batches = self.waiting.iter().filter(|(class, _)| may_run(class)).filter_map(|(class, all)| {
@@ -196,9 +196,11 @@ impl Queue {
             let (id, first) = ready.next()?;
             let mut chunks = vec![*id];
             let mut bytes = first.bytes;
-            let mut is_full = first.failures >= ALONE;
+            let mut is_full = first.failures >= ISOLATE_AFTER;
 
-            for (id, waiting) in ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ALONE) {
+            for (id, waiting) in
+                ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ISOLATE_AFTER)
+            {
                 if bytes + waiting.bytes <= capacity && chunks.len() < GATHER_SOURCES_MAX {
                     chunks.push(*id);
                     bytes += waiting.bytes;
@@ -207,7 +209,8 @@ impl Queue {
                 }
             }
 
-            (is_full || 2 * bytes >= capacity || first.since + delay <= now)
+            let is_large_enough = is_full || 2 * bytes >= capacity;
+            (is_large_enough || first.since + delay <= now)
                 .then_some((first.retry_at, Batch { class: *class, chunks }))
         });
 

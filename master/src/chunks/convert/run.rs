@@ -7,7 +7,7 @@ use super::{build, examine};
 use crate::chunks::compact::{self, plan::Recipe};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement;
-use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::chunks::rewrite::{self, ChunkSpec, RewriteError};
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
@@ -51,8 +51,8 @@ impl BackgroundJob for Converter {
         let manager = &*self.manager;
         let mut running = FuturesUnordered::new();
         loop {
-            while let Some(batch) = next(manager) {
-                running.push(carry_out(manager, &self.tier_upkeep, batch));
+            while let Some(batch) = take_batch(manager) {
+                running.push(run_batch(manager, &self.tier_upkeep, batch));
             }
             match tokio::time::timeout(TICK, running.next()).await {
                 Ok(Some(Err(_))) => return,
@@ -63,7 +63,7 @@ impl BackgroundJob for Converter {
     }
 }
 
-fn next(manager: &ChunkManager) -> Option<Batch> {
+fn take_batch(manager: &ChunkManager) -> Option<Batch> {
     let batch = manager.conversions.queue().next_batch(
         manager.now(),
         manager.leader.master.settings.compact_after,
@@ -75,7 +75,7 @@ fn next(manager: &ChunkManager) -> Option<Batch> {
     Some(batch)
 }
 
-async fn carry_out(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) -> Result<(), NotLeading> {
+async fn run_batch(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) -> Result<(), NotLeading> {
     let result = match convert(manager, upkeep, &batch).await {
         Ok(bytes) => Ok(bytes),
         Err(ConvertError::NotLeading(lost)) => return Err(lost),
@@ -102,37 +102,37 @@ async fn carry_out(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
 /// Returns the length of the new chunk; 0 if nothing is due any more.
 async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -> Result<u64, ConvertError> {
     let Class { target, replicas, data_key, .. } = batch.class;
-    let (sources, recipe) = recipe(manager, batch).await?;
+    let (sources, recipe) = collect_extents(manager, batch).await?;
     let length = recipe.length;
     if length == 0 {
         return Ok(0);
     }
 
-    let what = Rewrite { sources: &sources, pieces: &recipe.pieces, length, replicas };
+    let spec = ChunkSpec { sources: &sources, pieces: &recipe.pieces, length, replicas };
     let tiers = tiers::read(&*manager.kv())?;
     let new = NewChunk {
         length,
-        nodes: place(manager, &what, target)?.into_iter().map(NodeId::get).collect(),
+        nodes: place(manager, &spec, target)?.into_iter().map(NodeId::get).collect(),
         replicas,
         data_key,
         form: (target != Form::default()).then_some(target),
         owner: tiers.get(target.tier).map_or(0, |tier| tier.owner),
         former_form: None,
     };
-    let made = rewrite::reserve_placed(manager, new).await.map_err(|error| match error {
+    let new_chunk = rewrite::reserve_placed(manager, new).await.map_err(|error| match error {
         RewriteError::NotLeading(lost) => lost.into(),
         _ => ConvertError::NoChunkId,
     })?;
 
-    let id = made.id;
+    let id = new_chunk.id;
     let limit = bandwidth_limit(manager, batch.class, &tiers);
-    let outcome = match build::build(manager, &made, &what, limit).await {
+    let outcome = match build::build(manager, &new_chunk, &spec, limit).await {
         Ok(()) => {
-            let is_committed = compact::commit(manager, made, &recipe.moves).await?;
+            let is_committed = compact::commit(manager, new_chunk, &recipe.moves).await?;
             if is_committed { Ok(()) } else { Err(ConvertError::Outdated) }
         }
         Err(error) => {
-            made.give_up().await?;
+            new_chunk.abandon().await?;
             Err(error)
         }
     };
@@ -162,7 +162,10 @@ fn bandwidth_limit(manager: &ChunkManager, class: Class, tiers: &TiersRow) -> u6
 }
 
 /// Collects the extents that are still due for the batch's form. Those that do not fit are found again.
-async fn recipe(manager: &ChunkManager, batch: &Batch) -> Result<(Vec<ChunkState>, Recipe), ConvertError> {
+async fn collect_extents(
+    manager: &ChunkManager,
+    batch: &Batch,
+) -> Result<(Vec<ChunkState>, Recipe), ConvertError> {
     let mut sources = Vec::<ChunkState>::new();
     let mut recipe = Recipe::default();
     for id in &batch.chunks {
@@ -186,22 +189,22 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Result<(Vec<ChunkState
 
 /// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair
 /// (I16).
-fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Result<Vec<NodeId>, ConvertError> {
+fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<Vec<NodeId>, ConvertError> {
     let master = &manager.leader.master;
-    let length = target.fragment_len(what.length);
+    let length = target.fragment_len(spec.length);
     // A full cluster depends on compaction, so that is exempt.
-    let is_held = !what.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction)
-        && (master.settings.keep_deleted > master.settings.session_ttl
-            || !retention::holds(&*manager.kv())?.is_empty());
+    let is_compaction = spec.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction);
+    let keeps_deleted = master.settings.keep_deleted > master.settings.session_ttl;
+    let is_held = !is_compaction && (keeps_deleted || !retention::holds(&*manager.kv())?.is_empty());
     let mut candidates = manager.nodes.candidates_for(ByteLen(length));
     candidates.retain(|one| {
-        one.is_open()
-            && one.free.get() >= length + RECORD_MAX as u64
-            && !(is_held && one.fill() > FILL_MAX_WHILE_HELD)
+        let has_room = one.free.get() >= length + RECORD_MAX as u64;
+        let is_too_full = is_held && one.fill() > FILL_MAX_WHILE_HELD;
+        one.is_open() && has_room && !is_too_full
     });
 
     let needed = if target.has_replicas() {
-        manager.nodes.registered().clamp(1, what.replicas as usize)
+        manager.nodes.registered().clamp(1, spec.replicas as usize)
     } else {
         target.width()
     };
@@ -212,6 +215,6 @@ fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Result<Vec
     let nodes =
         placement::place_fragments(candidates, needed, &*manager.placement, &mut || master.env.random());
     let nodes = nodes.ok_or(no_place)?;
-    nodes.iter().for_each(|node| manager.nodes.expect(*node, length.cast_signed()));
+    nodes.iter().for_each(|node| manager.nodes.expect_bytes(*node, length.cast_signed()));
     Ok(nodes)
 }

@@ -96,7 +96,8 @@ impl Fragmented {
     pub fn is_due(&mut self, ino: InodeNo, version: u64, now: Duration, after: Duration) -> bool {
         let Some(seen) = self.0.get_mut(&ino) else { return false };
         if seen.version != version {
-            (seen.version, seen.changed_at) = (version, now);
+            seen.version = version;
+            seen.changed_at = now;
         }
         let waited = seen.changed_at + after <= now || seen.since + after * DEFRAGMENT_PATIENCE <= now;
         waited && seen.backoff_until <= now
@@ -116,7 +117,8 @@ impl Fragmented {
     pub fn back_off(&mut self, ino: InodeNo, now: Duration, rest: Duration) {
         if let Some(seen) = self.0.get_mut(&ino) {
             seen.backoff_until = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
-            (seen.since, seen.failures) = (now, seen.failures.saturating_add(1));
+            seen.since = now;
+            seen.failures = seen.failures.saturating_add(1);
         }
     }
 

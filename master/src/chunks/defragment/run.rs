@@ -8,7 +8,7 @@ use super::FragmentedFiles;
 use super::plan::{self, Plan};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt::Reencryptor;
-use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::chunks::rewrite::{self, ChunkSpec, RewriteError};
 use crate::leader::context::cause_of;
 use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry};
 use crate::leader::{LeaderError, LeaderResult};
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// The outcome for the runs that were worth merging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum Outcome {
     /// None is left.
     Complete,
     /// Some could not be copied yet, or were written meanwhile.
@@ -50,15 +50,15 @@ struct Pass {
     /// The replication factor of the files in the plan.
     replicas: u32,
     /// For each file, the version that was scanned and the outcome.
-    files: BTreeMap<InodeNo, (u64, End)>,
+    files: BTreeMap<InodeNo, (u64, Outcome)>,
     /// Files to rewrite separately: one of them may have lost bytes, and must not block the others for ever.
     isolated: BTreeSet<InodeNo>,
 }
 
 impl Pass {
     fn mark_incomplete(&mut self, ino: InodeNo) {
-        if let Some((_, end)) = self.files.get_mut(&ino) {
-            *end = End::Incomplete;
+        if let Some((_, outcome)) = self.files.get_mut(&ino) {
+            *outcome = Outcome::Incomplete;
         }
     }
 
@@ -70,33 +70,33 @@ impl Pass {
             return Ok(());
         }
 
-        let end = job.rewrite(&plan, self.replicas).await;
-        match end {
-            Ok(End::Complete) => {}
+        let outcome = job.rewrite(&plan, self.replicas).await;
+        match outcome {
+            Ok(Outcome::Complete) => {}
             // Skip the file until it changes. Otherwise everything before the lost byte would be copied again
             // and again.
-            Ok(End::DataLost) if files.len() == 1 => {}
-            Ok(End::DataLost) => {
+            Ok(Outcome::DataLost) if files.len() == 1 => {}
+            Ok(Outcome::DataLost) => {
                 files.iter().for_each(|ino| self.mark_incomplete(*ino));
                 self.isolated.extend(files);
             }
-            Ok(End::Incomplete) | Err(_) => files.iter().for_each(|ino| self.mark_incomplete(*ino)),
+            Ok(Outcome::Incomplete) | Err(_) => files.iter().for_each(|ino| self.mark_incomplete(*ino)),
         }
 
-        end.map(drop)
+        outcome.map(drop)
     }
 
     /// Records the outcomes once all due files have been scanned.
-    fn end(&mut self, Defragmenter { manager, files, .. }: &Defragmenter) {
+    fn finish(&mut self, Defragmenter { manager, files, .. }: &Defragmenter) {
         let now = manager.now();
         // Back off during a hurry too. Otherwise a failing file would be copied again each second.
         let rest =
             manager.rewrites.required_idle_time(now, manager.leader.master.settings.compact_after).max(TICK);
         let mut fragmented = files.queue();
-        for (ino, (version, end)) in std::mem::take(&mut self.files) {
-            match end {
-                End::Complete => fragmented.done(ino, version),
-                End::Incomplete | End::DataLost => fragmented.back_off(ino, now, rest),
+        for (ino, (version, outcome)) in std::mem::take(&mut self.files) {
+            match outcome {
+                Outcome::Complete => fragmented.done(ino, version),
+                Outcome::Incomplete | Outcome::DataLost => fragmented.back_off(ino, now, rest),
             }
         }
     }
@@ -136,7 +136,7 @@ impl Defragmenter {
             pass.flush(self).await?;
             pass.replicas = replicas;
         }
-        pass.files.insert(ino, (attr.version, End::Complete));
+        pass.files.insert(ino, (attr.version, Outcome::Complete));
         self.plan_file(ino, pass).await?;
 
         if alone {
@@ -158,7 +158,7 @@ impl Defragmenter {
 
             let mut movable =
                 Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
-            let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
+            let (runs, next) = plan::runs(ino, &page, |slice| movable.includes(slice))?;
             if movable.waits {
                 pass.mark_incomplete(ino);
             }
@@ -175,33 +175,34 @@ impl Defragmenter {
     }
 
     /// Builds the chunk and points the files at it.
-    async fn rewrite(&self, plan: &Plan, replicas: u32) -> LeaderResult<End> {
+    async fn rewrite(&self, plan: &Plan, replicas: u32) -> LeaderResult<Outcome> {
         let manager = &*self.manager;
         let kv = manager.kv();
         let mut sources = Vec::with_capacity(plan.sources.len());
         for id in &plan.sources {
             // It was compacted since: its bytes are elsewhere.
-            let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
+            let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(Outcome::Incomplete) };
             sources.push(chunk);
         }
 
-        let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
+        let spec = ChunkSpec { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
         let mut runs = plan.runs.clone();
         // Daemons cannot merge encrypted units.
-        let made = if manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0) {
-            rewrite::make(manager, &what).await
+        let is_plaintext = manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0);
+        let new_chunk = if is_plaintext {
+            rewrite::build(manager, &spec).await
         } else {
-            self.reencryptor.rewrite_runs(&what, &mut runs).await
+            self.reencryptor.rewrite_runs(&spec, &mut runs).await
         };
 
-        let made = match made {
-            Ok(made) => made,
+        let new_chunk = match new_chunk {
+            Ok(new_chunk) => new_chunk,
             Err(RewriteError::NotLeading(lost)) => return Err(lost.into()),
-            Err(RewriteError::DataLost) => return Ok(End::DataLost),
-            Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
+            Err(RewriteError::DataLost) => return Ok(Outcome::DataLost),
+            Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(Outcome::Incomplete),
         };
 
-        let mut new = Some(made.new.clone());
+        let mut new = Some(new_chunk.description.clone());
         let mut live = 0;
         for runs in split_into_commands(&runs) {
             if new.is_none() {
@@ -209,16 +210,16 @@ impl Defragmenter {
             }
 
             let is_first = new.is_some();
-            let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
+            let op = v1::Defragment { to: new_chunk.id.get(), new: new.take(), runs: runs.to_vec() };
             match manager.leader.master.system(system::Op::Defragment(op)).await {
                 Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
                 Err(lost @ LeaderError::NotLeading(_)) => return Err(lost),
                 other => {
-                    tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
+                    tracing::warn!(chunk = %new_chunk.id, ?other, "files were not defragmented");
                     record_error("moving slices", cause_of(&other));
                     if is_first {
-                        made.give_up().await?;
-                        return Ok(End::Incomplete);
+                        new_chunk.abandon().await?;
+                        return Ok(Outcome::Incomplete);
                     }
                     break;
                 }
@@ -226,12 +227,12 @@ impl Defragmenter {
         }
 
         let pieces = plan.pieces.len();
-        let id = made.id;
-        let length = made.new.length;
+        let id = new_chunk.id;
+        let length = new_chunk.description.length;
         tracing::info!(chunk = %id, pieces, length, live, "files were defragmented");
-        made.settle();
+        new_chunk.settle();
         self.files.merged_slices.add(pieces as u64);
-        Ok(if live == length { End::Complete } else { End::Incomplete })
+        Ok(if live == length { Outcome::Complete } else { Outcome::Incomplete })
     }
 }
 
@@ -241,11 +242,9 @@ impl BackgroundJob for Defragmenter {
     }
 
     fn progress(&self) -> Progress {
-        Progress::default().reading("waiting_files", &self.files, |files| files.queue().waiting()).reading(
-            "merged_slices",
-            &self.files,
-            FragmentedFiles::merged_slices,
-        )
+        let progress =
+            Progress::default().reading("waiting_files", &self.files, |files| files.queue().waiting());
+        progress.reading("merged_slices", &self.files, FragmentedFiles::merged_slices)
     }
 
     async fn run(self) {
@@ -275,7 +274,7 @@ impl BackgroundJob for Defragmenter {
             {
                 return;
             }
-            pass.end(&self);
+            pass.finish(&self);
         }
     }
 }
@@ -293,7 +292,7 @@ struct Movable<'t> {
 }
 
 impl Movable<'_> {
-    fn has(&mut self, slice: &v1::SliceRow) -> io::Result<bool> {
+    fn includes(&mut self, slice: &v1::SliceRow) -> io::Result<bool> {
         let kv = self.manager.kv();
         let sealed = match self.chunks.get(&slice.chunk) {
             Some(sealed) => *sealed,
@@ -326,7 +325,8 @@ fn split_into_commands(runs: &[Run]) -> Vec<&[Run]> {
     for (at, run) in runs.iter().enumerate() {
         if slices + run.slices.len() > MOVES_PER_COMMAND && at > from {
             steps.push(&runs[from..at]);
-            (from, slices) = (at, 0);
+            from = at;
+            slices = 0;
         }
         slices += run.slices.len();
     }

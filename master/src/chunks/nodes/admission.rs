@@ -7,8 +7,10 @@
 //! |---|---|
 //! | has recorded a history | if it is this one |
 //! | has none, and is registered | yes: it adopts this history |
-//! | has none, is not registered, and holds chunks from another master | only by a restored cluster, whose backup may predate it |
+//! | has none, is not registered, and holds chunks from another master | only by a restored cluster |
 //! | is new, at the address of a registered one | unless that one holds the last replica of a chunk |
+//!
+//! The backup of a restored cluster may predate the registration of a daemon.
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
@@ -56,7 +58,8 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
             "; it is not registered here, so check the master's data directory too"
         };
         let text = format!(
-            "the chunk daemon supports feature level {supported}, the cluster is at level {level}: upgrade its dfs-chunkd{hint}"
+            "the chunk daemon supports feature level {supported}, the cluster is at level {level}: upgrade \
+             its dfs-chunkd{hint}"
         );
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     }
@@ -88,8 +91,9 @@ fn erase(node: u64) -> String {
 
 fn unknown_chunks(node: u64) -> FsError {
     let text = format!(
-        "the chunk daemon holds chunks, but is not registered with this master: the master may have started on an empty or wrong data \
-         directory; start it on the right one, or restore a backup; if the daemon was removed or is to be reused, {}",
+        "the chunk daemon holds chunks, but is not registered with this master: the master may have \
+         started on an empty or wrong data directory; start it on the right one, or restore a backup; if \
+         the daemon was removed or is to be reused, {}",
         erase(node)
     );
     FsError::new(ErrorCode::ErrorWrongCluster, text)
@@ -108,8 +112,9 @@ fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> 
 
         if let Some(chunk) = last_replica(&*kv, manager, NodeId(old.node)).map_err(failed)? {
             let text = format!(
-                "the chunk daemon has an empty data directory, and daemon {old:016x} at the same address has the only available replica \
-                 of chunk {chunk}: mount its disk and restart it, or run `dfs node drain {old:016x}` if that disk is lost",
+                "the chunk daemon has an empty data directory, and daemon {old:016x} at the same address \
+                 has the only available replica of chunk {chunk}: mount its disk and restart it, or run \
+                 `dfs node drain {old:016x}` if that disk is lost",
                 old = old.node
             );
             return Err(FsError::new(ErrorCode::ErrorNoChunk, text));
@@ -146,8 +151,9 @@ pub fn shared_addresses(nodes: &[NodeStatus]) -> Vec<String> {
     let warning = |old: &NodeStatus| {
         let new = by_address.get(old.address.as_str()).filter(|_| old.max_level == 0)?;
         Some(format!(
-            "chunk daemon {new:016x} has taken the place of {old:016x} at {} with another data directory: if a disk is not mounted \
-             there, mount it and restart the daemon; otherwise run `dfs node remove {old:016x}` after the repair",
+            "chunk daemon {new:016x} has taken the place of {old:016x} at {} with another data directory: \
+             if a disk is not mounted there, mount it and restart the daemon; otherwise run `dfs node \
+             remove {old:016x}` after the repair",
             old.address,
             old = old.node
         ))

@@ -36,7 +36,7 @@ impl BackgroundJob for HealthLog {
                 .nodes
                 .loads()
                 .into_iter()
-                .filter(|daemon| changes(&mut slow, daemon.node, daemon.slow))
+                .filter(|daemon| update_membership(&mut slow, daemon.node, daemon.slow))
             {
                 let state = if daemon.slow { "slow" } else { "back to normal" };
                 tracing::info!(
@@ -49,7 +49,7 @@ impl BackgroundJob for HealthLog {
             let raft = &manager.leader.master.node;
             for member in raft.status().members {
                 let is_silent = raft.is_silent(member.id);
-                if changes(&mut silent, member.id, is_silent) {
+                if update_membership(&mut silent, member.id, is_silent) {
                     tracing::info!(
                         id = member.id,
                         address = member.address,
@@ -83,6 +83,6 @@ impl BackgroundJob for HealthLog {
 }
 
 /// Makes a node's membership in a set equal to `is_in`. True: it was different.
-fn changes(set: &mut BTreeSet<u64>, node: u64, is_in: bool) -> bool {
+fn update_membership(set: &mut BTreeSet<u64>, node: u64, is_in: bool) -> bool {
     if is_in { set.insert(node) } else { set.remove(&node) }
 }

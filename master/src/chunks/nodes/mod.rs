@@ -172,7 +172,9 @@ impl Nodes {
         // `row` may have been read before the latest drain or undrain.
         node.row = NodeRow { draining: node.row.draining, ..row };
         node.seen = now;
-        (node.unknown, node.reported, node.max_level) = (0, false, max_level);
+        node.unknown = 0;
+        node.reported = false;
+        node.max_level = max_level;
         node.link = Some(Link { instance, generation, orders: sender, pending: BTreeMap::new() });
         drop(table);
         self.links.send_modify(|links| *links += 1);
@@ -429,7 +431,7 @@ impl Nodes {
     /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
     /// delete. Otherwise all decisions between two heartbeats would choose the same emptiest daemon and
     /// overfill it.
-    pub fn expect(&self, node: NodeId, more: i64) {
+    pub fn expect_bytes(&self, node: NodeId, more: i64) {
         let mut table = self.table();
         if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
             beat.free_bytes = beat.free_bytes.saturating_sub_signed(more).min(beat.total_bytes);

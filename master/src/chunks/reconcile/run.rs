@@ -6,7 +6,7 @@ use crate::chunks::nodes::{self, OrderError};
 use crate::chunks::repair;
 use crate::chunks::repair::plan::Replicas;
 use crate::chunks::replicas::{
-    self, ORDER_WAIT, cut_one, is_there, read, record_fault, record_replica_error,
+    self, ORDER_WAIT, check_replica, close_replica, read, record_fault, record_replica_error,
 };
 use crate::chunks::task_queue::{After, Task};
 use crate::leader::job::Total;
@@ -65,14 +65,19 @@ pub(crate) async fn reconcile_replica(
     }
 
     let length = ByteLen(chunk.committed);
-    match cut_one(manager, id, Epoch(chunk.epoch), length, node).await {
-        Ok(_) if listed => manager.repairs.is_there(id, node),
+    match close_replica(manager, id, Epoch(chunk.epoch), length, node).await {
+        Ok(_) if listed => manager.repairs.mark_present(id, node),
         Ok(_) => {
             let add = v1::AddReplica { chunk: id.get(), node: node.get() };
             manager.repairs.clear_fault(id, node);
             if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
                 let error = error.into_failure()?;
-                tracing::info!(chunk = %id, node = nodes::hex(node), %error, "a replica was found but not counted");
+                tracing::info!(
+                    chunk = %id,
+                    node = nodes::hex(node),
+                    %error,
+                    "a replica was found but not counted"
+                );
                 record_replica_error("counting the replica of", id, node, &error);
             }
         }
@@ -97,8 +102,8 @@ pub(crate) async fn reconcile_replica(
 /// chunk is dropped.
 async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
     let id = ChunkId(chunk.chunk);
-    match cut_one(manager, id, Epoch(chunk.epoch), ByteLen(0), node).await {
-        Ok(_) => manager.repairs.is_there(id, node),
+    match close_replica(manager, id, Epoch(chunk.epoch), ByteLen(0), node).await {
+        Ok(_) => manager.repairs.mark_present(id, node),
         Err(error) => {
             tracing::debug!(chunk = %id, node = nodes::hex(node), %error, "nothing was cut off");
         }
@@ -172,7 +177,7 @@ async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: Chunk
     let holders = manager.nodes.holders(&chunk);
     let faults = manager.repairs.faults(id);
     let relied = Replicas::new(&chunk, &holders, &faults).relied_without(node);
-    let asked = relied.iter().map(|other| is_there(manager, id, *other));
+    let asked = relied.iter().map(|other| check_replica(manager, id, *other));
     !relied.is_empty() && !futures::future::join_all(asked).await.contains(&false)
 }
 

@@ -1,7 +1,6 @@
 //! The leader's connections to the data port of chunk daemons, and its access tokens.
 
 use crate::chunks::manager::ChunkManager;
-
 use bytes::Bytes;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::access::scoped_token::{Grant, WHOLE};
@@ -14,7 +13,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 /// How long a daemon may take for one request.
-pub const PROGRESS: Duration = Duration::from_millis(FETCH_PROGRESS_MS);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(FETCH_PROGRESS_MS);
 
 pub fn unavailable(cause: impl std::fmt::Display) -> FsError {
     FsError::new(ErrorCode::ErrorUnavailable, cause.to_string())

@@ -127,7 +127,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_cover_a_slice_exactly(records in 0_u64..4, rest in prop_oneof![0..2_u64, 0..RECORD_PLAINTEXT]) {
+        fn reads_cover_a_slice_exactly(
+            records in 0_u64..4,
+            rest in prop_oneof![0..2_u64, 0..RECORD_PLAINTEXT],
+        ) {
             let whole = slice(records * RECORD_PLAINTEXT + rest);
             let mut next = whole.chunk_offset;
             for read in split_into_reads(whole) {

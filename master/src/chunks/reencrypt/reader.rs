@@ -1,7 +1,7 @@
 //! The leader's reads of file data: one request at a time, verified and decrypted, from any replica that has
 //! it.
 
-use super::connection::{PROGRESS, address, connect, token, unavailable, within};
+use super::connection::{REQUEST_TIMEOUT, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas;
 use crate::chunks::stripe;
@@ -56,15 +56,15 @@ impl<'t> Reader<'t> {
         let manager = self.manager;
         let id = ChunkId(chunk.chunk);
         let Some(envelope) = slice.envelope else {
-            return within(PROGRESS, self.fetch(node, chunk, slice.extent_range())).await;
+            return within(REQUEST_TIMEOUT, self.fetch(node, chunk, slice.extent_range())).await;
         };
         let (units, skip) = envelope.covering(slice.chunk_offset, slice.length);
-        let stored = within(PROGRESS, self.fetch(node, chunk, units.stored_range())).await?;
+        let stored = within(REQUEST_TIMEOUT, self.fetch(node, chunk, units.stored_range())).await?;
         let key = manager.leader.master.keys.data_key(&*manager.kv(), chunk.data_key)?;
         let plaintext = key
             .decrypt(&units, &stored)
             .inspect_err(|error| replicas::record_fault(manager, id, node, error))?;
-        let part = cut(&plaintext.into(), skip, slice.length);
+        let part = subslice(&plaintext.into(), skip, slice.length);
         part.ok_or_else(|| FsError::new(ErrorCode::ErrorCorrupt, "a slice lies outside of its envelope"))
     }
 
@@ -105,21 +105,23 @@ impl<'t> Reader<'t> {
         self.streams.insert(node, (requests, replies));
         match reply.failure {
             Some(failure) => Err(failure.into()),
-            None => verified(&reply, range).ok_or_else(|| unavailable("a response was damaged in transit")),
+            None => {
+                verify_reply(&reply, range).ok_or_else(|| unavailable("a response was damaged in transit"))
+            }
         }
     }
 }
 
 /// The requested bytes of a response whose checksums match.
-fn verified(reply: &ReadReply, range: Range<u64>) -> Option<Bytes> {
+fn verify_reply(reply: &ReadReply, range: Range<u64>) -> Option<Bytes> {
     let mut rest = &reply.data[..];
     for unit in &reply.units {
         rest.split_off(..unit.length as usize).filter(|bytes| crc32c(bytes) == unit.checksum)?;
     }
-    cut(&reply.data, range.start.checked_sub(reply.start)?, range.end - range.start)
+    subslice(&reply.data, range.start.checked_sub(reply.start)?, range.end - range.start)
         .filter(|_| rest.is_empty())
 }
 
-fn cut(bytes: &Bytes, skip: u64, length: u64) -> Option<Bytes> {
+fn subslice(bytes: &Bytes, skip: u64, length: u64) -> Option<Bytes> {
     Some(bytes.slice_ref(bytes.get(skip as usize..)?.get(..length as usize)?))
 }

@@ -5,7 +5,7 @@ use super::plan::{self, Layout};
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::rewrite::{self, Rewrite, RewriteError, RewrittenChunk};
+use crate::chunks::rewrite::{self, ChunkSpec, RewriteError, RewrittenChunk};
 use crate::chunks::{repair, replicas};
 use crate::leader::job::record_error;
 use crate::leader::store_failed;
@@ -36,7 +36,7 @@ impl Reencryptor {
     /// extents that are not copied.
     pub async fn rewrite_extents(
         &self,
-        what: &Rewrite<'_>,
+        spec: &ChunkSpec<'_>,
         moves: &mut Vec<Move>,
     ) -> Result<RewrittenChunk<'_>, RewriteError> {
         let kv = self.manager.kv();
@@ -53,37 +53,37 @@ impl Reencryptor {
             }
             tokio::task::yield_now().await;
         }
-        self.build(what, &layout).await
+        self.build(spec, &layout).await
     }
 
     /// Builds a chunk with one envelope for each run, and updates the target offsets.
     pub async fn rewrite_runs(
         &self,
-        what: &Rewrite<'_>,
+        spec: &ChunkSpec<'_>,
         runs: &mut [Run],
     ) -> Result<RewrittenChunk<'_>, RewriteError> {
-        self.build(what, &Layout::of_runs(runs)).await
+        self.build(spec, &Layout::of_runs(runs)).await
     }
 
-    async fn build(&self, what: &Rewrite<'_>, layout: &Layout) -> Result<RewrittenChunk<'_>, RewriteError> {
+    async fn build(&self, spec: &ChunkSpec<'_>, layout: &Layout) -> Result<RewrittenChunk<'_>, RewriteError> {
         let manager = &*self.manager;
         let _turn = self.turn.acquire().await;
-        let what = Rewrite { length: layout.length, ..*what };
-        let made = rewrite::reserve(manager, &what, manager.current_key()).await?;
-        let wait = repair::transfer_timeout(what.length, manager.leader.master.settings.compaction_bandwidth)
-            + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
-        let Err(error) = within(wait, copy(manager, &made, layout)).await else { return Ok(made) };
-        tracing::warn!(chunk = %made.id, %error, "a re-encryption did not create its chunk");
-        record_error(format_args!("re-encrypting into chunk {}", made.id), &error);
-        let lost = matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk);
-        made.give_up().await?;
-        Err(if lost { RewriteError::DataLost } else { RewriteError::Failed })
+        let spec = ChunkSpec { length: layout.length, ..*spec };
+        let new_chunk = rewrite::reserve(manager, &spec, manager.current_key()).await?;
+        let wait = repair::transfer_timeout(spec.length, manager.leader.master.settings.compaction_bandwidth)
+            + Duration::from_millis(GATHER_PIECE_MS * spec.pieces.len() as u64);
+        let Err(error) = within(wait, copy(manager, &new_chunk, layout)).await else { return Ok(new_chunk) };
+        tracing::warn!(chunk = %new_chunk.id, %error, "a re-encryption did not create its chunk");
+        record_error(format_args!("re-encrypting into chunk {}", new_chunk.id), &error);
+        let lacks_data = matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk);
+        new_chunk.abandon().await?;
+        Err(if lacks_data { RewriteError::DataLost } else { RewriteError::Failed })
     }
 }
 
-async fn copy(manager: &ChunkManager, made: &RewrittenChunk<'_>, layout: &Layout) -> FsResult<()> {
+async fn copy(manager: &ChunkManager, new_chunk: &RewrittenChunk<'_>, layout: &Layout) -> FsResult<()> {
     let mut reader = Reader::new(manager);
-    let mut writer = Writer::open(manager, made).await?;
+    let mut writer = Writer::open(manager, new_chunk).await?;
     for slices in &layout.envelopes {
         for slice in slices {
             for piece in plan::split_into_reads(*slice) {

@@ -1,7 +1,7 @@
 //! The leader's writes of file data: encrypts envelopes into a reserved chunk, which it appends to like a
 //! client.
 
-use super::connection::{PROGRESS, address, connect, token, unavailable, within};
+use super::connection::{REQUEST_TIMEOUT, address, connect, token, unavailable, within};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::rewrite::RewrittenChunk;
 use crate::chunks::{repair, replicas};
@@ -38,13 +38,13 @@ impl<'t> Writer<'t> {
         let master = &manager.leader.master;
         let key = DataKey {
             salt: master.env.random(),
-            ..master.keys.data_key(&*manager.kv(), chunk.new.data_key)?
+            ..master.keys.data_key(&*manager.kv(), chunk.description.data_key)?
         };
         let mut forward = chunk.nodes().map(|node| address(manager, node)).collect::<FsResult<Vec<_>>>()?;
         let mut client = connect(manager, &forward.remove(0)).await?;
         let (requests, outgoing) = mpsc::channel(1);
         let opening = async { client.append(ReceiverStream::new(outgoing)).await.map_err(unavailable) };
-        let replies = within(PROGRESS, opening).await?.into_inner();
+        let replies = within(REQUEST_TIMEOUT, opening).await?.into_inner();
 
         let plaintext = Vec::new();
         let unsent = Vec::new();
@@ -89,7 +89,7 @@ impl<'t> Writer<'t> {
             payload: payload.into(),
             forward: self.forward.clone(),
             token: token(self.manager, self.chunk.id, Rights::APPEND),
-            capacity: self.chunk.new.length,
+            capacity: self.chunk.description.length,
             ..AppendRequest::default()
         };
 
@@ -101,14 +101,13 @@ impl<'t> Writer<'t> {
                 .map_err(unavailable)?
                 .ok_or_else(|| unavailable("the daemon closed the stream"))
         };
-        if let Some(failure) = within(PROGRESS, exchange).await?.failure {
+        if let Some(failure) = within(REQUEST_TIMEOUT, exchange).await?.failure {
             return Err(unavailable(FsError::from(failure)));
         }
 
         self.sent += length as u64;
-        if let Some(due_ms) =
-            (self.sent * 1000).checked_div(self.manager.leader.master.settings.compaction_bandwidth)
-        {
+        let bandwidth = self.manager.leader.master.settings.compaction_bandwidth;
+        if let Some(due_ms) = (self.sent * 1000).checked_div(bandwidth) {
             tokio::time::sleep_until(self.began + Duration::from_millis(due_ms)).await;
         }
         Ok(())
@@ -122,11 +121,11 @@ impl<'t> Writer<'t> {
 
         let manager = self.manager;
         let id = self.chunk.id;
-        let length = self.chunk.new.length;
+        let length = self.chunk.description.length;
         debug_assert_eq!(self.sent, length, "the envelopes fill the chunk");
 
         let sealing = self.chunk.nodes().map(|node| async move {
-            replicas::cut_one(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
+            replicas::close_replica(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
             let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
             repair::order_within(manager, node, &verify, repair::transfer_timeout(length, 0)).await
         });

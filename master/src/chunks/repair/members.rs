@@ -48,11 +48,10 @@ impl<'a> Subject<'a> {
             let others = || stripe.members.iter().filter(|other| other.state.chunk != member.state.chunk);
             let needed = stripe.chunk.form().data as usize;
             let is_alive = |holder: &&Holder| holder.health != Health::Dead;
-            if others().filter(|other| other.sources().any(|holder| is_alive(&holder))).count() >= needed {
-                subject.elsewhere = Some(
-                    (others().filter(|other| other.is_intact()).count() + 1).saturating_sub(needed)
-                        + usize::from(has_tier),
-                );
+            let readable = others().filter(|other| other.sources().any(|holder| is_alive(&holder))).count();
+            if readable >= needed {
+                let intact = others().filter(|other| other.is_intact()).count();
+                subject.elsewhere = Some((intact + 1).saturating_sub(needed) + usize::from(has_tier));
             }
 
             subject

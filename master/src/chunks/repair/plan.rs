@@ -678,7 +678,11 @@ mod tests {
                         let open: Vec<_> = open.map(|node| node.node).collect();
                         let sources: Vec<_> = sources.map(|holder| holder.node).collect();
                         if matches!(world.urgency(), Some(Urgency::UnderReplicated(_))) {
-                            prop_assert!(open.is_empty() || sources.is_empty(), "{:?} could be copied to one of {open:?}", world);
+                            prop_assert!(
+                                open.is_empty() || sources.is_empty(),
+                                "{:?} could be copied to one of {open:?}",
+                                world
+                            );
                         }
                         return Ok(());
                     }

@@ -175,7 +175,7 @@ impl Repairs {
     }
 
     /// Clears the fault of a replica that was thought missing or whose disk hung, because its daemon has it.
-    pub fn is_there(&self, chunk: ChunkId, node: NodeId) {
+    pub fn mark_present(&self, chunk: ChunkId, node: NodeId) {
         if self.faults(chunk).get(&node).is_some_and(|fault| fault.missing || fault.away) {
             self.clear_fault(chunk, node);
         }
@@ -366,7 +366,7 @@ mod tests {
         repairs.mark_hung(chunk, node);
         assert!(repairs.is_away(chunk, node));
 
-        repairs.is_there(chunk, node);
+        repairs.mark_present(chunk, node);
         assert!(repairs.faults(chunk).is_empty());
         let damaged =
             BTreeMap::from([(node, ReplicaFault { missing: false, away: false, rebuild_failed: false })]);
@@ -376,7 +376,7 @@ mod tests {
             }
             repairs.mark_faulty(chunk, node, false);
             repairs.mark_hung(chunk, node);
-            repairs.is_there(chunk, node);
+            repairs.mark_present(chunk, node);
             assert_eq!(repairs.faults(chunk), damaged);
             repairs.clear_fault(chunk, node);
         }

@@ -32,7 +32,7 @@ const MOVES_MAX: usize = 64;
 /// The most batches of queued chunks that are examined in a row.
 const ROUNDS: usize = 8;
 /// How often the job checks that a copying daemon is still alive.
-const LOOK: Duration = Duration::from_secs(1);
+const LIVENESS_POLL: Duration = Duration::from_secs(1);
 
 /// The claim of a chunk, and for a fragment that of its stripe, so that two fragments never move to one
 /// daemon.
@@ -63,13 +63,13 @@ impl BackgroundJob for Repairer {
             }
 
             while running.len() < STEPS_AT_ONCE
-                && let Some((chunk, claim, step)) = next(&manager)
+                && let Some((chunk, claim, step)) = next_step(&manager)
             {
                 if let Step::Copy { to, .. } = &step {
                     repairs.begin(*to);
-                    manager.nodes.expect(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
+                    manager.nodes.expect_bytes(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
                 }
-                running.push(carry_out(&manager, chunk, claim, step));
+                running.push(run_step(&manager, chunk, claim, step));
             }
 
             tokio::select! {
@@ -86,7 +86,7 @@ impl BackgroundJob for Repairer {
 
 /// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk
 /// scanner finds them again. Chunks whose possible targets are all busy stay.
-fn next(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
+fn next_step(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
     let repairs = &manager.repairs;
     for _ in 0..ROUNDS {
         let (step, forgotten) = first_step(manager);
@@ -127,7 +127,7 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
 
     let mut is_waiting = false;
     for id in repairs.first() {
-        let Some(chunk) = sealed(manager, id) else {
+        let Some(chunk) = read_repairable(manager, id) else {
             repairs.forget(id);
             forgotten = true;
             continue;
@@ -213,7 +213,7 @@ fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
 }
 
 /// The applied state of a chunk, if it is sealed and has replicas that are needed.
-fn sealed(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
+fn read_repairable(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
     // Files may be about to move into a rewritten chunk; until then its replication factor is 1. Check this
     // before reading the chunk: if the rewrite is over, the factor that is read is that of the files.
     let is_busy = manager.rewrites.is_busy(id);
@@ -227,7 +227,7 @@ fn sealed(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
     replicas::read(manager, id).filter(needed)
 }
 
-async fn carry_out(
+async fn run_step(
     manager: &ChunkManager,
     chunk: ChunkState,
     claim: Claims<'_>,
@@ -241,7 +241,7 @@ async fn carry_out(
             let bytes = copied.then_some(chunk.committed);
             manager.repairs.end(id, to, manager.now(), bytes);
             if copied {
-                count(manager, &chunk, to).await?
+                add_replica(manager, &chunk, to).await?
             } else {
                 manager.repairs.inner().rebuild_has_failed(id, to)
             }
@@ -284,7 +284,13 @@ pub async fn copy(
     let wait = transfer_timeout(whole.map_or(chunk.committed, |whole| whole.committed), limit);
     match order_within(manager, to, &op, wait).await {
         Ok(_) => {
-            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, rebuild, "a replica was created");
+            tracing::info!(
+                chunk = %id,
+                node = hex(to),
+                length = chunk.committed,
+                rebuild,
+                "a replica was created"
+            );
             Ok(())
         }
         Err(error) => {
@@ -325,7 +331,7 @@ pub async fn order_within(
     let ordered = manager.nodes.order(manager.leader.number, to, op, Instant::now() + wait);
     let dead = async {
         while !manager.nodes.is_gone(to) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(LIVENESS_POLL).await;
         }
     };
     tokio::select! {
@@ -335,7 +341,7 @@ pub async fn order_within(
 }
 
 /// Lists a daemon's complete replica. True: the chunk must be examined again.
-async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Result<bool, NotLeading> {
+async fn add_replica(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Result<bool, NotLeading> {
     let id = ChunkId(chunk.chunk);
     if !chunk.nodes.contains(&node.get()) {
         let add = v1::AddReplica { chunk: chunk.chunk, node: node.get() };
@@ -360,7 +366,7 @@ async fn drop_replica(
     relied: &[NodeId],
 ) -> Result<bool, NotLeading> {
     // Confirm that the remaining daemons have their replicas now. Sealing a sealed replica changes nothing.
-    let asked = relied.iter().map(|other| replicas::is_there(manager, id, *other));
+    let asked = relied.iter().map(|other| replicas::check_replica(manager, id, *other));
     if futures::future::join_all(asked).await.contains(&false) {
         if manager.repairs.faults(id).is_empty() {
             manager.repairs.back_off(id, manager.now());
@@ -381,7 +387,7 @@ async fn drop_replica(
     tracing::info!(chunk = %id, node = hex(node), "a replica was dropped from its chunk");
     manager.repairs.clear_fault(id, node);
     if let Some(chunk) = replicas::read(manager, id) {
-        manager.nodes.expect(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));
+        manager.nodes.expect_bytes(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));
     }
     manager.tasks.add(Task::Delete { node, chunk: id }, false);
     Ok(true)
@@ -389,7 +395,7 @@ async fn drop_replica(
 
 /// Queues a chunk if it needs repair.
 pub fn consider(manager: &ChunkManager, id: ChunkId) {
-    if let Some(chunk) = sealed(manager, id) {
+    if let Some(chunk) = read_repairable(manager, id) {
         consider_state(manager, &chunk, &MoveTargets::new(&[]));
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   pending files ──▶ their chunks ──▶ factor too low ──▶ raise it
-//!                                  ──▶ too high for all its files ──▶ lower it if sealed; else seal it, and the file waits
+//!                                  ──▶ too high for all its files ──▶ lower it if sealed;
+//!                                                                     else seal it, and the file waits
 //!                     nothing to change ──▶ the file is done
 //! ```
 //!
@@ -118,7 +119,9 @@ impl<'f> ReplicationPlanner<'f> {
                 Remaining::Updated => self.outcome.updated.push(*file),
                 Remaining::Waits => {}
             }
-            (self.files, self.from, self.last) = (rest, ByteOffset(0), None);
+            self.files = rest;
+            self.from = ByteOffset(0);
+            self.last = None;
         }
 
         let todo = std::mem::take(&mut self.todo);

@@ -77,7 +77,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> LeaderResult<Pass> 
         let Some((last, _)) = page.last() else { return Ok(pass) };
         after = *last;
         if !*settled {
-            set(manager, Vec::new()).await?;
+            set_factors(manager, Vec::new()).await?;
             *settled = true;
         }
 
@@ -112,7 +112,7 @@ async fn update_files(manager: &ChunkManager, files: &[PendingChange]) -> Leader
             manager.tasks.seal(chunk, false);
         }
         if !todo.wishes.is_empty() {
-            set(manager, todo.wishes).await?;
+            set_factors(manager, todo.wishes).await?;
         }
     }
     Ok(planner.end())
@@ -120,7 +120,7 @@ async fn update_files(manager: &ChunkManager, files: &[PendingChange]) -> Leader
 
 /// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are
 /// found again.
-async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> LeaderResult {
+async fn set_factors(manager: &ChunkManager, wishes: Vec<Wish>) -> LeaderResult {
     let chunks: Vec<_> = wishes.iter().map(|wish| ChunkId(wish.chunk)).collect();
     propose(manager, system::Op::SetWishes(v1::SetWishes { wishes })).await?;
     for chunk in chunks {

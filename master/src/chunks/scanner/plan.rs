@@ -9,6 +9,7 @@ use dfs_proto::NodeId;
 use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::FormUsage;
 use dfs_proto::v1::chunk_state::Phase;
+use std::collections::BTreeSet;
 
 /// The counts of one complete scan.
 #[derive(Clone, Default, Debug)]
@@ -57,9 +58,8 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
         member.holders.iter().filter(|holder| is_alive(holder)).take(member.state.wanted_replicas as usize)
     });
     // Two fragments on one daemon protect like one.
-    scan_summary.under_replicated += u64::from(
-        holders.map(|holder| holder.node).collect::<std::collections::BTreeSet<_>>().len() < wanted,
-    );
+    let daemons: BTreeSet<NodeId> = holders.map(|holder| holder.node).collect();
+    scan_summary.under_replicated += u64::from(daemons.len() < wanted);
     if stripe.chunk.form().tier == 0 {
         scan_summary.unavailable += u64::from(!stripe.is_readable_from(|holder| !nodes.is_gone(holder.node)));
         scan_summary.lost += u64::from(stripe.chunk.live > 0 && !stripe.is_readable_from(is_alive));

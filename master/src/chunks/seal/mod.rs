@@ -4,4 +4,4 @@ pub mod plan;
 mod run;
 pub(crate) mod unlisted_replicas;
 
-pub(crate) use run::{SEALED, seal, show};
+pub(crate) use run::{SEALED, reveal_if_sealed, seal};

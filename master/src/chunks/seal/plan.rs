@@ -5,7 +5,7 @@
 //!                             ▲                                                         ▼
 //!                             │ a daemon reports, or time passes    no replica long enough? ──▶ Parked
 //!                             └──────────────────────────────────────────────────────────────────┘
-//!                                                                   else Sealed by Raft ──▶ cut orders ──▶ Done
+//!                                                               else Sealed by Raft ──▶ cut orders ──▶ Done
 //! ```
 //!
 //! 1. Raft raises the epoch. Commits of the old epoch are refused from then on, so the committed length is
@@ -162,7 +162,8 @@ impl Sealing {
             // After a fill all are asked again: any of them may have gone meanwhile.
             (Step::Fencing, Event::Fenced(chunk, prepared))
             | (Step::Asking { .. }, Event::Filled(chunk, prepared)) => {
-                (self.chunk, self.prepared) = (chunk, prepared);
+                self.chunk = chunk;
+                self.prepared = prepared;
                 if self.chunk.phase() == Phase::Fenced { self.ask() } else { self.end() }
             }
             (
@@ -552,7 +553,10 @@ mod tests {
                 let action = match what {
                     0 => sealing.on(Event::TimeUp),
                     1 => { first.entry(node).or_insert(None); sealing.on(Event::Failed(NodeId(node))) }
-                    _ => { first.entry(node).or_insert(Some(length)); sealing.on(Event::Answered(NodeId(node), ByteLen(length))) }
+                    _ => {
+                        first.entry(node).or_insert(Some(length));
+                        sealing.on(Event::Answered(NodeId(node), ByteLen(length)))
+                    }
                 };
                 match action {
                     Action::Seal { length, nodes, .. } => {
@@ -564,7 +568,8 @@ mod tests {
                         return Ok(());
                     }
                     Action::Park => {
-                        prop_assert!((1..4).all(|node| first.get(&node).copied().flatten().is_none_or(|l| l < committed)));
+                        let mut lengths = first.range(1..4).filter_map(|(_, length)| *length);
+                        prop_assert!(lengths.all(|length| length < committed));
                         return Ok(());
                     }
                     Action::Wait => {}

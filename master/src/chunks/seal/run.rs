@@ -6,7 +6,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{self, OrderError};
 use crate::chunks::repair;
 use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
-use crate::chunks::replicas::{cut_one, read, record_replica_error};
+use crate::chunks::replicas::{close_replica, read, record_replica_error};
 use crate::chunks::task_queue::Task;
 use crate::leader::context::cause_of;
 use crate::leader::job::{Total, record_error};
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The delay before a failed fill of prepared bytes is retried.
-const FILL_AGAIN: Duration = Duration::from_secs(5);
+const FILL_RETRY: Duration = Duration::from_secs(5);
 
 const TOO_FEW_REPLICAS: &str =
     "too few replicas are complete; waiting for chunk daemons or free space: see `dfs node ls`";
@@ -31,7 +31,7 @@ const TOO_FEW_REPLICAS: &str =
 pub(crate) const SEALED: Total = Total("sealed_chunks");
 
 /// Reveals the inodes that were hidden until the chunk is sealed. False: it is not sealed yet.
-pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
+pub(crate) fn reveal_if_sealed(manager: &ChunkManager, id: ChunkId) -> bool {
     if !manager.sessions.hides(id) {
         return true;
     }
@@ -108,7 +108,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                         }
 
                         // The listed daemons have just confirmed that every byte is on their disks.
-                        nodes.iter().for_each(|node| manager.repairs.is_there(id, *node));
+                        nodes.iter().for_each(|node| manager.repairs.mark_present(id, *node));
                         tracing::debug!(chunk = %id, length = %length, replicas = nodes.len(), "sealed");
                         SEALED.add(1);
                         repair::consider(manager, id);
@@ -158,11 +158,11 @@ fn prepared_in(manager: &ChunkManager, chunk: ChunkId) -> Option<Vec<ByteLen>> {
 fn refuse(
     sealing: &mut Sealing,
     chunk: ChunkId,
-    what: &str,
+    activity: &str,
     answer: &LeaderResult<system_answer::Body>,
 ) -> Action {
-    tracing::debug!(%chunk, ?answer, what, "a seal command failed");
-    record_error(format_args!("{what} chunk {chunk}"), cause_of(answer));
+    tracing::debug!(%chunk, ?answer, what = activity, "a seal command failed");
+    record_error(format_args!("{activity} chunk {chunk}"), cause_of(answer));
     sealing.on(Event::Refused)
 }
 
@@ -298,7 +298,7 @@ async fn fill(
         return false;
     }
 
-    tokio::time::sleep(FILL_AGAIN).await;
+    tokio::time::sleep(FILL_RETRY).await;
     true
 }
 
@@ -328,7 +328,7 @@ fn place_replacement(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[
 /// Orders the daemons to close their replicas. A daemon that does not is ordered again when it reports.
 async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteLen, nodes: Vec<NodeId>) {
     let orders = nodes.into_iter().filter(|node| manager.nodes.is_attached(*node)).map(|node| async move {
-        if let Err(error) = cut_one(manager, chunk, epoch, length, node).await {
+        if let Err(error) = close_replica(manager, chunk, epoch, length, node).await {
             tracing::info!(%chunk, node = nodes::hex(node), %error, "not closed");
             record_replica_error("closing", chunk, node, &error);
             // The retry reveals whether the replica is corrupt.

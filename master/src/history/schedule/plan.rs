@@ -3,8 +3,8 @@
 //! Periods follow UTC, and weeks begin on Monday. A snapshot is named after the start of its period, so a new
 //! leader sees from the names alone what is due.
 //!
-//! For each kind of period, the new snapshot comes first and the deletions follow. `run.rs` stops at the first
-//! failure, so a snapshot is deleted only after its successor is taken. A schedule never deletes:
+//! For each kind of period, the new snapshot comes first and the deletions follow. `run.rs` stops at the
+//! first failure, so a snapshot is deleted only after its successor is taken. A schedule never deletes:
 //!
 //! * a manual snapshot, or one of a period that the schedule no longer has;
 //! * a locked snapshot;

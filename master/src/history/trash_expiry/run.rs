@@ -2,7 +2,7 @@
 
 use super::plan::{ENTRIES_MAX, Entry, Excess, Purge, RecentPurges, Space, Step};
 use crate::chunks::compact::EXPEDITE;
-use crate::history::{step, unix_seconds};
+use crate::history::{propose_step, unix_seconds};
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
@@ -110,7 +110,7 @@ async fn purge_due_entries(namespace: &Namespace, excess: Excess, now_s: Option<
                     namespace.chunks.space.expect_relief(namespace.now());
                 }
                 let count = keys.len();
-                step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys })).await?;
+                propose_step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys })).await?;
                 PURGED.add(count);
             }
             Step::Done => return Ok(()),

@@ -3,4 +3,4 @@
 mod plan;
 mod run;
 
-pub use run::{AlertKeeper, Examiner};
+pub use run::{AlertKeeper, IntrusionDetection};

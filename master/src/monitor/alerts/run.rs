@@ -39,7 +39,7 @@ impl Monitor {
         let mut row = read::alerts(&*self.namespace.kv())?;
         let Some(changed) = change(&mut row) else { return Ok(None) };
         row.version += 1;
-        self.step(audit_step::Op::SetAlerts(row)).await?;
+        self.propose_step(audit_step::Op::SetAlerts(row)).await?;
         self.refresh()?;
         Ok(Some(changed))
     }
@@ -59,8 +59,9 @@ impl Monitor {
     async fn raise(&self, mut alert: Alert, block: u64) -> LeaderResult {
         let settings = self.master.settings.audit;
         let actor = alert.actor.clone().unwrap_or_default();
-        (alert.open, alert.raised_ms, alert.until_ms) =
-            (true, self.now_ms(), self.now_ms() + settings.hold_s * 1000);
+        alert.open = true;
+        alert.raised_ms = self.now_ms();
+        alert.until_ms = self.now_ms() + settings.hold_s * 1000;
 
         if alert.rule() == Rule::MassChange {
             // No client can take a random name in advance.
@@ -94,7 +95,10 @@ impl Monitor {
         let _changing = if delete_snapshot { Some(self.changing_snapshots.lock().await) } else { None };
         let alert = self.update(id, |alert| alert.open = false).await?;
         if delete_snapshot && !alert.snapshot.is_empty() {
-            ignore_code(ErrorCode::ErrorNotFound, self.step(audit_step::Op::UnlockSnapshot(id)).await)?;
+            ignore_code(
+                ErrorCode::ErrorNotFound,
+                self.propose_step(audit_step::Op::UnlockSnapshot(id)).await,
+            )?;
             self.delete_snapshot(&alert).await?;
         }
         Ok(())
@@ -127,20 +131,20 @@ impl Monitor {
 }
 
 /// The job that reads new audit records and raises alerts. It also keeps the clients' directives current.
-pub struct Examiner {
+pub struct IntrusionDetection {
     monitor: Arc<Monitor>,
     detector: Detector,
     /// The next record. None: the first pass has yet to find it.
     cursor: Option<u64>,
 }
 
-impl Examiner {
+impl IntrusionDetection {
     pub fn new(monitor: Arc<Monitor>) -> Self {
         Self { detector: Detector::new(monitor.master.settings.audit), monitor, cursor: None }
     }
 }
 
-impl PeriodicJob for Examiner {
+impl PeriodicJob for IntrusionDetection {
     const NAME: &'static str = "intrusion-detection";
     const ACTIVITY: &'static str = "examining the audit log";
     const TICK: Duration = TICK;

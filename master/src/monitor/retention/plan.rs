@@ -4,7 +4,8 @@
 //! age and size, the one that deletes more applies. The state has only the total size, so the number of
 //! surplus records is estimated from their mean size. If that is too few, the next pass deletes more.
 //!
-//! `run.rs` proposes `Trim` until the log begins at the chosen record. The state machine deletes whole blocks.
+//! `run.rs` proposes `Trim` until the log begins at the chosen record. The state machine deletes whole
+//! blocks.
 
 use dfs_proto::v1::AuditState;
 

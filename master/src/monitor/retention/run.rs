@@ -36,7 +36,7 @@ impl PeriodicJob for Retention {
         let first_kept = plan::first_kept(&log, first_unexpired, settings.max_size.get());
 
         while read::state(&*kv)?.first < first_kept {
-            monitor.step(audit_step::Op::Trim(first_kept)).await?;
+            monitor.propose_step(audit_step::Op::Trim(first_kept)).await?;
         }
         Ok(())
     }

@@ -39,18 +39,18 @@ impl BackgroundJob for HintWriter {
     async fn run(self) {
         let Self(namespace) = self;
         let wanted = Arc::clone(&namespace.tables().hints.hints_wanted);
-        let mut next_look = Instant::now() + SCAN_INTERVAL;
+        let mut next_scan = Instant::now() + SCAN_INTERVAL;
         loop {
             tokio::select! {
                 biased;
                 () = wanted.notified() => {}
-                () = tokio::time::sleep_until(next_look) => {}
+                () = tokio::time::sleep_until(next_scan) => {}
             }
 
             let mut unused = Vec::new();
-            if Instant::now() >= next_look {
+            if Instant::now() >= next_scan {
                 let found = namespace.tables().take_unused_hints(SCAN_LEASES);
-                next_look = Instant::now() + if found.is_some() { SCAN_PAUSE } else { SCAN_INTERVAL };
+                next_scan = Instant::now() + if found.is_some() { SCAN_PAUSE } else { SCAN_INTERVAL };
                 unused = found.unwrap_or_default();
 
                 if let Some((session, ..)) = unused.first().copied() {
@@ -95,7 +95,7 @@ impl BackgroundJob for HintWriter {
                 tracing::error!(%error, "writing lease hints");
                 record_error("writing lease hints", error);
                 tokio::time::sleep(HINT_RETRY).await;
-                next_look = Instant::now() + SCAN_INTERVAL;
+                next_scan = Instant::now() + SCAN_INTERVAL;
             } else {
                 WRITTEN.add(1);
             }

@@ -126,7 +126,7 @@ fn remedy_slow_recalls(namespace: &Namespace, watched: Duration, now: Duration) 
 /// Closes the sessions that have been silent since before `before`.
 async fn close_silent(namespace: Arc<Namespace>, before: Duration) -> Result<(), NotLeading> {
     let namespace = &*namespace;
-    let mut closings = futures::stream::iter(silent(namespace, before))
+    let mut closings = futures::stream::iter(silent_sessions(namespace, before))
         .map(|id| namespace.expire_session(id, before))
         .buffer_unordered(CLOSED_AT_ONCE);
     while let Some(closed) = closings.next().await {
@@ -167,7 +167,7 @@ fn watch_strays(namespace: &Namespace, now: Duration) {
     }
 }
 
-fn silent(namespace: &Namespace, since: Duration) -> Vec<SessionId> {
+fn silent_sessions(namespace: &Namespace, since: Duration) -> Vec<SessionId> {
     let tables = namespace.tables();
     tables.sessions.iter().filter(|(_, session)| session.seen < since).map(|(id, _)| *id).collect()
 }
