@@ -1,6 +1,6 @@
 //! Backup and disaster recovery.
 //!
-//! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`retention.rs`). The
+//! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`chunk_holds/`). The
 //! subcommands of `dfs-master` (`commands.rs`) fetch a backup, restore one (`restore.rs`), or recover from
 //! the loss of a quorum (`quorum_recovery.rs`).
 

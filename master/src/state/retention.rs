@@ -8,7 +8,7 @@
 //!                 the backup is exported   chunks made from here on are not covered
 //! ```
 //!
-//! The state machine has no clock: the leader releases a hold when it expires (`backup/chunk_holds.rs`).
+//! The state machine has no clock: the leader releases a hold when it expires (`backup/chunk_holds/`).
 
 use super::context::ApplyContext;
 use super::keys::{self, tag};

@@ -6,6 +6,7 @@ mod history;
 mod lifecycle;
 mod model;
 mod steps;
+mod tiers;
 
 use super::*;
 
