@@ -7,6 +7,7 @@ use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change as NodeChange;
 use dfs_proto::v1::identities_client::IdentitiesClient;
+use dfs_proto::v1::jobs_client::JobsClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use futures::future::BoxFuture;
 use tonic::transport::Channel;
@@ -36,6 +37,10 @@ pub fn admin(channel: Channel) -> AdminClient<Channel> {
 
 fn monitor(channel: Channel) -> MonitorClient<Channel> {
     MonitorClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}
+
+fn jobs(channel: Channel) -> JobsClient<Channel> {
+    JobsClient::new(channel)
 }
 
 fn identities(channel: Channel) -> IdentitiesClient<Channel> {
@@ -129,6 +134,9 @@ request!(ForgetNewerRequest => v1::ForgetNewerReply, admin.forget_newer, signed 
 
 request!(TopRequest => v1::TopReply, monitor.top, signed |_| ("top", 0));
 request!(ReadAuditRequest => Streaming<v1::AuditPage>, monitor.read_audit, signed |_| ("read audit", 0));
+request!(ListJobsRequest => v1::ListJobsReply, jobs.list,
+    signed |_| ("list jobs", 0),
+    too_old "the leader is too old to list its jobs: upgrade dfs-master to 0.3.0 or later");
 request!(ListAlertsRequest => v1::AlertsRow, monitor.list_alerts, signed |_| ("list alerts", 0));
 request!(ClearAlertRequest => v1::AlertsRow, monitor.clear_alert,
     signed |request| (alert_purpose(request), request.id));

@@ -23,6 +23,7 @@ mod fsck;
 mod gc;
 mod get;
 mod health;
+mod jobs;
 mod keys;
 mod ln;
 mod logs;
@@ -161,6 +162,8 @@ enum Command {
     Audit(audit::Args),
     /// List and clear intrusion alerts
     Alerts(alerts::Args),
+    /// List the leader's background jobs, with their progress and last errors
+    Jobs(jobs::Args),
     /// Show and manage the chunk daemons
     #[command(subcommand)]
     Node(node::Command),
@@ -276,6 +279,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Logs(args) => logs::run(&context, args).await,
         Command::Audit(args) => audit::run(&context, args).await,
         Command::Alerts(args) => alerts::run(&context, args).await,
+        Command::Jobs(args) => jobs::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,
         Command::Backup(command) => backup::run(&context, command).await,

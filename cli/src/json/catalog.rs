@@ -45,6 +45,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("gc", one::<Gc>),
     ("get", one::<Copied>),
     ("health", one::<Health>),
+    ("jobs", one::<Vec<Job>>),
     ("keys enable", one::<Keys>),
     ("keys ls", one::<Keys>),
     ("keys rotate", one::<Keys>),

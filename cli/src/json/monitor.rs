@@ -1,10 +1,11 @@
-//! JSON of health, activity, logs, the audit log and alerts.
+//! JSON of health, jobs, activity, logs, the audit log and alerts.
 
 use super::values::{Name, Time, if_set, list};
 use crate::format;
 use dfs_client::v1;
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// The cluster's health. It is also printed if no leader answers.
 #[derive(Serialize, JsonSchema)]
@@ -15,6 +16,42 @@ pub struct Health {
     pub problems: Vec<String>,
     /// The number of open intrusion alerts. Null if no leader answers.
     pub open_alerts: Option<u64>,
+}
+
+/// A background job of the leader.
+#[derive(Serialize, JsonSchema)]
+pub struct Job {
+    /// Its name, such as `repair`.
+    pub name: String,
+    /// Its figures by name: current amounts, and totals since the leader's election.
+    pub progress: BTreeMap<String, u64>,
+    /// The number of its errors since the election.
+    pub errors: u64,
+    /// The last of them, even if the job has succeeded since. Null if there was none.
+    pub last_error: Option<JobError>,
+}
+
+/// An error of a background job.
+#[derive(Serialize, JsonSchema)]
+pub struct JobError {
+    /// When it occurred, by the leader's clock.
+    pub time: Time,
+    /// What failed, and why.
+    pub message: String,
+}
+
+impl From<&v1::JobStatus> for Job {
+    fn from(job: &v1::JobStatus) -> Self {
+        Self {
+            name: job.name.clone(),
+            progress: job.progress.iter().map(|figure| (figure.name.clone(), figure.value)).collect(),
+            errors: job.errors,
+            last_error: job.last_error.as_ref().map(|error| JobError {
+                time: Time::from_millis(error.time_ms),
+                message: error.message.clone(),
+            }),
+        }
+    }
 }
 
 /// The cluster's activity during one interval.
