@@ -2,8 +2,9 @@
 //!
 //! * `store/`: the chunk files on local disks.
 //! * `server/`: the gRPC service for clients and other daemons.
-//! * `replication/`: append forwarding, re-replication and rewrites.
-//! * `replication/forms/`: erasure coding and cloud tiers.
+//! * `replication/`: append forwarding, and the commands that build a chunk: copy, rewrite and convert.
+//! * `forms/`: the erasure codec, and reads from fragments and cloud tiers. `replication/` builds on it.
+//! * `read_stream.rs`: verified reads from another daemon, for both.
 //! * `control_stream.rs`: heartbeats to the leader and commands from it.
 //! * `access.rs`: the checks of peers and access tokens.
 //! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
@@ -12,7 +13,9 @@ mod access;
 pub mod config;
 mod control_stream;
 mod data_dir;
+mod forms;
 mod metrics;
+mod read_stream;
 mod replication;
 mod server;
 pub mod store;

@@ -4,8 +4,8 @@
 //! the next. Two replicas that are corrupt in different places thus yield a good one. The local replica is
 //! the last source.
 
-use super::read_stream;
-use crate::replication::forms::Forms;
+use crate::forms::Forms;
+use crate::read_stream::{self, unavailable};
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
 use crate::store::queue::ChunkCommand;
@@ -280,8 +280,4 @@ impl Copier {
             Err(error) => Err(Failed::Here(error)),
         }
     }
-}
-
-pub(crate) fn unavailable(status: &tonic::Status) -> FsError {
-    FsError::new(ErrorCode::ErrorUnavailable, status.message())
 }

@@ -1,7 +1,8 @@
-//! Data transfer between chunk daemons: forwarding of appends, re-replication, and rewrites for compaction.
+//! Data transfer between chunk daemons: forwarding of appends, re-replication, rewrites for compaction, and
+//! conversion to another form.
 
+mod convert;
 pub mod copy;
-pub mod forms;
 pub mod forward;
-pub mod read_stream;
+mod rebuild;
 pub mod rewrite;

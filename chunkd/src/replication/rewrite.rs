@@ -6,7 +6,7 @@
 //! longer needed.
 
 use super::copy::{Copier, CopyStart, Failed, StagedHandle, TargetReplica, Throttle};
-use super::read_stream::{self, ReadStream, requested};
+use crate::read_stream::{self, ReadStream, requested};
 use crate::store::commands::CommandOutcome;
 use bytes::Bytes;
 use dfs_proto::checksum::unit_checksums;

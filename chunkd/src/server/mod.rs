@@ -8,7 +8,7 @@ mod read;
 mod read_backpressure;
 
 use crate::access::{Access, Caller};
-use crate::replication::forms::Forms;
+use crate::forms::Forms;
 use crate::replication::forward::Forwarder;
 use crate::store::Store;
 use bytes::Bytes;

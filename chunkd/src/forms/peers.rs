@@ -1,6 +1,6 @@
 //! Reads of fragments from other daemons, over pooled streams.
 
-use crate::replication::read_stream::{self, ReadStream};
+use crate::read_stream::{self, ReadStream};
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::limits::FETCH_PROGRESS_MS;

@@ -1,6 +1,5 @@
 //! Verified reads from another daemon.
 
-use super::copy::unavailable;
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
@@ -73,6 +72,10 @@ impl ReadStream {
         }
         cut(reply.start, &reply.units, &reply.data, offset, length)
     }
+}
+
+pub fn unavailable(status: &tonic::Status) -> FsError {
+    FsError::new(ErrorCode::ErrorUnavailable, status.message())
 }
 
 fn corrupt(offset: u64) -> FsError {

@@ -2,7 +2,7 @@
 //! fragments.
 
 use super::{Forms, codec, joined};
-use crate::replication::read_stream::requested;
+use crate::read_stream::requested;
 use bytes::Bytes;
 use dfs_proto::limits::STORED_READ_MAX;
 use dfs_proto::storage::ALIGNMENT;

@@ -3,8 +3,7 @@
 //! Daemons decode, and not clients: a decode reads other files' bytes, which a restricted identity must not
 //! see.
 
-mod codec;
-mod convert;
+pub mod codec;
 mod fragments;
 mod peers;
 mod rebuild;
@@ -94,6 +93,6 @@ pub fn joined(mut parts: Vec<Bytes>) -> Bytes {
 }
 
 /// Pads the end of a data fragment with zeros.
-fn padded(bytes: Bytes, length: usize) -> Bytes {
+pub fn padded(bytes: Bytes, length: usize) -> Bytes {
     if bytes.len() == length { bytes } else { [&bytes[..], &vec![0; length - bytes.len()]].concat().into() }
 }

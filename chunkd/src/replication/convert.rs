@@ -1,10 +1,10 @@
 //! Conversion at the leader's command: builds the fragments or the objects of a new chunk from pieces of
 //! others.
 
-use super::{codec, joined, padded};
-use crate::replication::copy::{Copier, Throttle};
-use crate::replication::forward::Forwarder;
-use crate::replication::rewrite::{self, Readers};
+use super::copy::{Copier, Throttle};
+use super::forward::Forwarder;
+use super::rewrite::{self, Readers};
+use crate::forms::{codec, joined, padded};
 use bytes::Bytes;
 use dfs_chunkfile::format::digest;
 use dfs_env::clock::with_processor_time;
@@ -96,7 +96,7 @@ impl Copier {
 
                 let (ranges, time) =
                     self.env.blocking(move || Ok(with_processor_time(|| codec::encode(form, data)))).await?;
-                self.forms.store.0.counters.encode_micros.add(time.as_micros() as u64);
+                self.store.0.counters.encode_micros.add(time.as_micros() as u64);
 
                 for (index, payload) in ranges?.into_iter().enumerate() {
                     let target = &order.targets[index];

@@ -1,9 +1,6 @@
-//! Repair without a source replica: rebuilds a fragment from the others, and a fragment or a replica from the
-//! tier.
+//! Repair without a source replica: completes a copy from the chunk's fragments or from its tier.
 
-use super::{Forms, codec, padded};
-use crate::replication::copy::{Copier, Failed, StagedHandle};
-use bytes::Bytes;
+use super::copy::{Copier, Failed, StagedHandle};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::v1::{CopyOrder, ErrorCode, FetchedRecord, Locator};
@@ -52,42 +49,5 @@ impl Copier {
         }
 
         Ok(())
-    }
-}
-
-impl Forms {
-    async fn rebuild_range(
-        &self,
-        origin: &Locator,
-        target: usize,
-        offset: u64,
-        length: usize,
-    ) -> FsResult<Bytes> {
-        let form = origin.form();
-        let decoded = self.decode(origin, target, offset, length).await;
-        // The old fragment may be intact where too many others are corrupt.
-        if decoded.is_err()
-            && let Ok(stored) = self.read_stored(origin, target, offset, length).await
-        {
-            return Ok(stored);
-        }
-        if decoded.is_ok() || form.tier == 0 {
-            return decoded;
-        }
-
-        let from_tier = |index: usize| async move {
-            let start = index as u64 * origin.fragment_len() + offset;
-            self.tiers
-                .read(origin, start..start + length as u64)
-                .await
-                .map(|bytes| (index, padded(bytes, length)))
-        };
-
-        if target < form.data as usize {
-            return Ok(from_tier(target).await?.1);
-        }
-
-        let data = futures::future::try_join_all((0..form.data as usize).map(from_tier)).await?;
-        Ok(self.env.blocking(move || codec::decode(form, &data, target)).await?)
     }
 }
