@@ -55,7 +55,7 @@ const SNAPSHOT_SEEDS: Count = Count { full: 60, short: 1 };
 const ENCRYPTED_SNAPSHOT_SEEDS: Count = Count { full: 20, short: 1 };
 const FORM_SEEDS: Count = Count { full: 950, short: 5 };
 const ENCRYPTED_FORM_SEEDS: Count = Count { full: 50, short: 1 };
-const HISTORIES: Count = Count { full: 100, short: 3 };
+const HISTORIES: Count = Count { full: 100, short: 6 };
 /// About one seed in five takes a delegated lock. Seed 13 does.
 const HISTORIES_FIRST_SEED: u64 = 12;
 /// Each is eight power cuts.
