@@ -5,7 +5,7 @@
 //!                   each renewed credential has a certificate from both, and trusts both
 //! ```
 
-use super::AccessControl;
+use super::{AccessControl, identity_rules, token_rules};
 use crate::encryption::random_key;
 use crate::leader::context::MasterContext;
 use dfs_env::LogRateLimit;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tonic::Status;
 
 /// How often a master looks for new authorities in its state.
-const FOLLOW: Duration = Duration::from_millis(500);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// The most identities that a refusal names.
 const NAMED_MAX: usize = 10;
 
@@ -39,7 +39,7 @@ pub async fn follow(master: &Arc<MasterContext>) {
     adopt(master).await;
     let master = Arc::clone(master);
     tokio::spawn(async move {
-        while tokio::time::timeout(FOLLOW, master.stopped()).await.is_err() {
+        while tokio::time::timeout(FOLLOW_INTERVAL, master.stopped()).await.is_err() {
             adopt(&master).await;
         }
     });
@@ -61,7 +61,7 @@ impl AccessControl {
             (Change::Rotate, [old]) => Some(vec![old.clone(), random_key(&self.master.env).to_vec().into()]),
             (Change::Retire, [_, new]) => {
                 self.check_masters(current.version).await?;
-                let waiting = self.waiting()?;
+                let waiting = self.awaiting_renewal()?;
                 if !waiting.is_empty() && !request.force {
                     return Err(Status::failed_precondition(format!(
                         "{} identities have not renewed their credentials ({}): run `dfs access renew` with each, revoke them, or use --force",
@@ -80,7 +80,7 @@ impl AccessControl {
                 let authorities = authorities
                     .ok_or_else(|| Status::unavailable("the authorities were changed concurrently"))?;
                 (authorities.version, authorities.seeds) = (current.version + 1, seeds);
-                super::join::cancel_tokens(row);
+                token_rules::cancel_all(row);
                 Ok(())
             })
             .await?;
@@ -89,17 +89,14 @@ impl AccessControl {
         let authorities = u32::try_from(self.authorities()?.row.seeds.len()).unwrap_or(u32::MAX);
         Ok(ChangeAuthorityReply {
             authorities,
-            waiting: if authorities > 1 { self.waiting()? } else { Vec::new() },
+            waiting: if authorities > 1 { self.awaiting_renewal()? } else { Vec::new() },
         })
     }
 
     /// The active identities whose credential files lack the newest authority.
-    fn waiting(&self) -> Result<Vec<String>, Status> {
+    fn awaiting_renewal(&self) -> Result<Vec<String>, Status> {
         let version = self.authorities()?.row.version;
-        let now_ms = self.now_ms();
-        let waiting =
-            self.identities()?.into_iter().filter(|row| row.is_active(now_ms) && row.authorities < version);
-        Ok(waiting.map(|row| row.name).collect())
+        Ok(identity_rules::awaiting_renewal(self.identities()?, version, self.now_ms()))
     }
 
     /// A master without the new authority could never connect to the others again.

@@ -1,19 +1,15 @@
 //! Delegation: access keys, and short-lived certificates with which a gateway acts as the identity of its
 //! caller.
 
-use super::AccessControl;
+use super::{AccessControl, identity_rules};
 use dfs_env::tls::Subject;
 use dfs_proto::FeatureLevel;
-use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityRow};
+use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest};
 use tonic::Status;
 
 const CERTIFICATE_LIFETIME_MS: u64 = 3_600_000;
 
 impl AccessControl {
-    fn is_delegable(&self, identity: &IdentityRow) -> bool {
-        identity.is_active(self.now_ms()) && !identity.role().is_node()
-    }
-
     fn key_of(&self, identity: u64) -> Result<AccessKey, Status> {
         // Older chunk daemons refuse a delegated certificate.
         if !self.master.level().is_ok_and(|level| level >= FeatureLevel::V5) {
@@ -24,17 +20,16 @@ impl AccessControl {
         Ok(AccessKey::derive(&self.master.key, &self.authorities()?.row.seeds[0], identity))
     }
 
-    /// Identities that were created offline may share a name. The oldest keeps the key stable.
     pub fn access_key(&self, name: &str) -> Result<AccessKey, Status> {
-        let named = self.identities()?.into_iter().filter(|row| row.name == name && self.is_delegable(row));
-        let oldest = named.min_by_key(|row| row.created_ms);
+        let oldest = identity_rules::access_key_owner(self.identities()?, name, self.now_ms());
         self.key_of(
             oldest.ok_or_else(|| Status::not_found(format!("there is no active client identity {name}")))?.id,
         )
     }
 
     pub fn delegate(&self, request: &DelegateRequest) -> Result<DelegateReply, Status> {
-        let identity = self.identity(request.identity)?.filter(|row| self.is_delegable(row));
+        let identity =
+            self.identity(request.identity)?.filter(|row| identity_rules::is_delegable(row, self.now_ms()));
         let identity =
             identity.ok_or_else(|| Status::not_found("the access key is unknown, revoked or expired"))?;
         let authorities = self.authorities()?;

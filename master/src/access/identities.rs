@@ -1,75 +1,23 @@
 //! Identities: recognises a peer's, and creates, revokes and renews them.
 
+use super::identity_rules::{self, row_of};
 use super::{AccessControl, internal};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::state;
 use dfs_env::tls::Subject;
 use dfs_proto::access::{check_name, id_of_key};
-use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::{self, Certificates, IdentityRow, Kind, Role};
 use dfs_proto::{FeatureLevel, InodeNo};
 use tonic::Status;
-
-/// The most identities, revoked ones included, and the most supplementary groups of a user.
-const IDENTITIES_MAX: usize = 65_536;
-const GROUPS_MAX: usize = 256;
-
-fn row_of(subject: &Subject) -> IdentityRow {
-    let Subject { id, name, role, issued_ms, authorities, .. } = subject.clone();
-    IdentityRow { id, name, role: role.into(), created_ms: issued_ms, authorities, ..IdentityRow::default() }
-}
 
 /// The identity behind a valid certificate. Only the state of a master that `leads` is known to be complete.
 ///
 /// # Errors
 /// PERMISSION_DENIED is final: the identity is revoked or has expired.
 pub fn recognise(master: &MasterContext, subject: &Subject, leads: bool) -> Result<IdentityRow, Status> {
-    let name = &subject.name;
-    match state::access::identity(&*master.node.kv(), subject.id).map_err(internal)? {
-        Some(row) if row.revoked_ms != 0 => {
-            Err(Status::permission_denied(format!("the credential of {name} was revoked")))
-        }
-        Some(row) if !row.is_active(master.env.clock.system_ms()) => {
-            Err(Status::permission_denied(format!("the credential of {name} has expired")))
-        }
-        Some(row) if (row.role(), &row.name) == (subject.role, name) => Ok(row),
-        None if subject.self_registering => Ok(row_of(subject)),
-        None if !leads => {
-            Err(Status::unavailable(format!("this master does not lead, and does not know {name} yet")))
-        }
-        _ => Err(Status::unauthenticated(format!(
-            "the credential of {name} is unknown: was the cluster restored from an older backup?"
-        ))),
-    }
-}
-
-/// Whether an error of [`recognise`] means that the identity is revoked.
-pub fn is_revocation(status: &Status) -> bool {
-    status.message().ends_with(" was revoked")
-}
-
-fn check_rule(rule: &IdentityRow) -> Result<(), String> {
-    check_name(&rule.name)?;
-    let is_restricted = rule.root != 0 || rule.read_only || rule.root_squash;
-    let is_valid = match (rule.role(), &rule.user) {
-        (Role::Admin | Role::Chunkd, None) => !is_restricted,
-        (Role::Machine, None) => true,
-        // The highest number introduces capabilities.
-        (Role::User, Some(user)) => {
-            user.groups.len() <= GROUPS_MAX
-                && ![user.uid, user.gid].iter().chain(&user.groups).any(|id| *id == u32::MAX)
-        }
-        _ => false,
-    };
-    if is_valid && rule.path.len() <= PATH_MAX {
-        return Ok(());
-    }
-
-    Err(format!(
-        "the rule does not fit the role {}: only machines and users have restrictions, and a user has at most {GROUPS_MAX} groups",
-        rule.role().name()
-    ))
+    let row = state::access::identity(&*master.node.kv(), subject.id).map_err(internal)?;
+    Ok(identity_rules::recognise(row, subject, leads, master.env.clock.system_ms())?)
 }
 
 impl AccessControl {
@@ -80,11 +28,8 @@ impl AccessControl {
     /// Adds the row of a self-registering identity, so that it can be listed and revoked.
     pub async fn register(&self, subject: &Subject) -> Result<(), Status> {
         let has_rows = || self.master.level().is_ok_and(|level| level >= FeatureLevel::V3);
-        if !subject.self_registering
-            || subject.role == Role::Master
-            || self.identity(subject.id)?.is_some()
-            || !has_rows()
-        {
+        let registers_itself = subject.self_registering && subject.role != Role::Master;
+        if !registers_itself || self.identity(subject.id)?.is_some() || !has_rows() {
             return Ok(());
         }
         self.change(|_, changed| {
@@ -102,28 +47,13 @@ impl AccessControl {
         public_key: &[u8],
         changed: &mut Vec<IdentityRow>,
     ) -> Result<Certificates, Status> {
-        check_rule(&rule).map_err(Status::invalid_argument)?;
+        identity_rules::check_rule(&rule)?;
+
         let all = self.identities()?;
         let id = id_of_key(public_key);
         let now_ms = self.now_ms();
-        let conflicts =
-            |other: &&IdentityRow| other.id == id || (other.name == rule.name && other.is_active(now_ms));
-        match all.iter().find(conflicts) {
-            Some(same) if (same.id, &same.name, same.role) == (id, &rule.name, rule.role) => {
-                return self.certify(same, public_key, false);
-            }
-            Some(_) => {
-                return Err(Status::already_exists(format!(
-                    "the identity {} exists: revoke it, or choose another name",
-                    rule.name
-                )));
-            }
-            None if all.len() >= IDENTITIES_MAX => {
-                return Err(Status::resource_exhausted(format!(
-                    "the cluster has {IDENTITIES_MAX} identities"
-                )));
-            }
-            None => {}
+        if let Some(existing) = identity_rules::check_addition(&all, id, &rule, now_ms)? {
+            return self.certify(existing, public_key, false);
         }
 
         let authorities = self.authorities()?.row.version;
@@ -162,18 +92,7 @@ impl AccessControl {
     pub async fn revoke(&self, name: &str) -> Result<u32, Status> {
         check_name(name).map_err(Status::invalid_argument)?;
         let revoke = |access: &mut v1::AccessRow, changed: &mut Vec<IdentityRow>| {
-            changed.extend(self.identities()?.into_iter().filter(|row| row.name == name));
-            if changed.is_empty() {
-                return Err(Status::not_found(format!("there is no identity {name}")));
-            }
-
-            changed.retain(|row| row.revoked_ms == 0);
-            if changed.iter().any(|row| row.role() == Role::Admin) {
-                super::join::cancel_tokens(access);
-            }
-            for row in &mut *changed {
-                row.revoked_ms = self.now_ms().max(1);
-            }
+            changed.extend(identity_rules::revoke(self.identities()?, access, name, self.now_ms())?);
             Ok(u32::try_from(changed.len()).unwrap_or(u32::MAX))
         };
 
@@ -205,9 +124,9 @@ impl AccessControl {
             .await?;
         }
 
-        let is_due = subject.is_due(self.now_ms())
-            || subject.authorities < self.authorities()?.row.version
-            || subject.lifetime_ms() > millis(self.master.settings.certificate_lifetime);
+        let authorities = self.authorities()?.row.version;
+        let lifetime_ms = millis(self.master.settings.certificate_lifetime);
+        let is_due = identity_rules::needs_renewal(subject, authorities, lifetime_ms, self.now_ms());
         is_due.then(|| self.certify(&identity, public_key, subject.self_registering)).transpose()
     }
 }

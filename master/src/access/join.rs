@@ -1,59 +1,25 @@
 //! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the
 //! group once it runs.
 
+use super::token_rules::{self, DAY_MS, redeem};
 use super::{AccessControl, internal};
 use crate::encryption::random_key;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{keyring, upgrade};
 use crate::{config, state};
 use dfs_proto::access::join_token::JoinToken;
-use dfs_proto::access::{digest, id_of_key, is_name_character};
+use dfs_proto::access::{id_of_key, is_name_character};
 use dfs_proto::v1::{self, AccessRow, IdentityRow, JoinReply, JoinRequest, JoinTokenRow, Role};
-use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
-const DAY_MS: u64 = 86_400_000;
-const LIFETIME_MAX_DAYS: u64 = 7;
-/// The most rows. A row stays for a day after its token has expired, which is how long the leader waits for a
-/// joined master.
-const TOKENS_MAX: usize = 256;
 /// The most characters of a host name in an identity's name.
 const HOST_MAX: usize = 40;
 const ADD_INTERVAL: Duration = Duration::from_secs(1);
 
 const ADDED: Total = Total("added_masters");
-
-/// Marks the request's token as used.
-fn redeem<'r>(
-    row: &'r mut AccessRow,
-    request: &JoinRequest,
-    now_ms: u64,
-) -> Result<&'r mut JoinTokenRow, Status> {
-    let hash = digest(&request.secret);
-    let used_by = digest(&request.encode_to_vec());
-    let token = row.join_tokens.iter_mut().find(|token| token.hash[..] == hash && token.role == request.role);
-    let cause = match token {
-        None => "is unknown",
-        Some(token) if !token.used_by.is_empty() && token.used_by[..] != used_by => "was already used",
-        Some(token) if token.expires_ms <= now_ms => "has expired",
-        Some(token) => {
-            token.used_by = used_by.to_vec().into();
-            return Ok(token);
-        }
-    };
-    Err(Status::permission_denied(format!("the join token {cause}: create another with `dfs cluster token`")))
-}
-
-/// Makes all tokens unknown. The leader still adds the masters that have joined.
-pub(super) fn cancel_tokens(row: &mut AccessRow) {
-    row.join_tokens.retain_mut(|token| {
-        token.hash.clear();
-        !token.address.is_empty()
-    });
-}
 
 impl AccessControl {
     /// A token does not outlive its `creator`.
@@ -65,38 +31,9 @@ impl AccessControl {
         let role = request.role();
         let now_ms = self.now_ms();
         let secret = *random_key(&self.master.env).first_chunk().expect("a secret is shorter than a key");
-        if !matches!(role, Role::Master | Role::Chunkd | Role::Machine) {
-            return Err(Status::invalid_argument("a join token is for a master, a chunk daemon or a client"));
-        }
-        if !(1..=LIFETIME_MAX_DAYS * DAY_MS).contains(&request.lifetime_ms) {
-            return Err(Status::invalid_argument(format!(
-                "a join token lasts at most {LIFETIME_MAX_DAYS} days"
-            )));
-        }
-
-        let expires_ms = (now_ms + request.lifetime_ms).min(if creator.expires_ms == 0 {
-            u64::MAX
-        } else {
-            creator.expires_ms
-        });
-
-        self.change(|AccessRow { join_tokens: tokens, .. }, _| {
-            tokens.retain(|token| now_ms < token.expires_ms + DAY_MS);
-            if tokens.len() >= TOKENS_MAX {
-                let is_spent = |token: &JoinTokenRow| {
-                    token.address.is_empty() && (!token.used_by.is_empty() || token.expires_ms <= now_ms)
-                };
-                let oldest = tokens.iter().position(is_spent);
-                tokens.remove(oldest.ok_or_else(|| {
-                    Status::resource_exhausted(format!("{TOKENS_MAX} join tokens are unused"))
-                })?);
-            }
-
-            let hash = digest(&secret).to_vec().into();
-            tokens.push(JoinTokenRow { hash, role: role.into(), expires_ms, ..JoinTokenRow::default() });
-            Ok(())
-        })
-        .await?;
+        let token_row = token_rules::new_row(request, &secret, creator, now_ms)?;
+        let expires_ms = token_row.expires_ms;
+        self.change(|row, _| Ok(token_rules::insert(row, token_row, now_ms)?)).await?;
 
         let token = JoinToken {
             role,

@@ -6,10 +6,12 @@
 pub(crate) mod authority;
 mod delegation;
 pub(crate) mod identities;
+pub(crate) mod identity_rules;
 pub(crate) mod join;
 pub mod offline;
 mod parent_indexer;
 mod revocation;
+mod token_rules;
 
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;

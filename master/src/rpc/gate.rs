@@ -2,14 +2,15 @@
 //! does not list need the admin role.
 
 use crate::access::authentication_is_off;
-use crate::access::identities::{is_revocation, recognise};
+use crate::access::identities::recognise;
+use crate::access::identity_rules::IdentityError;
 use crate::leader::context::MasterContext;
 use crate::leader::redirect_to_leader;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED, WRONG_ROLE, actor_of};
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
 use dfs_env::LogRateLimit;
-use dfs_env::rpc::{IdentifiedPeer, MISSING_CREDENTIAL};
+use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1::{Actor, IdentityRow, Role};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -23,9 +24,6 @@ tokio::task_local! {
     /// The peer whose call is being handled. It is not set while a response is streamed.
     static PEER: IdentifiedPeer;
 }
-
-/// How the refusal of a role begins.
-const NEEDS_ROLE: &str = "this needs the";
 
 /// The roles that may make a call, the usual one first.
 fn roles(service: &str, method: &str) -> &'static [Role] {
@@ -63,12 +61,12 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
 
     match roles(service, method) {
         roles if roles.contains(&subject.role) => Ok(()),
-        roles => Err(Status::permission_denied(format!(
-            "{NEEDS_ROLE} {} role, and the credential of {} has the {} role",
-            roles[0].name(),
-            subject.name,
-            subject.role.name()
-        ))),
+        roles => Err(IdentityError::WrongRole {
+            name: subject.name.clone(),
+            needed: roles[0],
+            actual: subject.role,
+        }
+        .into()),
     }
 }
 
@@ -92,12 +90,15 @@ pub fn actor() -> Actor {
 
 /// Queues the audit record of a call that failed for its credential, role, signature or join token.
 fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) {
-    let error = match status.code() {
-        // The handshake has reported an invalid certificate.
-        _ if peer.subject(false).is_err() && status.message() != MISSING_CREDENTIAL => return,
-        Code::PermissionDenied if is_revocation(status) => REVOKED,
-        Code::PermissionDenied if status.message().starts_with(NEEDS_ROLE) => WRONG_ROLE,
-        Code::PermissionDenied | Code::Unauthenticated => UNAUTHENTICATED,
+    // The handshake has reported an invalid certificate.
+    if peer.subject(false).is_err() {
+        return;
+    }
+
+    let error = match IdentityError::behind(status) {
+        Some(IdentityError::Revoked(_)) => REVOKED,
+        Some(IdentityError::WrongRole { .. }) => WRONG_ROLE,
+        _ if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => UNAUTHENTICATED,
         _ => return,
     };
     master.refusals.add(actor_of(peer), error, status.message());
@@ -147,8 +148,8 @@ where
         Box::pin(async move {
             let Err(status) = admit(&supervisor, uri.path(), &peer).await else {
                 let response = PEER.scope(peer.clone(), services.call(request)).await?;
-                if let Some(status) = Status::from_header_map(response.headers()) {
-                    note_refusal(&supervisor.master, &peer, &status);
+                if let Some(status) = response.extensions().get::<Status>() {
+                    note_refusal(&supervisor.master, &peer, status);
                 }
                 return Ok(response);
             };

@@ -1,0 +1,333 @@
+//! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
+
+use super::token_rules;
+use dfs_env::tls::Subject;
+use dfs_proto::access::check_name;
+use dfs_proto::limits::PATH_MAX;
+use dfs_proto::v1::{AccessRow, IdentityRow, Role};
+use std::sync::Arc;
+use tonic::{Code, Status};
+
+/// The most identities, revoked ones included, and the most supplementary groups of a user.
+const IDENTITIES_MAX: usize = 65_536;
+const GROUPS_MAX: usize = 256;
+
+/// The row of an identity that registers itself.
+pub fn row_of(subject: &Subject) -> IdentityRow {
+    let Subject { id, name, role, issued_ms, authorities, .. } = subject.clone();
+    IdentityRow { id, name, role: role.into(), created_ms: issued_ms, authorities, ..IdentityRow::default() }
+}
+
+/// A refusal that concerns an identity. It stays the source of its [`Status`], where the audit log finds it.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IdentityError {
+    #[error("the credential of {0} was revoked")]
+    Revoked(String),
+    #[error("the credential of {0} has expired")]
+    Expired(String),
+    #[error("this master does not lead, and does not know {0} yet")]
+    NotYetKnown(String),
+    #[error("the credential of {0} is unknown: was the cluster restored from an older backup?")]
+    Unknown(String),
+    #[error(
+        "this needs the {} role, and the credential of {name} has the {} role",
+        needed.name(),
+        actual.name()
+    )]
+    WrongRole { name: String, needed: Role, actual: Role },
+    #[error("{0}")]
+    InvalidName(String),
+    #[error(
+        "the rule does not fit the role {}: only machines and users have restrictions, \
+         and a user has at most {GROUPS_MAX} groups",
+        .0.name()
+    )]
+    InvalidRule(Role),
+    #[error("the identity {0} exists: revoke it, or choose another name")]
+    Exists(String),
+    #[error("the cluster has {IDENTITIES_MAX} identities")]
+    TooMany,
+    #[error("there is no identity {0}")]
+    NotFound(String),
+}
+
+impl IdentityError {
+    /// The error behind a status that this process has created.
+    pub fn behind(status: &Status) -> Option<&Self> {
+        std::error::Error::source(status)?.downcast_ref()
+    }
+
+    const fn code(&self) -> Code {
+        match self {
+            Self::Revoked(_) | Self::Expired(_) | Self::WrongRole { .. } => Code::PermissionDenied,
+            Self::NotYetKnown(_) => Code::Unavailable,
+            Self::Unknown(_) => Code::Unauthenticated,
+            Self::InvalidName(_) | Self::InvalidRule(_) => Code::InvalidArgument,
+            Self::Exists(_) => Code::AlreadyExists,
+            Self::TooMany => Code::ResourceExhausted,
+            Self::NotFound(_) => Code::NotFound,
+        }
+    }
+}
+
+impl From<IdentityError> for Status {
+    fn from(error: IdentityError) -> Self {
+        let mut status = Self::new(error.code(), error.to_string());
+        status.set_source(Arc::new(error));
+        status
+    }
+}
+
+/// The identity behind a valid certificate, given the row with its id.
+pub fn recognise(
+    row: Option<IdentityRow>,
+    subject: &Subject,
+    leads: bool,
+    now_ms: u64,
+) -> Result<IdentityRow, IdentityError> {
+    let name = &subject.name;
+    match row {
+        Some(row) if row.revoked_ms != 0 => Err(IdentityError::Revoked(name.clone())),
+        Some(row) if !row.is_active(now_ms) => Err(IdentityError::Expired(name.clone())),
+        Some(row) if row.role() == subject.role && row.name == *name => Ok(row),
+        None if subject.self_registering => Ok(row_of(subject)),
+        None if !leads => Err(IdentityError::NotYetKnown(name.clone())),
+        _ => Err(IdentityError::Unknown(name.clone())),
+    }
+}
+
+pub fn check_rule(rule: &IdentityRow) -> Result<(), IdentityError> {
+    check_name(&rule.name).map_err(IdentityError::InvalidName)?;
+
+    let is_restricted = rule.root != 0 || rule.read_only || rule.root_squash;
+    let fits_role = match (rule.role(), &rule.user) {
+        (Role::Admin | Role::Chunkd, None) => !is_restricted,
+        (Role::Machine, None) => true,
+        (Role::User, Some(user)) => {
+            // The highest number introduces capabilities.
+            let has_reserved_id = [user.uid, user.gid].iter().chain(&user.groups).any(|id| *id == u32::MAX);
+            user.groups.len() <= GROUPS_MAX && !has_reserved_id
+        }
+        _ => false,
+    };
+
+    if fits_role && rule.path.len() <= PATH_MAX {
+        Ok(())
+    } else {
+        Err(IdentityError::InvalidRule(rule.role()))
+    }
+}
+
+/// Checks that an identity can be added under `id`. Returns its row if this repeats an earlier request.
+pub fn check_addition<'r>(
+    all: &'r [IdentityRow],
+    id: u64,
+    rule: &IdentityRow,
+    now_ms: u64,
+) -> Result<Option<&'r IdentityRow>, IdentityError> {
+    let holds_name = |other: &IdentityRow| other.name == rule.name && other.is_active(now_ms);
+    let is_same = |other: &IdentityRow| other.id == id && other.name == rule.name && other.role == rule.role;
+
+    match all.iter().find(|other| other.id == id || holds_name(other)) {
+        Some(other) if is_same(other) => Ok(Some(other)),
+        Some(_) => Err(IdentityError::Exists(rule.name.clone())),
+        None if all.len() >= IDENTITIES_MAX => Err(IdentityError::TooMany),
+        None => Ok(None),
+    }
+}
+
+/// The rows that the revocation of a name changes. An admin may know any join token, so its revocation
+/// cancels them all.
+pub fn revoke(
+    mut rows: Vec<IdentityRow>,
+    access: &mut AccessRow,
+    name: &str,
+    now_ms: u64,
+) -> Result<Vec<IdentityRow>, IdentityError> {
+    rows.retain(|row| row.name == name);
+    if rows.is_empty() {
+        return Err(IdentityError::NotFound(name.to_owned()));
+    }
+
+    rows.retain(|row| row.revoked_ms == 0);
+    if rows.iter().any(|row| row.role() == Role::Admin) {
+        token_rules::cancel_all(access);
+    }
+
+    for row in &mut rows {
+        row.revoked_ms = now_ms.max(1);
+    }
+    Ok(rows)
+}
+
+/// `authorities` and `lifetime_ms` are those that a new certificate would get.
+pub const fn needs_renewal(subject: &Subject, authorities: u64, lifetime_ms: u64, now_ms: u64) -> bool {
+    let lacks_new_authority = subject.authorities < authorities;
+    let lasts_too_long = subject.lifetime_ms() > lifetime_ms;
+    subject.is_due(now_ms) || lacks_new_authority || lasts_too_long
+}
+
+/// Whether a gateway may act as this identity.
+pub fn is_delegable(identity: &IdentityRow, now_ms: u64) -> bool {
+    identity.is_active(now_ms) && !identity.role().is_node()
+}
+
+/// Identities that were created offline may share a name. The oldest keeps the key stable.
+pub fn access_key_owner(all: Vec<IdentityRow>, name: &str, now_ms: u64) -> Option<IdentityRow> {
+    all.into_iter()
+        .filter(|row| row.name == name && is_delegable(row, now_ms))
+        .min_by_key(|row| row.created_ms)
+}
+
+/// The names of the active identities whose credential files lack this version of the authorities.
+pub fn awaiting_renewal(all: Vec<IdentityRow>, authorities: u64, now_ms: u64) -> Vec<String> {
+    let waiting = all.into_iter().filter(|row| row.is_active(now_ms) && row.authorities < authorities);
+    waiting.map(|row| row.name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::v1::{Cred, JoinTokenRow};
+
+    const NOW: u64 = 1000;
+
+    fn subject() -> Subject {
+        Subject {
+            id: 7,
+            name: "ann".to_owned(),
+            role: Role::Machine,
+            issued_ms: NOW,
+            expires_ms: NOW + 300,
+            authorities: 1,
+            self_registering: false,
+            delegated: false,
+        }
+    }
+
+    fn active() -> IdentityRow {
+        row_of(&subject())
+    }
+
+    fn revoked() -> IdentityRow {
+        IdentityRow { revoked_ms: 1, ..active() }
+    }
+
+    fn expired() -> IdentityRow {
+        IdentityRow { expires_ms: NOW, ..active() }
+    }
+
+    fn with_role(role: Role) -> IdentityRow {
+        IdentityRow { role: role.into(), ..active() }
+    }
+
+    #[test]
+    fn the_row_overrules_even_a_self_registering_certificate() {
+        let subject = Subject { self_registering: true, ..subject() };
+        assert_eq!(recognise(None, &subject, true, NOW), Ok(active()));
+        assert_eq!(recognise(Some(expired()), &subject, true, NOW - 1), Ok(expired()));
+
+        for (row, error) in [
+            (revoked(), IdentityError::Revoked("ann".into())),
+            (expired(), IdentityError::Expired("ann".into())),
+            (with_role(Role::Admin), IdentityError::Unknown("ann".into())),
+            (IdentityRow { name: "bob".into(), ..active() }, IdentityError::Unknown("ann".into())),
+        ] {
+            assert_eq!(recognise(Some(row), &subject, true, NOW), Err(error));
+        }
+    }
+
+    #[test]
+    fn only_the_leader_is_sure_that_an_identity_is_unknown() {
+        let code = |leads| recognise(None, &subject(), leads, NOW).unwrap_err().code();
+        assert_eq!(code(true), Code::Unauthenticated);
+        assert_eq!(code(false), Code::Unavailable);
+    }
+
+    #[test]
+    fn a_response_keeps_the_cause_and_a_lookalike_has_none() {
+        let response = Status::from(IdentityError::Revoked("ann".into())).into_http::<()>();
+        let status = response.extensions().get().unwrap();
+        assert_eq!(IdentityError::behind(status), Some(&IdentityError::Revoked("ann".into())));
+        assert_eq!(IdentityError::behind(&Status::permission_denied(status.message())), None);
+    }
+
+    #[test]
+    fn a_rule_must_fit_its_role() {
+        let user =
+            |uid, groups| IdentityRow { user: Some(Cred { uid, gid: 1, groups }), ..with_role(Role::User) };
+        for rule in
+            [with_role(Role::Admin), IdentityRow { root: 5, ..active() }, user(1, vec![1; GROUPS_MAX])]
+        {
+            assert_eq!(check_rule(&rule), Ok(()));
+        }
+
+        for rule in [
+            with_role(Role::Master),
+            with_role(Role::User),
+            IdentityRow { read_only: true, ..with_role(Role::Admin) },
+            IdentityRow { root_squash: true, ..with_role(Role::Admin) },
+            IdentityRow { root: 5, ..with_role(Role::Chunkd) },
+            IdentityRow { user: Some(Cred::default()), ..active() },
+            IdentityRow { path: vec![b'a'; PATH_MAX + 1].into(), ..active() },
+            user(u32::MAX, Vec::new()),
+            user(1, vec![u32::MAX]),
+            user(1, vec![1; GROUPS_MAX + 1]),
+        ] {
+            assert_eq!(check_rule(&rule), Err(IdentityError::InvalidRule(rule.role())));
+        }
+    }
+
+    #[test]
+    fn a_name_is_free_again_after_its_identity_but_a_key_is_not() {
+        let exists = Err(IdentityError::Exists("ann".into()));
+        assert_eq!(check_addition(&[active()], 7, &active(), NOW), Ok(Some(&active())));
+        assert_eq!(check_addition(&[active()], 8, &active(), NOW), exists);
+        assert_eq!(check_addition(&[revoked(), expired()], 8, &active(), NOW), Ok(None));
+        assert_eq!(check_addition(&[revoked()], 7, &with_role(Role::Admin), NOW), exists);
+    }
+
+    #[test]
+    fn revoked_identities_count_towards_the_limit() {
+        let all = vec![revoked(); IDENTITIES_MAX];
+        assert_eq!(check_addition(&all[1..], 8, &active(), NOW), Ok(None));
+        assert_eq!(check_addition(&all, 8, &active(), NOW), Err(IdentityError::TooMany));
+    }
+
+    #[test]
+    fn a_revocation_covers_a_whole_name_and_that_of_an_admin_cancels_tokens() {
+        let mut access = AccessRow { join_tokens: vec![JoinTokenRow::default()], ..AccessRow::default() };
+        let admin = IdentityRow { name: "bob".into(), ..with_role(Role::Admin) };
+        let all = || vec![active(), revoked(), active(), admin.clone()];
+
+        assert_eq!(revoke(all(), &mut access, "eve", NOW), Err(IdentityError::NotFound("eve".into())));
+        assert_eq!(revoke(all(), &mut access, "ann", 0), Ok(vec![revoked(); 2]));
+        assert_eq!(access.join_tokens.len(), 1);
+
+        revoke(all(), &mut access, "bob", NOW).unwrap();
+        assert_eq!(access.join_tokens, []);
+    }
+
+    #[test]
+    fn age_a_new_authority_or_a_shorter_lifetime_renews_a_certificate() {
+        assert!(!needs_renewal(&subject(), 1, 300, NOW + 99));
+        assert!(needs_renewal(&subject(), 1, 300, NOW + 100));
+        assert!(needs_renewal(&subject(), 2, 300, NOW));
+        assert!(needs_renewal(&subject(), 1, 299, NOW));
+    }
+
+    #[test]
+    fn an_access_key_belongs_to_the_oldest_active_client() {
+        let created_at = |created_ms| IdentityRow { created_ms, ..active() };
+        let all =
+            vec![revoked(), expired(), with_role(Role::Chunkd), created_at(NOW + 2), created_at(NOW + 1)];
+        assert_eq!(access_key_owner(all.clone(), "bob", NOW + 2), None);
+        assert_eq!(access_key_owner(all, "ann", NOW + 2), Some(created_at(NOW + 1)));
+    }
+
+    #[test]
+    fn only_active_identities_delay_the_retirement_of_an_authority() {
+        let renewed = IdentityRow { authorities: 2, ..active() };
+        assert_eq!(awaiting_renewal(vec![active(), revoked(), expired(), renewed], 2, NOW), ["ann"]);
+    }
+}
