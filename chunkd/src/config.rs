@@ -68,30 +68,54 @@ fn default_reserve() -> ByteSize {
     ByteSize(1 << 30)
 }
 
+/// Why the settings cannot be used, in one line.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    #[error(transparent)]
+    Syntax(#[from] dfs_env::settings::Error),
+    #[error("authentication = {:?} needs a `credential`", .0.name())]
+    NoCredential(Authentication),
+    #[error("missing field `cluster_key_file`, which a daemon needs unless it requires authentication")]
+    NoClusterKey,
+    #[error("{0:?} is not host:port")]
+    InvalidAddress(String),
+    #[error("`masters` is empty: list at least one host:port")]
+    NoMasters,
+    #[error("`data` names no directory")]
+    NoData,
+    #[error("`data` names {} twice", .0.display())]
+    RepeatedData(PathBuf),
+    #[error("`patience_ms` is {0}, not between 1 and {max}", max = FORWARD_PROGRESS_MS - 1)]
+    Patience(u64),
+    #[error("`listen` is {0:?}, so `advertise` must give the address at which others reach this daemon")]
+    NoAdvertise(String),
+}
+
 impl Config {
     pub const DEFAULT_PATH: &str = "/etc/dfs/chunkd.toml";
 
     /// Reads a settings file and the variables that override it.
     ///
     /// # Errors
-    /// One line that names the file and the cause.
-    pub fn load(env: &Env, path: &Path) -> Result<Self, String> {
+    /// The file cannot be read, or as [`Config::parse`].
+    pub fn load(env: &Env, path: &Path) -> Result<Self, ConfigError> {
         let overrides = Overrides::from_environment("DFS_CHUNKD");
-        let text = overrides.read(env, path, Self::DEFAULT_PATH).map_err(|error| error.to_string());
-        text.and_then(|text| Self::parse_with(&text, &overrides))
-            .map_err(|cause| format!("{}: {cause}", path.display()))
+        Self::parse_with(&overrides.read(env, path, Self::DEFAULT_PATH)?, &overrides)
     }
 
     /// Reads settings.
     ///
     /// # Errors
     /// One line that says what is wrong, with the line's number where there is one.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
         Self::parse_with(text, &Overrides::default())
     }
 
-    fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, String> {
-        let mut config: Self = overrides.parse(text).map_err(|error| error.to_string())?;
+    fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let mut config: Self = overrides.parse(text)?;
         config.listen = with_default_port(&config.listen, CHUNKD_PORT);
         let port = address::port(&config.listen).unwrap_or(CHUNKD_PORT);
         config.advertise = config.advertise.map(|host| with_default_port(&host, port));
@@ -109,52 +133,42 @@ impl Config {
         })
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ConfigError> {
         let authentication = self.authentication();
         if authentication != Authentication::Off && self.credential.is_none() {
-            return Err(format!("authentication = {:?} needs a `credential`", authentication.name()));
+            return Err(ConfigError::NoCredential(authentication));
         }
 
         if authentication != Authentication::Required && self.cluster_key_file.as_os_str().is_empty() {
-            return Err(
-                "missing field `cluster_key_file`, which a daemon needs unless it requires authentication"
-                    .to_owned(),
-            );
+            return Err(ConfigError::NoClusterKey);
         }
 
         for address in self.masters.iter().chain([&self.listen]).chain(&self.advertise) {
             if address::port(address).is_none() {
-                return Err(format!("{address:?} is not host:port"));
+                return Err(ConfigError::InvalidAddress(address.clone()));
             }
         }
 
         if self.masters.is_empty() {
-            return Err("`masters` is empty: list at least one host:port".to_owned());
+            return Err(ConfigError::NoMasters);
         }
         if self.data.is_empty() || self.data.iter().any(|path| path.as_os_str().is_empty()) {
-            return Err("`data` names no directory".to_owned());
+            return Err(ConfigError::NoData);
         }
 
         for (at, path) in self.data.iter().enumerate() {
             if self.data[..at].contains(path) {
-                return Err(format!("`data` names {} twice", path.display()));
+                return Err(ConfigError::RepeatedData(path.clone()));
             }
         }
 
         // Clients and daemons that forward would give up first, without knowing whose disk it was.
         if !(1..FORWARD_PROGRESS_MS).contains(&self.patience_ms) {
-            return Err(format!(
-                "`patience_ms` is {}, not between 1 and {}",
-                self.patience_ms,
-                FORWARD_PROGRESS_MS - 1
-            ));
+            return Err(ConfigError::Patience(self.patience_ms));
         }
 
         if self.advertise.is_none() && self.listens_everywhere() {
-            return Err(format!(
-                "`listen` is {:?}, so `advertise` must give the address at which others reach this daemon",
-                self.listen
-            ));
+            return Err(ConfigError::NoAdvertise(self.listen.clone()));
         }
         Ok(())
     }
@@ -205,7 +219,7 @@ mod tests {
             (with("patience_ms = 0"), ["patience_ms", "1799"]),
             (with("patience_ms = 1800"), ["patience_ms", "1799"]),
         ] {
-            let error = Config::parse(&text).expect_err("refused");
+            let error = Config::parse(&text).expect_err("refused").to_string();
             assert!(words.iter().all(|word| error.contains(word)) && !error.contains('\n'), "{error}");
         }
     }

@@ -71,7 +71,8 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<(), StartError> {
     let env = Env::real();
-    let mut config = Config::load(&env, &options.config).map_err(StartError::Usage)?;
+    let mut config = Config::load(&env, &options.config)
+        .map_err(|error| StartError::Usage(format!("{}: {error}", options.config.display())))?;
     config.telemetry = config.telemetry.with_environment().map_err(StartError::Usage)?;
     logging::start(Program::Chunkd, &config.telemetry, Filter::from_environment("info"), Destination::Stderr);
     if options.check_config {

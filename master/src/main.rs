@@ -51,7 +51,7 @@ enum Command {
         out: PathBuf,
         /// How long the cluster keeps the file data that the backup refers to, as 12h or 7d; 0: not at all
         /// (default: 48h)
-        #[arg(long, value_name = "DURATION", value_parser = keep)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
         keep: Option<Duration>,
     },
     /// Restore a backup into this master's empty data directory, as a group of one
@@ -98,14 +98,21 @@ enum Command {
     },
 }
 
-fn keep(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text.trim()) {
-        Ok(keep) if keep.as_secs() > BACKUP_KEEP_MAX_S => {
-            Err(format!("at most {} days", BACKUP_KEEP_MAX_S / 86_400))
-        }
-        Ok(keep) if keep.subsec_nanos() > 0 => Err("expected a whole number of seconds".to_owned()),
-        Ok(keep) => Ok(keep),
-        Err(_) => Err("expected a duration with a unit, such as 90m, 12h or 7d".to_owned()),
+#[derive(Debug, thiserror::Error)]
+enum RetentionError {
+    #[error("expected a duration with a unit, such as 90m, 12h or 7d")]
+    Syntax(#[from] dfs_env::duration::DurationError),
+    #[error("at most {} days", BACKUP_KEEP_MAX_S / 86_400)]
+    TooLong,
+    #[error("expected a whole number of seconds")]
+    Fraction,
+}
+
+fn parse_retention(text: &str) -> Result<Duration, RetentionError> {
+    match dfs_env::duration::parse(text)? {
+        keep if keep.as_secs() > BACKUP_KEEP_MAX_S => Err(RetentionError::TooLong),
+        keep if keep.subsec_nanos() > 0 => Err(RetentionError::Fraction),
+        keep => Ok(keep),
     }
 }
 

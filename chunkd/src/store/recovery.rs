@@ -150,29 +150,45 @@ pub fn rebuild_index(file: &dyn DiskFile, chunk: ChunkId, length: u64) -> io::Re
     Ok((scan.length == length).then_some(scan.index))
 }
 
-/// Reads a sealed file from end to end: its length and digest, or what is wrong with it.
+/// Why a sealed file failed its verification.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("it is too short")]
+    TooShort,
+    #[error("its header does not match")]
+    WrongHeader,
+    #[error("its header: {0}")]
+    DamagedHeader(#[source] FormatError),
+    #[error("no valid record at offset {offset}, file byte {position}")]
+    DamagedRecord { offset: u64, position: u64 },
+    #[error("its footer does not fit the records")]
+    WrongFooter,
+}
+
+/// Reads a sealed file from end to end, and returns its length and digest.
 ///
 /// # Errors
-/// What the disk says.
-pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u32), String>> {
+/// It is damaged, or the disk fails.
+pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> Result<(u64, u32), VerifyError> {
     let file_len = file.len()?;
     if file_len < (FILE_HEADER + TRAILER) as u64 {
-        return Ok(Err("it is too short".to_owned()));
+        return Err(VerifyError::TooShort);
     }
 
     let mut bytes = [0; FILE_HEADER];
     file.read_exact_at(&mut bytes, CHUNK_HEADER_AT)?;
     match FileHeader::decode(&bytes) {
         Ok(header) if header.chunk == chunk && header.sealed => {}
-        Ok(_) => return Ok(Err("its header does not match".to_owned())),
-        Err(error) => return Ok(Err(format!("its header: {error}"))),
+        Ok(_) => return Err(VerifyError::WrongHeader),
+        Err(error) => return Err(VerifyError::DamagedHeader(error)),
     }
 
     let mut scan = Scan::new(file, chunk, file_len);
     scan.run()?;
     if !scan.seal {
-        let text = format!("no valid record at offset {}, file byte {}", scan.length, scan.position);
-        return Ok(Err(text));
+        return Err(VerifyError::DamagedRecord { offset: scan.length, position: scan.position });
     }
 
     let records = ChunkFile { file, chunk };
@@ -185,11 +201,7 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u3
         _ => false,
     };
 
-    Ok(if fits {
-        Ok((scan.length, scan.digest))
-    } else {
-        Err("its footer does not fit the records".to_owned())
-    })
+    if fits { Ok((scan.length, scan.digest)) } else { Err(VerifyError::WrongFooter) }
 }
 
 fn sealed(capacity: ByteLen, trailer: &Trailer, file_len: u64) -> Found {

@@ -40,9 +40,10 @@ impl Chunk {
         let file = self.open_path(&state, path, OpenMode::Read)?.map_err(io)?;
         file.forget_cached(0..state.file_bytes).map_err(io)?;
 
-        match recovery::verify(&*file, self.id).map_err(io)? {
+        match recovery::verify(&*file, self.id) {
             Ok(found) if found == (state.length, state.digest) => Ok(settled),
             Ok(_) => Err(self.corrupt(state.length, "it is not the file that was sealed")),
+            Err(recovery::VerifyError::Unreadable(error)) => Err(io(error)),
             Err(cause) => Err(self.error(ErrorCode::ErrorCorrupt, cause)),
         }
     }

@@ -20,7 +20,7 @@ use crate::storage::raft_meta::Vote;
 #[cfg(any(test, feature = "sim"))]
 use crate::storage::sim::SimStorage;
 use crate::storage::state_store::memtable::Memtable;
-use crate::storage::state_store::sled_kv::SledKv;
+use crate::storage::state_store::sled_kv::{RebuildReason, SledKv};
 use crate::storage::state_store::{StateStore, applied_in};
 use crate::storage::{Storage, identity, join_marker};
 use dfs_env::Env;
@@ -104,7 +104,7 @@ pub fn open_disk(
     let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
     let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
     // Read before the memtable is added, which would refuse all writes after such an error.
-    let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(|error| error.to_string()));
+    let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(RebuildReason::Unreadable));
     let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&disk_reserve)).map_err(&failed)?));
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
     let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
@@ -134,7 +134,7 @@ pub fn open_sim(
     node: u64,
     others: bool,
 ) -> Result<Opened, StartError> {
-    storage.claim(cluster, node, others).map_err(StartError::Usage)?;
+    storage.claim(cluster, node, others)?;
     let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
     let snapshots = Checkpoints::Sim(Arc::clone(storage));
     let store = Arc::new(StateStore::Sim(Arc::clone(storage)));
@@ -212,16 +212,16 @@ fn reconcile_store(
     log: &LogStore,
     snapshots: &Checkpoints,
     store: &StateStore,
-    usable: Result<(), String>,
+    usable: Result<(), RebuildReason>,
     mut damaged: bool,
 ) -> io::Result<Option<String>> {
     let (purged, last) = log.ends()?;
     let kept = snapshots.list()?;
     let newest = kept.first().and_then(|(meta, _)| meta.last_log_id);
-    let reason = match usable.and_then(|()| store.applied().map_err(|error| error.to_string())) {
+    let reason = match usable.and_then(|()| store.applied().map_err(RebuildReason::Unreadable)) {
         Err(reason) => reason,
-        Ok((applied, _)) if applied < purged => "it ends before the log begins".to_owned(),
-        Ok((applied, _)) if applied < newest => "it is older than the newest checkpoint".to_owned(),
+        Ok((applied, _)) if applied < purged => RebuildReason::BehindLog,
+        Ok((applied, _)) if applied < newest => RebuildReason::BehindCheckpoint,
         Ok(_) => return Ok(None),
     };
 

@@ -41,7 +41,8 @@ pub fn commit_refusal(copies: usize, required: usize) -> FsError {
     FsError::new(ErrorCode::ErrorStaleEpoch, text)
 }
 
-/// Whether a failure is a [`commit_refusal`].
+/// Whether a failure is a [`commit_refusal`]. Responses are stored for deduplication in a frozen format,
+/// which has only this prefix to tell it from a stale epoch.
 #[must_use]
 pub fn is_commit_refusal(failure: &Failure) -> bool {
     failure.message.starts_with(COMMIT_REFUSAL)

@@ -170,23 +170,37 @@ impl KnownLevel {
     }
 }
 
+/// Why a data directory is not this master's.
+#[derive(Debug, thiserror::Error)]
+enum IdentityMismatch {
+    #[error("it has format {0}, this program knows 1 to {newest}", newest = FeatureLevel::NEWEST.get())]
+    Format(i64),
+    #[error("its IDENTITY is damaged: {}", .0.message().replace('\n', " "))]
+    Damaged(#[from] toml::de::Error),
+    #[error("it belongs to cluster {found}, the cluster key is that of {expected}")]
+    Cluster { found: String, expected: String },
+    #[error("it belongs to a {0}, not to a {ROLE}")]
+    Role(String),
+    #[error("it belongs to master {found}, this is master {expected}")]
+    Node { found: u64, expected: u64 },
+}
+
 /// Checks that the identity is this master's, and returns its group.
-fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
+fn check(text: &str, cluster: &str, node: u64) -> Result<u64, IdentityMismatch> {
     // The format first: a later one may have keys that this program does not know.
     let format = toml::from_str::<toml::Table>(text).ok().and_then(|keys| keys.get("format")?.as_integer());
     let newest = FeatureLevel::NEWEST.get();
     if let Some(format) = format.filter(|format| !(1..=i64::from(newest)).contains(format)) {
-        return Err(format!("it has format {format}, this program knows 1 to {newest}"));
+        return Err(IdentityMismatch::Format(format));
     }
 
-    let found: Identity = toml::from_str(text)
-        .map_err(|error| format!("its IDENTITY is damaged: {}", error.message().replace('\n', " ")))?;
+    let found: Identity = toml::from_str(text)?;
     if found.cluster != cluster {
-        Err(format!("it belongs to cluster {}, the cluster key is that of {cluster}", found.cluster))
+        Err(IdentityMismatch::Cluster { found: found.cluster, expected: cluster.to_owned() })
     } else if found.role != ROLE {
-        Err(format!("it belongs to a {}, not to a {ROLE}", found.role))
+        Err(IdentityMismatch::Role(found.role))
     } else if found.node != node {
-        Err(format!("it belongs to master {}, this is master {node}", found.node))
+        Err(IdentityMismatch::Node { found: found.node, expected: node })
     } else {
         Ok(found.group)
     }

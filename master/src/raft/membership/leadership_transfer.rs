@@ -70,6 +70,27 @@ pub async fn take_over(raft: &Raft, shared: &ReplicaState, leader: &Vote) -> io:
         .map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error.to_string()))
 }
 
+/// Why leadership was not transferred.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    #[error("the group of masters is being changed")]
+    Reconfiguring,
+    #[error("no other master that votes is up to date")]
+    NoSuccessor,
+    #[error("master {0} does not catch up")]
+    Lagging(u64),
+    #[error("this master is no longer the leader")]
+    NotLeading,
+    #[error("master {to} does not take over: {source}")]
+    Declined { to: u64, source: io::Error },
+    #[error("no other master leads yet")]
+    NoLeaderYet,
+    #[error("Raft has stopped")]
+    Stopped,
+    #[error(transparent)]
+    Fatal(#[from] Box<Fatal<u64>>),
+}
+
 /// A guard that reports this master as the leader again, unless the transfer has succeeded.
 struct Stay<'n>(&'n Node, bool);
 
@@ -87,26 +108,25 @@ impl Node {
     /// as a follower; with `for_good` it never stands for election again.
     ///
     /// # Errors
-    /// One line that says why it still leads, or that the lead was given up and the next leader is not known
-    /// yet.
-    pub async fn hand_over(&self, for_good: bool) -> Result<Option<String>, String> {
+    /// It still leads, or it has stepped down and the next leader is not known yet.
+    pub async fn hand_over(&self, for_good: bool) -> Result<Option<String>, TransferError> {
         let deadline = Instant::now() + Duration::from_millis(limits::HAND_OVER_MS);
         let guard = timeout_at(deadline, self.changing.lock()).await;
-        let _guard = guard.map_err(|_| "the group of masters is being changed")?;
+        let _guard = guard.map_err(|_| TransferError::Reconfiguring)?;
         if !self.leadership().borrow().leading || self.voters().len() == 1 {
             return Ok(None);
         }
 
-        let (to, address) = self.successor().await.ok_or("no other master that votes is up to date")?;
+        let (to, address) = self.successor().await.ok_or(TransferError::NoSuccessor)?;
         let mut metrics = self.raft.metrics();
         let reached = |upto: Option<u64>, metrics: &types::Metrics| {
             let matched = metrics.replication.as_ref().and_then(|of| of.get(&to).copied().flatten());
             matched.map(|id| id.index) >= upto
         };
-        let late = || format!("master {to} does not catch up");
+        let late = || TransferError::Lagging(to);
         let first = metrics.borrow().last_log_index;
         let caught_up = metrics.wait_for(|now| reached(first, now));
-        timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| "Raft has stopped")?;
+        timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| TransferError::Stopped)?;
         self.lead.leave();
 
         let mut stay = Stay(self, true);
@@ -118,7 +138,7 @@ impl Node {
                 reached(now.last_log_index, now) && now.last_applied.map(|id| id.index) >= now.last_log_index
             });
             let now = timeout_at(deadline, all).await.map_err(|_| late())?;
-            let now = now.map_err(|_| "Raft has stopped")?.last_log_index;
+            let now = now.map_err(|_| TransferError::Stopped)?.last_log_index;
             if last.replace(now) == Some(now) {
                 break;
             }
@@ -133,8 +153,8 @@ impl Node {
         drop(stay);
 
         let leads = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != self.id));
-        let now = timeout_at(deadline, leads).await.map_err(|_| "no other master leads yet")?;
-        let leader = now.map_err(|_| "Raft has stopped")?.current_leader;
+        let now = timeout_at(deadline, leads).await.map_err(|_| TransferError::NoLeaderYet)?;
+        let leader = now.map_err(|_| TransferError::Stopped)?.current_leader;
         tracing::info!(?leader, "handed over");
         Ok(leader.and_then(|leader| self.address_of(leader)))
     }
@@ -151,10 +171,10 @@ impl Node {
         Some((best.id, best.address.clone()))
     }
 
-    async fn give_up_lead(&self, to: u64, address: &str) -> Result<(), String> {
+    async fn give_up_lead(&self, to: u64, address: &str) -> Result<(), TransferError> {
         let seen = self.raft.server_metrics().borrow().clone();
         if seen.vote.leader_id().node_id != self.id || !seen.vote.is_committed() {
-            return Err("this master is no longer the leader".to_owned());
+            return Err(TransferError::NotLeading);
         }
 
         self.shared.leader_lease.revoke(seen.vote.leader_id().term);
@@ -176,9 +196,9 @@ impl Node {
 
         let body = Body::TakeOver(TakeOverRow { vote: Some((&seen.vote).into()) });
         // This master's vote counts too, and may be needed.
-        expect(&self.raft, next).await.map_err(|error| error.to_string())?;
+        expect(&self.raft, next).await.map_err(Box::new)?;
 
         let taken = self.network.peer(to, address).call(body, NOTE_TIME).await;
-        taken.map(drop).map_err(|error| format!("master {to} does not take over: {error}"))
+        taken.map(drop).map_err(|error| TransferError::Declined { to, source: error })
     }
 }

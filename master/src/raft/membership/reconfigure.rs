@@ -42,6 +42,39 @@ pub enum ChangeError {
     Elsewhere(String),
 }
 
+/// Why a change would be unsafe.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Refusal {
+    #[error("{address}: the master there is too old to report its id: upgrade it")]
+    TooOld { address: String },
+    #[error("master {other} has the address {address}: remove it first")]
+    AddressTaken { other: u64, address: String },
+    #[error("there is a master {id} already, at {known}: give the new one another id")]
+    IdTaken { id: u64, known: String },
+    #[error("a group has at most {} masters: remove one first", limits::MASTERS_MAX)]
+    GroupFull,
+    #[error(
+        "master {id} at {address} has been in a group already: \
+         stop it, remove its data directory, start it again"
+    )]
+    NotEmpty { id: u64, address: String },
+    #[error("the settings of master {of} say that master {id} is at {at}")]
+    AddressDiffers { of: u64, id: u64, at: String },
+    #[error("master {0} is the only one that votes")]
+    LastVoter(u64),
+    #[error(
+        "without master {id} there is no majority: {up} of the other {of} answer and are up to date, {} must",
+        of / 2 + 1
+    )]
+    NoMajority { id: u64, up: usize, of: usize },
+}
+
+impl From<Refusal> for ChangeError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
+    }
+}
+
 /// Whether a membership that was committed after the candidate's last entry excludes the candidate.
 pub fn was_removed(agreed: &StoredMembership, candidate: u64, last: Option<&LogId>) -> bool {
     agreed.log_id().as_ref() > last && agreed.membership().get_node(&candidate).is_none()
@@ -96,27 +129,21 @@ impl Group {
     }
 
     /// The step that adds the master at `address`. `None`: it is a member already.
-    fn add(&self, address: &str, asked: &ProbedRow) -> Result<Option<Step>, String> {
+    fn add(&self, address: &str, asked: &ProbedRow) -> Result<Option<Step>, Refusal> {
         let id = asked.id;
         if id == 0 {
-            return Err(format!("{address}: the master there is too old to report its id: upgrade it"));
+            return Err(Refusal::TooOld { address: address.to_owned() });
         }
         if let Some((other, _)) = self.nodes.iter().find(|(other, known)| **other != id && *known == address)
         {
-            return Err(format!("master {other} has the address {address}: remove it first"));
+            return Err(Refusal::AddressTaken { other: *other, address: address.to_owned() });
         }
 
         match self.nodes.get(&id) {
             Some(known) if known == address => Ok(None),
-            Some(known) => {
-                Err(format!("there is a master {id} already, at {known}: give the new one another id"))
-            }
-            None if self.nodes.len() >= limits::MASTERS_MAX => {
-                Err(format!("a group has at most {} masters: remove one first", limits::MASTERS_MAX))
-            }
-            None if asked.initialized => Err(format!(
-                "master {id} at {address} has been in a group already: stop it, remove its data directory, start it again"
-            )),
+            Some(known) => Err(Refusal::IdTaken { id, known: known.clone() }),
+            None if self.nodes.len() >= limits::MASTERS_MAX => Err(Refusal::GroupFull),
+            None if asked.initialized => Err(Refusal::NotEmpty { id, address: address.to_owned() }),
             None => Ok(Some(Step::AddLearner(id, address.to_owned()))),
         }
     }
@@ -128,7 +155,7 @@ impl Group {
         id: u64,
         alive: &BTreeSet<u64>,
         current: &BTreeSet<u64>,
-    ) -> Result<Option<Step>, String> {
+    ) -> Result<Option<Step>, Refusal> {
         if !self.nodes.contains_key(&id) {
             return Ok(None);
         }
@@ -140,16 +167,13 @@ impl Group {
 
         let left: BTreeSet<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
         if left.is_empty() {
-            return Err(format!("master {id} is the only one that votes"));
+            return Err(Refusal::LastVoter(id));
         }
 
         if !most(&left, current) || !most(&voters, alive) {
             let up = left.intersection(current).count();
             let of = left.len();
-            return Err(format!(
-                "without master {id} there is no majority: {up} of the other {of} answer and are up to date, {} must",
-                of / 2 + 1
-            ));
+            return Err(Refusal::NoMajority { id, up, of });
         }
         Ok(Some(Step::RemoveVoter(id)))
     }
@@ -189,9 +213,8 @@ impl Node {
 
     /// Refuses a master for which another master has a different address configured. Two masters could
     /// otherwise act under one id, each reached by a part of the group.
-    async fn check_settings(&self, id: u64, address: &str) -> Result<(), String> {
-        let differs =
-            |of: u64, at: &str| format!("the settings of master {of} say that master {id} is at {at}");
+    async fn check_settings(&self, id: u64, address: &str) -> Result<(), ChangeError> {
+        let differs = |of: u64, at: &str| Refusal::AddressDiffers { of, id, at: at.to_owned() }.into();
         if let Some(own) = self.network.settings().get(&id).filter(|own| *own != address) {
             return Err(differs(self.id, own));
         }
@@ -202,7 +225,9 @@ impl Node {
             join_all(others.map(|(other, at)| async move { (*other, self.probe(*other, at, id).await) }));
         for (other, answer) in asked.await {
             let row = answer.map_err(|error| {
-                format!("cannot ask master {other} for its address of master {id}: {error}")
+                ChangeError::Refused(format!(
+                    "cannot ask master {other} for its address of master {id}: {error}"
+                ))
             })?;
             if !row.looks_at.is_empty() && row.looks_at != address {
                 return Err(differs(other, &row.looks_at));
@@ -227,11 +252,13 @@ impl Node {
         let _guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
-        let refused = ChangeError::Refused;
-        let asked =
-            self.probe(0, address, 0).await.map_err(|error| refused(format!("{address}: {error}")))?;
-        if let Some(step) = self.group().add(address, &asked).map_err(refused)? {
-            self.check_settings(asked.id, address).await.map_err(refused)?;
+
+        let asked = self
+            .probe(0, address, 0)
+            .await
+            .map_err(|error| ChangeError::Refused(format!("{address}: {error}")))?;
+        if let Some(step) = self.group().add(address, &asked)? {
+            self.check_settings(asked.id, address).await?;
             self.carry_out(step).await?;
         }
         Ok((asked.id, self.group().voters().contains(&asked.id)))
@@ -256,7 +283,7 @@ impl Node {
                 // A master has just started, or this leader was just elected. The followers' progress will be
                 // known shortly.
                 Err(_) if alive != current && Instant::now() < until => sleep(PROGRESS_WAIT / 50).await,
-                Err(reason) => return Err(ChangeError::Refused(reason)),
+                Err(reason) => return Err(reason.into()),
             }
         };
         let Some(step) = step else { return Ok(false) };
@@ -276,7 +303,7 @@ impl Node {
         for _ in 0..limits::HAND_OVERS_MAX {
             reason = match self.hand_over(false).await {
                 Ok(_) => return ChangeError::Elsewhere("this master has transferred leadership".to_owned()),
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             tracing::info!(%reason, "the leadership transfer failed");
 
@@ -451,12 +478,12 @@ mod tests {
             ("m6:1", asked(6, true), "remove its data directory"),
             ("m6:1", asked(0, false), "too old"),
         ] {
-            let error = three.add(address, &row).unwrap_err();
+            let error = three.add(address, &row).unwrap_err().to_string();
             assert!(error.contains(reason) && !error.contains('\n'), "{error}");
         }
 
         let seven = group(&[1, 2, 3, 4, 5, 6, 7], &[]);
-        assert!(seven.add("m8:1", &asked(8, false)).unwrap_err().contains("at most 7 masters"));
+        assert!(seven.add("m8:1", &asked(8, false)).unwrap_err().to_string().contains("at most 7 masters"));
     }
 
     #[test]
@@ -466,12 +493,12 @@ mod tests {
         assert_eq!(remove(&three, 3, &[1, 2]), Ok(Some(Step::RemoveVoter(3))), "the dead one");
         assert_eq!(remove(&three, 9, &[1, 2, 3]), Ok(None), "again");
         assert_eq!(remove(&three, 4, &[1, 2]), Ok(Some(Step::RemoveLearner(4))));
-        let error = remove(&three, 2, &[1, 2]).unwrap_err();
+        let error = remove(&three, 2, &[1, 2]).unwrap_err().to_string();
         let text =
             "without master 2 there is no majority: 1 of the other 2 answer and are up to date, 2 must";
         assert_eq!(error, text);
         assert!(three.remove(2, &set(&[1, 2, 3]), &set(&[1, 2])).is_err(), "3 is far behind");
-        assert!(remove(&group(&[1], &[2]), 1, &[1, 2]).unwrap_err().contains("the only one"));
+        assert!(remove(&group(&[1], &[2]), 1, &[1, 2]).unwrap_err().to_string().contains("the only one"));
         assert_eq!(remove(&group(&[1, 2], &[]), 2, &[1, 2]), Ok(Some(Step::RemoveVoter(2))));
         assert!(remove(&group(&[1, 2], &[]), 2, &[1]).is_err(), "it would have to agree");
     }

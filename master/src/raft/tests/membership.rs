@@ -157,11 +157,11 @@ async fn a_leader_hands_over_sooner_than_it_would_be_missed() {
     cluster.down(dead).await;
     let node = std::sync::Arc::clone(&cluster.nodes[&leader].0);
     let last = (1..=3).find(|id| *id != leader && *id != dead).unwrap();
-    assert_eq!(node.hand_over(false).await, Ok(Some(cluster.peers[&last].clone())));
+    assert_eq!(node.hand_over(false).await.unwrap(), Some(cluster.peers[&last].clone()));
     let node = std::sync::Arc::clone(&cluster.nodes[&last].0);
     until("the next one leads", || node.leadership().borrow().leading).await;
     cluster.down(leader).await;
-    assert!(node.hand_over(false).await.unwrap_err().contains("no other master"));
+    assert!(node.hand_over(false).await.unwrap_err().to_string().contains("no other master"));
     assert!(node.leadership().borrow().leading);
     cluster.stop().await;
 }

@@ -186,11 +186,13 @@ impl SimStorage {
     ///
     /// # Errors
     /// When it is another's already.
-    pub(crate) fn claim(&self, cluster: &str, node: u64, joining: bool) -> Result<(), String> {
+    pub(crate) fn claim(&self, cluster: &str, node: u64, joining: bool) -> Result<(), crate::StartError> {
         let mut owner = self.owner.lock();
         match owner.as_ref() {
             Some((its_cluster, its_node)) if its_cluster != cluster || *its_node != node => {
-                Err(format!("the storage belongs to master {its_node} of cluster {its_cluster}"))
+                Err(crate::StartError::Usage(format!(
+                    "the storage belongs to master {its_node} of cluster {its_cluster}"
+                )))
             }
             Some(_) => Ok(()),
             None => {
@@ -247,6 +249,6 @@ mod tests {
         let storage = SimStorage::new();
         storage.claim("c", 1, false).unwrap();
         storage.claim("c", 1, false).unwrap();
-        assert!(storage.claim("c", 2, false).unwrap_err().contains("master 1"));
+        assert!(storage.claim("c", 2, false).unwrap_err().to_string().contains("master 1"));
     }
 }

@@ -627,7 +627,7 @@ mod tests {
         wait_for_sled(dir.path());
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Ok(()));
+        usable.unwrap();
         let there = [1, 2, 3, 4].map(|key| store.get(&[key]).unwrap().is_some());
         assert_eq!(there, [true, true, true, false], "the log has the last one");
     }
@@ -732,7 +732,7 @@ mod tests {
         wait_for_sled(dir.path());
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Ok(()));
+        usable.unwrap();
         let last = store.get(&[255]).unwrap().unwrap();
         let last = u32::from_be_bytes(last.try_into().unwrap());
         for number in 0..6_000_u32 {

@@ -132,9 +132,10 @@ fn sled_error(error: sled::Error) -> io::Error {
     }
 }
 
-/// Whether the store is open elsewhere. sled reports that only in the error's text.
-fn is_locked(error: &io::Error) -> bool {
-    error.to_string().contains("could not acquire lock")
+/// Whether a failure to open the store may mean that it is open elsewhere. sled gives its lock error this
+/// kind, which no error of the operating system has.
+fn may_be_locked(error: &sled::Error) -> bool {
+    matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::Other)
 }
 
 /// Catches panics: sled asserts on its files' contents, and a damaged file must cause a rebuild, not end the
@@ -149,44 +150,68 @@ fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the state store is closed")
 }
 
+/// Why the store must be rebuilt from a checkpoint and the log.
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildReason {
+    #[error("there is none yet")]
+    New,
+    #[error("STATE is damaged: it is not text")]
+    NotText(#[from] std::str::Utf8Error),
+    #[error("STATE is damaged: {}", .0.message().replace('\n', " "))]
+    Malformed(#[from] toml::de::Error),
+    #[error("it has format {0}, this program knows {FORMAT}")]
+    Format(u32),
+    #[error("it failed in use")]
+    Failed,
+    #[error("the machine was restarted without a clean stop")]
+    UncleanReboot,
+    #[error("its directory is missing")]
+    NoDirectory,
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("it ends before the log begins")]
+    BehindLog,
+    #[error("it is older than the newest checkpoint")]
+    BehindCheckpoint,
+}
+
+/// The generation that the contents of `STATE` name, if its files can be trusted.
+fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
+    let state: Note = toml::from_str(str::from_utf8(contents)?)?;
+    let is_same_boot = || !state.boot.is_empty() && state.boot == boot_id();
+
+    if state.format != FORMAT {
+        Err(RebuildReason::Format(state.format))
+    } else if state.generation == 0 {
+        Err(RebuildReason::Failed)
+    } else if !state.clean && !is_same_boot() {
+        Err(RebuildReason::UncleanReboot)
+    } else {
+        Ok(state.generation)
+    }
+}
+
 impl SledKv {
     /// Opens the store. The inner result is `Err(reason)` if the store is missing or untrusted. It is then
     /// empty and must be filled with [`SledKv::replace`].
     ///
     /// # Errors
     /// When the directory cannot be worked with at all.
-    pub fn open(dir: &Path, cache_bytes: u64) -> io::Result<(Self, Result<(), String>)> {
-        let note = match fs::read(dir.join("STATE")) {
-            Ok(bytes) => String::from_utf8(bytes)
-                .map_err(|_| "STATE is damaged: it is not text".to_owned())
-                .and_then(|text| {
-                    toml::from_str::<Note>(&text)
-                        .map_err(|error| format!("STATE is damaged: {}", error.message().replace('\n', " ")))
-                }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err("there is none yet".to_owned()),
+    pub fn open(dir: &Path, cache_bytes: u64) -> io::Result<(Self, Result<(), RebuildReason>)> {
+        let usable = match fs::read(dir.join("STATE")) {
+            Ok(bytes) => trusted_generation(&bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(RebuildReason::New),
             Err(error) => return Err(error),
         };
-
-        let usable = note.and_then(|note| {
-            if note.format != FORMAT {
-                Err(format!("it has format {}, this program knows {FORMAT}", note.format))
-            } else if note.generation == 0 {
-                Err("it failed in use".to_owned())
-            } else if !note.clean && (note.boot != boot_id() || note.boot.is_empty()) {
-                Err("the machine was restarted without a clean stop".to_owned())
-            } else {
-                Ok(note.generation)
-            }
-        });
 
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         let opened = usable.and_then(|generation| {
             if !store.path(generation).is_dir() {
-                return Err("its directory is missing".to_owned());
+                return Err(RebuildReason::NoDirectory);
             }
-            let opened = store.open_generation(generation).map_err(|error| error.to_string())?;
-            store.finish(&opened).map_err(|error| error.to_string())?;
+            let opened = store.open_generation(generation)?;
+            store.finish(&opened)?;
             Ok(opened)
         });
 
@@ -218,11 +243,11 @@ impl SledKv {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
 
         let db = loop {
-            match guarded(|| config.open().map_err(sled_error)) {
-                Err(error) if is_locked(&error) && Instant::now() < deadline => {
+            match guarded(|| Ok(config.open()))? {
+                Err(error) if may_be_locked(&error) && Instant::now() < deadline => {
                     std::thread::sleep(POLL_INTERVAL);
                 }
-                opened => break opened?,
+                opened => break opened.map_err(sled_error)?,
             }
         };
 
@@ -616,26 +641,26 @@ mod tests {
     fn a_store_is_trusted_after_a_kill_or_a_clean_stop_but_not_after_a_power_loss() {
         let dir = tempfile::tempdir().unwrap();
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Err("there is none yet".to_owned()));
+        assert_eq!(usable.unwrap_err().to_string(), "there is none yet");
         store.replace(&mut std::iter::once(Ok((vec![1], vec![2])))).unwrap();
         store.apply(&put(3, 4)).unwrap();
         store.flush().unwrap();
         drop(store); // as a kill after a flush
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Ok(()));
+        usable.unwrap();
         assert_eq!((store.get(&[1]).unwrap(), store.get(&[3]).unwrap()), (Some(vec![2]), Some(vec![4])));
         store.close().unwrap();
         assert!(store.get(&[1]).is_err());
 
         set_boot(dir.path(), "another boot");
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Ok(()), "it was closed cleanly");
+        usable.expect("it was closed cleanly");
         drop(store);
         set_boot(dir.path(), "another boot");
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert!(usable.unwrap_err().contains("restarted"));
+        assert!(usable.unwrap_err().to_string().contains("restarted"));
         assert_eq!(store.get(&[1]).unwrap(), None, "and it is empty");
     }
 
@@ -648,7 +673,7 @@ mod tests {
             let next = scope.spawn(|| SledKv::open(dir.path(), CACHE).unwrap());
             std::thread::sleep(4 * POLL_INTERVAL);
             drop(store);
-            assert_eq!(next.join().unwrap().1, Ok(()));
+            next.join().unwrap().1.unwrap();
         });
     }
 
@@ -734,7 +759,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let writes = killed_between_parts(dir.path());
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert_eq!(usable, Ok(()));
+        usable.unwrap();
         for (key, value) in &writes {
             assert_eq!(store.get(key).unwrap(), *value);
         }
@@ -753,7 +778,7 @@ mod tests {
         bytes[1_000] ^= 1;
         fs::write(&path, bytes).unwrap();
         let (_, usable) = SledKv::open(dir.path(), CACHE).unwrap();
-        assert!(usable.unwrap_err().contains("damaged"));
+        assert!(usable.unwrap_err().to_string().contains("damaged"));
     }
 
     proptest! {
