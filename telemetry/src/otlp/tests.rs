@@ -84,7 +84,10 @@ fn private_authority(name: &str) -> (String, TlsAcceptor) {
 
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &authority);
-    let server = rustls::ServerConfig::builder()
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let server = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certificate.unwrap().into()], key.serialize_der().try_into().unwrap());
 
