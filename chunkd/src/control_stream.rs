@@ -105,7 +105,7 @@ impl ControlStream {
 
         loop {
             let address = hint.take().unwrap_or_else(|| {
-                let known = self.known();
+                let known = self.master_addresses();
                 next += 1;
                 known[(next - 1) % known.len()].clone()
             });
@@ -141,7 +141,7 @@ impl ControlStream {
     }
 
     /// The addresses to try: the learned ones, then those of the settings.
-    fn known(&self) -> Vec<String> {
+    fn master_addresses(&self) -> Vec<String> {
         let mut known = self.learned_masters.lock().clone();
         for address in &self.masters {
             if !known.contains(address) {
@@ -153,7 +153,7 @@ impl ControlStream {
 
     /// Records the masters' addresses. Only the leader's list removes addresses, because another master may
     /// itself have been removed.
-    fn learn(&self, masters: Vec<String>, leader: bool) {
+    fn record_masters(&self, masters: Vec<String>, leader: bool) {
         if masters.is_empty() {
             return;
         }
@@ -180,7 +180,7 @@ impl ControlStream {
         if let Some(refusal) = first.refusal {
             let error = FsError::from(refusal);
             if error.code != ErrorCode::ErrorWrongCluster {
-                self.learn(first.masters, false);
+                self.record_masters(first.masters, false);
             }
             return match error.code {
                 ErrorCode::ErrorNotLeader => End::Redirect(first.leader),
@@ -204,7 +204,7 @@ impl ControlStream {
 
         self.history.store().await;
         self.awaiting_admission.store(false, Ordering::Relaxed);
-        self.learn(first.masters, true);
+        self.record_masters(first.masters, true);
 
         // A leader that has been replaced and does not know it yet is not followed.
         if let Err(error) = self.terms.observe(welcome.term) {
@@ -213,7 +213,10 @@ impl ControlStream {
 
         self.access.update(first.tokens);
         if let Err(error) = self.terms.keep(welcome.term).await {
-            tracing::error!(%error, "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads");
+            tracing::error!(
+                %error,
+                "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads"
+            );
         }
         tracing::info!(master = address, term = welcome.term, "attached to the master");
 
@@ -322,7 +325,7 @@ impl ControlStream {
                 tokio::select! {
                     _ = beats.tick() => break,
                     changed = self.store.next_reports() => send(frames, report(&changed, false)).await?,
-                    _ = unsealed.tick() => self.report_those(frames, |found| !found.sealed).await?,
+                    _ = unsealed.tick() => self.report_matching(frames, |found| !found.sealed).await?,
                 }
             }
 
@@ -333,16 +336,20 @@ impl ControlStream {
             if now != failures {
                 let is_back = now.iter().zip(&failures).any(|(now, then)| now.is_none() && then.is_some());
                 failures = now;
-                self.report_those(frames, |found| found.damaged || is_back).await?;
+                self.report_matching(frames, |found| found.damaged || is_back).await?;
             }
         }
 
         Err(FsError::new(ErrorCode::ErrorIo, "heartbeat numbers are exhausted"))
     }
 
-    async fn report_those(&self, frames: &Frames, which: impl Fn(&v1::ChunkFound) -> bool) -> FsResult<()> {
-        let those: Vec<_> = self.store.report().into_iter().filter(which).collect();
-        for part in those.chunks(REPORT_CHUNKS) {
+    async fn report_matching(
+        &self,
+        frames: &Frames,
+        is_wanted: impl Fn(&v1::ChunkFound) -> bool,
+    ) -> FsResult<()> {
+        let chunks: Vec<_> = self.store.report().into_iter().filter(is_wanted).collect();
+        for part in chunks.chunks(REPORT_CHUNKS) {
             send(frames, report(part, false)).await?;
         }
         Ok(())
@@ -395,7 +402,7 @@ impl ControlStream {
                 self.history.observe_level(frame.level);
                 self.history.store_in_background();
             }
-            self.learn(frame.masters, frame.refusal.is_none());
+            self.record_masters(frame.masters, frame.refusal.is_none());
             if let Some(refusal) = frame.refusal {
                 return refusal.into();
             }

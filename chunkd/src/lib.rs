@@ -112,7 +112,10 @@ impl Daemon {
             .map_err(|error| StartError::Failed(error.to_string()))??;
 
         for path in hung {
-            tracing::error!(dir = %path.display(), "the disk of this data directory does not respond; continuing without it");
+            tracing::error!(
+                dir = %path.display(),
+                "the disk of this data directory does not respond; continuing without it"
+            );
             let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
             dir.set_unread(true);
             claim.dirs.push(dir);

@@ -206,11 +206,14 @@ async fn chunks_of_eight_bytes_work() {
     for chunk in 1..=60 {
         for (offset, length) in [(0, 3), (3, 5)] {
             let mut request = append(chunk, offset, payload(chunk + offset, length), &[&daemons[1]]);
-            (request.id, request.capacity, request.sync) = (chunk * 10 + offset, 8, offset > 0);
+            request.id = chunk * 10 + offset;
+            request.capacity = 8;
+            request.sync = offset > 0;
             requests.push(request);
         }
         let mut request = append(chunk, 8, payload(0, 1), &[&daemons[1]]);
-        (request.id, request.capacity) = (chunk * 10 + 8, 8);
+        request.id = chunk * 10 + 8;
+        request.capacity = 8;
         requests.push(request);
     }
 

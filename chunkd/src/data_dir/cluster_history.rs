@@ -65,7 +65,8 @@ impl History {
             match (&current, &stored) {
                 (Some((first, path)), Some(record)) if first.history != record.history => {
                     return Err(StartError::Usage(format!(
-                        "{} belongs to cluster history {}, but {} to history {}: remove the wrong one from `data`",
+                        "{} belongs to cluster history {}, but {} to history {}: \
+                         remove the wrong one from `data`",
                         dir.path.display(),
                         record.history,
                         path.display(),
@@ -104,8 +105,8 @@ impl History {
         let refuse = |text| Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
         match current.as_ref() {
             Some(ours) if theirs.is_empty() && ours.level > FeatureLevel::V1.get() => refuse(format!(
-                "the master supports only feature level 1, but this daemon's cluster is at level {}: start a newer dfs-master on the \
-                 cluster's data directory",
+                "the master supports only feature level 1, but this daemon's cluster is at level {}: \
+                 start a newer dfs-master on the cluster's data directory",
                 ours.level
             )),
             _ if theirs.is_empty() => Ok(()),
@@ -135,9 +136,11 @@ impl History {
     /// deletions free space.
     pub async fn store(&self) {
         let writes = self.begin_writes();
-        if !writes.is_empty()
-            && tokio::time::timeout(PATIENCE, futures::future::join_all(writes)).await.is_err()
-        {
+        if writes.is_empty() {
+            return;
+        }
+
+        if tokio::time::timeout(PATIENCE, futures::future::join_all(writes)).await.is_err() {
             tracing::warn!("a disk has not recorded the cluster history yet");
         }
     }
@@ -152,7 +155,8 @@ impl History {
         let now = self.env.clock.boot();
         let begin = |file: &Arc<HistoryFile>| {
             let (stored, not_before) = file.stored.lock().clone();
-            if stored.as_ref() == Some(&record) || now < not_before || file.dir.failure().is_some() {
+            let is_current = stored.as_ref() == Some(&record);
+            if is_current || now < not_before || file.dir.failure().is_some() {
                 return None;
             }
 
@@ -170,7 +174,11 @@ impl History {
                 match env.blocking(write).await {
                     Ok(()) => file.stored.lock().0 = Some(record),
                     Err(error) => {
-                        tracing::warn!(dir = %file.dir.path.display(), %error, "cannot record the cluster history");
+                        tracing::warn!(
+                            dir = %file.dir.path.display(),
+                            %error,
+                            "cannot record the cluster history"
+                        );
                         file.stored.lock().1 = now + RETRY;
                     }
                 }

@@ -36,7 +36,8 @@ impl DirectoryList {
         let marker = dir.join(NEW_DISK);
         (self.0.contains(dir) && disk.read(&marker).is_err()).then(|| {
             format!(
-                "it was in use and is now empty: mount its disk and restart the daemon; if the disk was replaced, create the file {} first",
+                "it was in use and is now empty: mount its disk and restart the daemon; \
+                 if the disk was replaced, create the file {} first",
                 marker.display()
             )
         })

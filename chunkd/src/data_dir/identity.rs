@@ -103,7 +103,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     let mut locks = Vec::new();
     let mut seen = Vec::new();
     for path in paths {
-        seen.push(look(disk, path, cluster, &mut locks)?);
+        seen.push(inspect(disk, path, cluster, &mut locks)?);
     }
 
     let node = agree_on_node(env, paths, &seen)?;
@@ -122,7 +122,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
         let failed = match seen {
             Seen::Failed(cause) => Some(cause),
             Seen::Ours(_) => durable::make_chunk_dirs(disk, path).err().map(|error| error.to_string()),
-            Seen::New => begin(disk, path, cluster, node).err().map(|error| error.to_string()),
+            Seen::New => initialize(disk, path, cluster, node).err().map(|error| error.to_string()),
         };
 
         let dir = DataDir::new(path.clone(), failed);
@@ -201,7 +201,7 @@ fn agree_on_node(env: &Env, paths: &[PathBuf], seen: &[Seen]) -> Result<u64, Sta
     Ok(node.map_or_else(|| (env.random() >> 16).max(1), |(node, _)| node))
 }
 
-fn look(
+fn inspect(
     disk: &dyn Disk,
     path: &Path,
     cluster: &str,
@@ -222,13 +222,13 @@ fn look(
     let file = path.join("IDENTITY");
     let text = match disk.read(&file) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return look_new(disk, path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return inspect_new(disk, path),
         Err(error) => return Ok(Seen::Failed(format!("IDENTITY: {error}"))),
     };
 
     let identity = parse(&file, &text)?;
     if identity.cluster != cluster {
-        let is_empty = matches!(look_new(disk, path), Ok(Seen::New));
+        let is_empty = matches!(inspect_new(disk, path), Ok(Seen::New));
         let hint =
             if is_empty { "; it holds no chunks: remove it if it was made with a wrong key" } else { "" };
         return Err(StartError::Usage(format!(
@@ -242,7 +242,7 @@ fn look(
 }
 
 /// A directory without an identity must not hold chunks: whose would they be?
-fn look_new(disk: &dyn Disk, path: &Path) -> Result<Seen, StartError> {
+fn inspect_new(disk: &dyn Disk, path: &Path) -> Result<Seen, StartError> {
     for byte in 0..=255_u8 {
         let folder = path.join("chunks").join(format!("{byte:02x}"));
         match disk.list(&folder) {
@@ -259,7 +259,7 @@ fn look_new(disk: &dyn Disk, path: &Path) -> Result<Seen, StartError> {
 }
 
 /// The directories for chunks first, the identity last: with it the directory is complete.
-fn begin(disk: &dyn Disk, path: &Path, cluster: &str, node: u64) -> io::Result<()> {
+fn initialize(disk: &dyn Disk, path: &Path, cluster: &str, node: u64) -> io::Result<()> {
     durable::make_chunk_dirs(disk, path)?;
     let identity = Identity { format: FORMAT, cluster: cluster.to_owned(), node, role: ROLE.to_owned() };
     let text = toml::to_string(&identity).map_err(io::Error::other)?;

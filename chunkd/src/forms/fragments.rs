@@ -35,12 +35,8 @@ impl Forms {
         while !range.is_empty() {
             let offset = range.start % fragment_len;
             let length = (range.end - range.start).min(fragment_len - offset).min(RANGE_MAX);
-            parts.push(self.read_or_decode(
-                locator,
-                (range.start / fragment_len) as usize,
-                offset,
-                length as usize,
-            ));
+            let index = (range.start / fragment_len) as usize;
+            parts.push(self.read_or_decode(locator, index, offset, length as usize));
             range.start += length;
         }
 
@@ -98,7 +94,7 @@ impl Forms {
 
         match result {
             Ok(bytes) => Ok(bytes),
-            Err(error) => other.await.map_err(|other| least_final(error, other)),
+            Err(error) => other.await.map_err(|other| more_recoverable(error, other)),
         }
     }
 
@@ -135,7 +131,7 @@ impl Forms {
             match timeout(HEDGE, reads.next()).await {
                 Ok(Some(Ok(source))) => sources.push(source),
                 Ok(Some(Err(error))) => {
-                    cause = least_final(cause, error);
+                    cause = more_recoverable(cause, error);
                     reads.extend(unasked.next());
                 }
                 Ok(None) => {
@@ -150,21 +146,18 @@ impl Forms {
             }
         }
         drop(reads);
+
         sources.sort_unstable_by_key(|(index, _)| *index);
         self.store.0.counters.decoded_bytes.add(aligned as u64);
 
-        requested(
-            start,
-            &self.env.blocking(move || codec::decode(form, &sources, target)).await?,
-            offset,
-            length,
-        )
+        let decoded = self.env.blocking(move || codec::decode(form, &sources, target)).await?;
+        requested(start, &decoded, offset, length)
     }
 }
 
 /// The error that leaves the most hope: a holder may return, and a smaller range may avoid corrupt units.
 /// Another daemon's disk error becomes `ErrorUnavailable`, so that it is not taken for a fault of this one.
-fn least_final(one: FsError, other: FsError) -> FsError {
+fn more_recoverable(one: FsError, other: FsError) -> FsError {
     let rank = |error: &FsError| {
         [ErrorCode::ErrorCorrupt, ErrorCode::ErrorNoChunk].iter().position(|code| *code == error.code)
     };

@@ -107,11 +107,9 @@ impl Tiers {
 
         let mut parts = Vec::new();
         for (offset, fetch) in fetches {
-            parts.push(
-                fetch?
-                    .await?
-                    .slice(range.start.saturating_sub(offset) as usize..(end - offset).min(BLOCK) as usize),
-            );
+            let block = fetch?.await?;
+            let wanted = range.start.saturating_sub(offset) as usize..(end - offset).min(BLOCK) as usize;
+            parts.push(block.slice(wanted));
         }
         Ok(joined(parts))
     }

@@ -57,7 +57,7 @@ impl<'o> Contents<'o> {
             let source = &self.order.sources[run.source as usize];
             parts.push(
                 self.copier
-                    .take(source, &mut self.readers, run.offset + (from - start), (to - from) as usize)
+                    .read_source(source, &mut self.readers, run.offset + (from - start), (to - from) as usize)
                     .await?,
             );
         }
@@ -72,7 +72,8 @@ impl Copier {
     pub async fn encode(&self, order: EncodeOrder) -> FsResult<OrderDone> {
         let gather = order.contents.unwrap_or_default();
         let form = order.form.unwrap_or_default();
-        if !form.is_coded() || !form.is_valid() || order.targets.len() != form.width() {
+        let is_valid_code = form.is_coded() && form.is_valid();
+        if !is_valid_code || order.targets.len() != form.width() {
             return Err(FsError::new(
                 ErrorCode::ErrorInvalid,
                 format!("chunk {}: an invalid erasure code", gather.chunk),
@@ -123,15 +124,15 @@ impl Copier {
 
                 for reply in replies {
                     let reply = reply.await.map_err(|_| ErrorCode::ErrorUnavailable)??;
-                    reply
-                        .failure
-                        .map_or(Ok(()), |failure| Err(FsError::from(failure).during(reply.failed_address)))?;
+                    if let Some(failure) = reply.failure {
+                        return Err(FsError::from(failure).during(reply.failed_address));
+                    }
                 }
             }
 
             Ok(OrderDone { length: capacity, fragments, ..OrderDone::default() })
         };
-        rewrite::checked(&gather, encode).await
+        rewrite::run_validated(&gather, encode).await
     }
 
     /// Returns when every object has been read back.
@@ -151,6 +152,6 @@ impl Copier {
             }
             Ok(OrderDone { length: gather.length, ..OrderDone::default() })
         };
-        rewrite::checked(&gather, upload).await
+        rewrite::run_validated(&gather, upload).await
     }
 }

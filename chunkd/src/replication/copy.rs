@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-/// How often it is looked whether a copy that is being made already is done.
-const JOIN: Duration = Duration::from_millis(200);
+/// How often a repeated command checks whether the copy in progress has finished.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the copies and rewrites of a daemon.
 pub struct Copier {
@@ -37,11 +37,19 @@ pub struct Copier {
 }
 
 /// Which side caused the flow of records to stop.
-pub(crate) enum Failed {
+pub(crate) enum CopyError {
     /// The source's: another one is asked.
-    There(FsError),
+    Source(FsError),
     /// This daemon's disk has failed or is full: the copy is given up.
-    Here(FsError),
+    Target(FsError),
+}
+
+impl From<CopyError> for FsError {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::Source(cause) | CopyError::Target(cause) => cause,
+        }
+    }
 }
 
 /// The description of the finished replica.
@@ -55,7 +63,7 @@ pub(crate) struct TargetReplica {
 /// The outcome of starting a copy.
 pub(crate) enum CopyStart {
     /// It is here already.
-    Here(CommandOutcome),
+    Exists(CommandOutcome),
     Staged(StagedHandle),
 }
 
@@ -103,15 +111,15 @@ impl Copier {
     /// ERROR_BUSY while the chunk is being copied here already; ERROR_NO_SPACE; ERROR_UNAVAILABLE or
     /// ERROR_CORRUPT when the sources together do not have every record; what the disk says.
     pub async fn copy(&self, order: v1::CopyOrder) -> FsResult<CommandOutcome> {
-        let what = TargetReplica {
+        let target = TargetReplica {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.capacity),
             length: order.length,
         };
 
-        let draft = match self.begin(&what, order.anew).await? {
-            CopyStart::Here(settled) => return Ok(settled),
+        let draft = match self.begin(&target, order.anew).await? {
+            CopyStart::Exists(settled) => return Ok(settled),
             CopyStart::Staged(draft) => draft,
         };
         match (self.fetch_from_sources(&draft, &order).await, &order.origin) {
@@ -121,20 +129,20 @@ impl Copier {
             }
             (fetched, _) => fetched?,
         }
-        self.install(what.chunk, draft).await
+        self.install(target.chunk, draft).await
     }
 
     /// Starts a replica unless a good one exists locally. `replace` marks the local one as corrupt.
-    pub(crate) async fn begin(&self, what: &TargetReplica, mut replace: bool) -> FsResult<CopyStart> {
+    pub(crate) async fn begin(&self, target: &TargetReplica, mut replace: bool) -> FsResult<CopyStart> {
         loop {
-            if !replace && let Some(settled) = self.is_here(what).await? {
-                return Ok(CopyStart::Here(settled));
+            if !replace && let Some(settled) = self.find_good_replica(target).await? {
+                return Ok(CopyStart::Exists(settled));
             }
-            match self.store.draft(what.chunk, what.epoch, what.capacity, what.length).await {
+            match self.store.draft(target.chunk, target.epoch, target.capacity, target.length).await {
                 // The order was repeated: the copy that is being made is the one that is wanted.
                 Err(error) if error.code == ErrorCode::ErrorBusy => {
                     replace = false;
-                    tokio::time::sleep(JOIN).await;
+                    tokio::time::sleep(JOIN_POLL_INTERVAL).await;
                 }
                 draft => return Ok(CopyStart::Staged(StagedHandle(Arc::new(Mutex::new(draft?))))),
             }
@@ -162,9 +170,15 @@ impl Copier {
             for source in &order.sources {
                 match self.fetch(draft, order, source).await {
                     Ok(()) => return Ok(()),
-                    Err(Failed::Here(error)) => return Err(error),
-                    Err(Failed::There(error)) => {
-                        tracing::info!(%chunk, source, %error, at = draft.length(), "a source of a copy failed");
+                    Err(CopyError::Target(error)) => return Err(error),
+                    Err(CopyError::Source(error)) => {
+                        tracing::info!(
+                            %chunk,
+                            source,
+                            %error,
+                            at = draft.length(),
+                            "a source of a copy failed"
+                        );
                         // It says nothing about the disk here, whatever it says about the one there.
                         let code = match error.code {
                             code @ (ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk) => code,
@@ -175,11 +189,11 @@ impl Copier {
                 }
             }
 
-            match self.take_own(draft, order).await {
+            match self.salvage_local_records(draft, order).await {
                 Ok(()) => return Ok(()),
-                Err(Failed::Here(error)) => return Err(error),
-                Err(Failed::There(error)) if cause.is_none() => cause = Some(error),
-                Err(Failed::There(error)) => {
+                Err(CopyError::Target(error)) => return Err(error),
+                Err(CopyError::Source(error)) if cause.is_none() => cause = Some(error),
+                Err(CopyError::Source(error)) => {
                     tracing::debug!(%chunk, %error, "the local replica has no further records for the copy");
                 }
             }
@@ -192,15 +206,15 @@ impl Copier {
     }
 
     /// A good replica that is here already.
-    async fn is_here(&self, what: &TargetReplica) -> FsResult<Option<CommandOutcome>> {
-        let good = |found: &v1::ChunkFound| found.sealed && !found.damaged && found.length == what.length;
-        if !self.store.found(what.chunk).is_some_and(|found| good(&found)) {
+    async fn find_good_replica(&self, target: &TargetReplica) -> FsResult<Option<CommandOutcome>> {
+        let good = |found: &v1::ChunkFound| found.sealed && !found.damaged && found.length == target.length;
+        if !self.store.found(target.chunk).is_some_and(|found| good(&found)) {
             return Ok(None);
         }
         // After everything that was ordered before, a deletion perhaps; and what a start found may not be on
         // the disk yet.
-        let seal = ChunkCommand::Seal { epoch: what.epoch, length: what.length };
-        match self.store.order(what.chunk, seal).await {
+        let seal = ChunkCommand::Seal { epoch: target.epoch, length: target.length };
+        match self.store.order(target.chunk, seal).await {
             // A slow disk is no reason to write all of it once more.
             Err(error) if error.code == ErrorCode::ErrorTimedOut => Err(error),
             settled => Ok(settled.ok()),
@@ -208,37 +222,47 @@ impl Copier {
     }
 
     /// Records of the replica that is here and was found damaged.
-    async fn take_own(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> Result<(), Failed> {
+    async fn salvage_local_records(
+        &self,
+        draft: &StagedHandle,
+        order: &v1::CopyOrder,
+    ) -> Result<(), CopyError> {
         let chunk = ChunkId(order.chunk);
         while draft.length() < order.length {
             let records =
-                self.store.records(chunk, draft.length(), order.length).await.map_err(Failed::There)?;
+                self.store.records(chunk, draft.length(), order.length).await.map_err(CopyError::Source)?;
             self.add(draft, records).await?;
         }
         Ok(())
     }
 
     /// Takes records from one source until the copy is whole or the source fails.
-    async fn fetch(&self, draft: &StagedHandle, order: &v1::CopyOrder, source: &str) -> Result<(), Failed> {
+    async fn fetch(
+        &self,
+        draft: &StagedHandle,
+        order: &v1::CopyOrder,
+        source: &str,
+    ) -> Result<(), CopyError> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let late = |_| {
-            Failed::There(FsError::new(
+            CopyError::Source(FsError::new(
                 ErrorCode::ErrorTimedOut,
                 format!("no data received within {bound:?}"),
             ))
         };
 
         let opening = self.open(draft.length(), order, source);
-        let mut replies = tokio::time::timeout(bound, opening).await.map_err(late)?.map_err(Failed::There)?;
+        let mut replies =
+            tokio::time::timeout(bound, opening).await.map_err(late)?.map_err(CopyError::Source)?;
         while draft.length() < order.length {
             let reply = tokio::time::timeout(bound, replies.message()).await.map_err(late)?;
-            let reply = reply.map_err(|status| Failed::There(unavailable(&status)))?;
+            let reply = reply.map_err(|status| CopyError::Source(unavailable(&status)))?;
             let Some(reply) = reply else {
                 let ended = FsError::new(ErrorCode::ErrorUnavailable, "the peer ended the stream");
-                return Err(Failed::There(ended));
+                return Err(CopyError::Source(ended));
             };
             if let Some(failure) = reply.failure {
-                return Err(Failed::There(failure.into()));
+                return Err(CopyError::Source(failure.into()));
             }
 
             let bytes = reply.records.iter().map(|record| record.payload.len() as u64).sum();
@@ -271,13 +295,13 @@ impl Copier {
         &self,
         draft: &StagedHandle,
         records: Vec<v1::FetchedRecord>,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), CopyError> {
         let draft = draft.clone();
         let added = self.env.blocking(move || Ok(draft.0.lock().add(&records))).await;
         match added.map_err(FsError::from).and_then(std::convert::identity) {
             Ok(()) => Ok(()),
-            Err(error) if error.code == ErrorCode::ErrorCorrupt => Err(Failed::There(error)),
-            Err(error) => Err(Failed::Here(error)),
+            Err(error) if error.code == ErrorCode::ErrorCorrupt => Err(CopyError::Source(error)),
+            Err(error) => Err(CopyError::Target(error)),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Repair without a source replica: completes a copy from the chunk's fragments or from its tier.
 
-use super::copy::{Copier, Failed, StagedHandle};
+use super::copy::{Copier, StagedHandle};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::v1::{CopyOrder, ErrorCode, FetchedRecord, Locator};
@@ -42,9 +42,7 @@ impl Copier {
                 ..FetchedRecord::default()
             };
 
-            self.add(draft, vec![record])
-                .await
-                .map_err(|(Failed::Here(error) | Failed::There(error))| error)?;
+            self.add(draft, vec![record]).await?;
             self.throttle.pass(length * u64::from(origin.form().data.max(1)), order.bytes_per_second).await;
         }
 

@@ -5,7 +5,7 @@
 //! nothing refers to it: the daemon reports it when it is complete, and the leader deletes it if it is no
 //! longer needed.
 
-use super::copy::{Copier, CopyStart, Failed, StagedHandle, TargetReplica, Throttle};
+use super::copy::{Copier, CopyStart, StagedHandle, TargetReplica, Throttle};
 use crate::read_stream::{self, ReadStream, requested};
 use crate::store::commands::CommandOutcome;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ fn parts(pieces: &[v1::GatherPiece]) -> impl Iterator<Item = Part> + '_ {
 }
 
 /// Parts that follow each other in one source and are read at once: how many of them, and their length.
-fn run(parts: &[Part]) -> (usize, usize) {
+fn leading_run(parts: &[Part]) -> (usize, usize) {
     let mut count = 0;
     let mut length = 0;
     for part in parts {
@@ -82,7 +82,8 @@ impl Records {
             self.end();
         }
         if self.last.is_empty() {
-            (self.ino, self.file_offset) = (part.ino, part.file_offset);
+            self.ino = part.ino;
+            self.file_offset = part.file_offset;
         }
         self.length += payload.len();
         self.last.push(payload);
@@ -118,10 +119,10 @@ fn check(order: &v1::GatherOrder) -> FsResult<()> {
         return bad("too many sources or pieces in one rewrite command");
     }
 
-    let named = |piece: &v1::GatherPiece| (piece.source as usize) < order.sources.len();
-    let whole =
+    let has_source = |piece: &v1::GatherPiece| (piece.source as usize) < order.sources.len();
+    let has_valid_range =
         |piece: &v1::GatherPiece| piece.length > 0 && piece.offset.checked_add(piece.length).is_some();
-    if !order.pieces.iter().all(|piece| named(piece) && whole(piece)) {
+    if !order.pieces.iter().all(|piece| has_source(piece) && has_valid_range(piece)) {
         return bad("a piece is empty");
     }
 
@@ -133,7 +134,10 @@ fn check(order: &v1::GatherOrder) -> FsResult<()> {
 }
 
 /// Validates a command, and then runs its work within its deadline.
-pub async fn checked<T>(order: &v1::GatherOrder, work: impl Future<Output = FsResult<T>>) -> FsResult<T> {
+pub async fn run_validated<T>(
+    order: &v1::GatherOrder,
+    work: impl Future<Output = FsResult<T>>,
+) -> FsResult<T> {
     check(order)?;
     let wait = Duration::from_millis(if order.wait_ms > 0 { order.wait_ms } else { FETCH_TOKEN_MS });
     let late =
@@ -156,32 +160,32 @@ impl Copier {
     /// ERROR_INVALID; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when a piece is not to be had; what
     /// the disk says.
     pub async fn rewrite_chunk(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
-        checked(&order, self.rewrite_pieces(&order)).await
+        run_validated(&order, self.rewrite_pieces(&order)).await
     }
 
     async fn rewrite_pieces(&self, order: &v1::GatherOrder) -> FsResult<CommandOutcome> {
-        let what = TargetReplica {
+        let target = TargetReplica {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.length),
             length: order.length,
         };
 
-        let settled = match self.begin(&what, false).await? {
-            CopyStart::Here(settled) => settled,
+        let settled = match self.begin(&target, false).await? {
+            CopyStart::Exists(settled) => settled,
             CopyStart::Staged(draft) => {
-                self.take_pieces(&draft, order).await?;
-                self.install(what.chunk, draft).await?
+                self.copy_pieces(&draft, order).await?;
+                self.install(target.chunk, draft).await?
             }
         };
 
         // Report the chunk: the leader may have stopped waiting for the response.
-        self.store.note(what.chunk);
-        tracing::debug!(chunk = %what.chunk, length = settled.length, "gathered");
+        self.store.note(target.chunk);
+        tracing::debug!(chunk = %target.chunk, length = settled.length, "gathered");
         Ok(settled)
     }
 
-    async fn take_pieces(&self, draft: &StagedHandle, order: &v1::GatherOrder) -> FsResult<()> {
+    async fn copy_pieces(&self, draft: &StagedHandle, order: &v1::GatherOrder) -> FsResult<()> {
         let parts: Vec<Part> = parts(&order.pieces).collect();
         let mut left = &parts[..];
         let mut readers = Readers::default();
@@ -189,12 +193,12 @@ impl Copier {
         let own_throttle = Throttle::default();
 
         while !left.is_empty() {
-            let (count, length) = run(left);
+            let (count, length) = leading_run(left);
             let (now, later) = left.split_at(count);
             left = later;
 
             let source = &order.sources[now[0].source];
-            let bytes = self.take(source, &mut readers, now[0].offset, length).await?;
+            let bytes = self.read_source(source, &mut readers, now[0].offset, length).await?;
             let mut at = 0;
             for part in now {
                 records.push(part, bytes.slice(at..at + part.length));
@@ -206,9 +210,7 @@ impl Copier {
             }
             if !records.done.is_empty() {
                 let done = std::mem::take(&mut records.done);
-                self.add(draft, done).await.map_err(|failed| match failed {
-                    Failed::Here(error) | Failed::There(error) => error,
-                })?;
+                self.add(draft, done).await?;
             }
 
             let limit = match order.bytes_per_second {
@@ -226,7 +228,7 @@ impl Copier {
     }
 
     /// Bytes of a chunk: from here, else from the first of the others that has them.
-    pub(crate) async fn take(
+    pub(crate) async fn read_source(
         &self,
         source: &v1::GatherSource,
         readers: &mut Readers,
@@ -234,9 +236,9 @@ impl Copier {
         length: usize,
     ) -> FsResult<Bytes> {
         let chunk = ChunkId(source.chunk);
-        let here = |found: v1::ChunkFound| found.sealed && !found.damaged;
+        let is_good = |found: v1::ChunkFound| found.sealed && !found.damaged;
         let mut cause = None;
-        if self.store.found(chunk).is_some_and(here) {
+        if self.store.found(chunk).is_some_and(is_good) {
             match self.store.read(chunk, offset, length).await {
                 Ok(piece) => return requested(piece.start, &piece.data, offset, length),
                 Err(error) => cause = Some(error),
@@ -260,14 +262,14 @@ impl Copier {
         for address in addresses {
             let key = (source.chunk, address.clone());
             let was_open = readers.open.contains_key(&key);
-            let mut taken = self.take_from(address, source, &mut readers.open, offset, length).await;
-            if taken.is_err() && was_open {
+            let mut read = self.read_from_peer(address, source, &mut readers.open, offset, length).await;
+            if read.is_err() && was_open {
                 // A token that has expired, a daemon that was started again: a new stream may do.
                 readers.open.remove(&key);
-                taken = self.take_from(address, source, &mut readers.open, offset, length).await;
+                read = self.read_from_peer(address, source, &mut readers.open, offset, length).await;
             }
 
-            match taken {
+            match read {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     tracing::info!(%chunk, source = address, %error, "a source of a rewrite failed");
@@ -288,7 +290,7 @@ impl Copier {
             .during(format!("chunk {chunk}: no source has {length} bytes at {offset}")))
     }
 
-    async fn take_from(
+    async fn read_from_peer(
         &self,
         address: &str,
         source: &v1::GatherSource,
@@ -299,7 +301,7 @@ impl Copier {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let chunk = ChunkId(source.chunk);
         let key = (source.chunk, address.to_owned());
-        let taking = async {
+        let reading = async {
             let reader = match readers.entry(key) {
                 std::collections::btree_map::Entry::Occupied(reader) => reader.into_mut(),
                 std::collections::btree_map::Entry::Vacant(place) => {
@@ -312,7 +314,7 @@ impl Copier {
         };
 
         let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("no data received within {bound:?}"));
-        tokio::time::timeout(bound, taking).await.map_err(late)?
+        tokio::time::timeout(bound, reading).await.map_err(late)?
     }
 }
 
@@ -335,7 +337,10 @@ mod tests {
             [(0, 5, 10), (0, 15, 10), (0, 30, 10), (1, 40, RECORD_MAX), (1, 40 + RECORD_MAX as u64, 10)]
         );
         assert_eq!((all[4].ino, all[4].file_offset), (7, 1000 + RECORD_MAX as u64));
-        assert_eq!((run(&all), run(&all[2..]), run(&all[3..])), ((2, 20), (1, 10), (1, RECORD_MAX)));
+        assert_eq!(
+            (leading_run(&all), leading_run(&all[2..]), leading_run(&all[3..])),
+            ((2, 20), (1, 10), (1, RECORD_MAX))
+        );
     }
 
     #[test]

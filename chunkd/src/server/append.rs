@@ -74,7 +74,7 @@ pub(super) async fn serve(
         let chunk = request.chunk;
         let mut operation =
             Operation::begin(if request.sync { "append_sync" } else { "append" }, request.trace);
-        if let Err(error) = take(&context, &gate, &slots, request, &mut operation, &replies).await {
+        if let Err(error) = begin_append(&context, &gate, &slots, request, &mut operation, &replies).await {
             operation.span().fail(error.code);
             if !replies.send(context.refusal(id, chunk, error)).await {
                 return;
@@ -84,7 +84,7 @@ pub(super) async fn serve(
 }
 
 /// Checks a request, hands it to all replicas, and leaves a task that answers it and ends the operation.
-async fn take(
+async fn begin_append(
     context: &Arc<Context>,
     gate: &RequestValidator,
     slots: &Arc<Semaphore>,
@@ -105,10 +105,8 @@ async fn take(
 
     context.store.serves_client();
     let forward = std::mem::take(&mut request.forward);
-    if request.payload.len() > RECORD_MAX
-        || forward.len() >= REPLICAS_MAX as usize
-        || forward.contains(&context.address)
-    {
+    let has_invalid_replicas = forward.len() >= REPLICAS_MAX as usize || forward.contains(&context.address);
+    if request.payload.len() > RECORD_MAX || has_invalid_replicas {
         let text = format!("chunk {chunk}: {} bytes, {} replicas", request.payload.len(), forward.len());
         return Err(FsError::new(ErrorCode::ErrorInvalid, text));
     }

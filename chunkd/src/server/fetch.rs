@@ -28,7 +28,12 @@ pub(super) async fn serve(
     if let Err(error) = result {
         static FAILED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = FAILED.now() {
-            tracing::info!(chunk = request.chunk, %error, unsaid, "cannot read the records that a copy requested");
+            tracing::info!(
+                chunk = request.chunk,
+                %error,
+                unsaid,
+                "cannot read the records that a copy requested"
+            );
         }
         let reply = v1::FetchReply { failure: Some(error.into()), records: Vec::new() };
         // The send fails only if the peer has gone.

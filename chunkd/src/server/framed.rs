@@ -22,12 +22,12 @@ pub(crate) fn divert(
     listener: Box<dyn Listener>,
 ) -> impl Stream<Item = io::Result<Connection>> {
     rpc::incoming_identified(listener)
-        .map(move |accepted| tokio::spawn(sort(Arc::clone(&context), accepted)))
+        .map(move |accepted| tokio::spawn(route_by_protocol(Arc::clone(&context), accepted)))
         .buffer_unordered(SILENT_MAX)
         .filter_map(|sorted| std::future::ready(sorted.ok().flatten().map(Ok)))
 }
 
-async fn sort(context: Arc<Context>, accepted: io::Result<Connection>) -> Option<Connection> {
+async fn route_by_protocol(context: Arc<Context>, accepted: io::Result<Connection>) -> Option<Connection> {
     let (first, connection) = accepted.ok()?.peek().await?;
     if first != chunk_stream::FIRST_BYTE {
         return Some(connection);

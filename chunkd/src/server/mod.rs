@@ -190,9 +190,11 @@ impl RequestValidator {
         }
 
         let now_ms = self.context.env.clock.system_ms();
+        let is_recent =
+            |checked_ms: u64| (checked_ms..checked_ms.saturating_add(TOKEN_CHECK_MS)).contains(&now_ms);
         if let Some((good, checked_ms, grant)) = self.good.lock().get(&chunk)
             && good == token
-            && (*checked_ms..checked_ms.saturating_add(TOKEN_CHECK_MS)).contains(&now_ms)
+            && is_recent(*checked_ms)
         {
             return Ok(grant.clone());
         }

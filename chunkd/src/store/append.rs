@@ -117,7 +117,8 @@ impl Chunk {
             let text = format_args!("the bytes for offset {offset} arrived damaged");
             return Err(self.error(ErrorCode::ErrorCorrupt, text));
         }
-        if offset > state.length || (offset < state.length && end > state.length) {
+        let straddles_end = offset < state.length && end > state.length;
+        if offset > state.length || straddles_end {
             let text = format_args!("offset {offset} does not follow the length {}", state.length);
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
@@ -324,24 +325,30 @@ impl Chunk {
             let path = dir.chunk_path(self.id);
             let header =
                 FileHeader { chunk: self.id, epoch, capacity, cluster: self.shared.cluster, sealed: false };
-            let made = durable::open_for_appends(disk, &path, true).and_then(|file| {
+            let created = durable::open_for_appends(disk, &path, true).and_then(|file| {
                 file.write_all_at(&header.encode(), 0).map(|()| file).inspect_err(|_| {
                     if let Err(error) = disk.remove(&path) {
-                        tracing::warn!(path = %path.display(), %error, "cannot remove a chunk file whose header could not be written");
+                        tracing::warn!(
+                            path = %path.display(),
+                            %error,
+                            "cannot remove a chunk file whose header could not be written"
+                        );
                     }
                 })
             });
             drop(call);
 
-            match made {
+            match created {
                 Ok(file) => {
                     dir.account(FILE_HEADER as u64, 0);
                     let mut here = self.state.lock();
                     here.phase = Phase::Open;
                     here.place = Some((dir, path));
                     here.file = Some(file);
-                    (here.epoch, here.capacity) = (epoch, capacity);
-                    (here.position, here.file_bytes) = (FILE_HEADER as u64, FILE_HEADER as u64);
+                    here.epoch = epoch;
+                    here.capacity = capacity;
+                    here.position = FILE_HEADER as u64;
+                    here.file_bytes = FILE_HEADER as u64;
                     *state = here.clone();
                     return Ok(());
                 }

@@ -138,9 +138,11 @@ impl Chunk {
         {
             let mut state = chunk.state.lock();
             state.place = Some((Arc::clone(dir), dir.chunk_path(id)));
-            (state.epoch, state.capacity) = (found.epoch, found.capacity);
-            (state.length, state.position, state.file_bytes) =
-                (found.length, found.position, found.file_bytes);
+            state.epoch = found.epoch;
+            state.capacity = found.capacity;
+            state.length = found.length;
+            state.position = found.position;
+            state.file_bytes = found.file_bytes;
             state.digest = found.digest;
             *chunk.index.lock() = found.index;
             state.phase = match found.condition {
@@ -308,7 +310,8 @@ impl Chunk {
                 let error = failed("syncing", path, error);
                 dir.fail(&error);
                 let mut now = self.state.lock();
-                (now.broken, now.sync_failed) = (Some(error.clone()), true);
+                now.broken = Some(error.clone());
+                now.sync_failed = true;
                 Err(error)
             }
         }
@@ -415,7 +418,11 @@ impl Chunk {
             Ok(_) => "it is for another length".to_owned(),
             Err(error) => error.to_string(),
         };
-        tracing::error!(chunk = %self.id, cause, "the footer is damaged; rebuilding the index from the records");
+        tracing::error!(
+            chunk = %self.id,
+            cause,
+            "the footer is damaged; rebuilding the index from the records"
+        );
         recovery::rebuild_index(file, self.id, length).map_err(io)?.ok_or_else(|| {
             self.error(ErrorCode::ErrorCorrupt, format_args!("footer and records are damaged: {cause}"))
         })

@@ -191,7 +191,8 @@ impl Chunk {
             let error = failed("cutting", &path, error);
             // A later sync might say that all is well.
             let mut now = self.state.lock();
-            (now.broken, now.sync_failed) = (Some(error.clone()), true);
+            now.broken = Some(error.clone());
+            now.sync_failed = true;
             return Err(error);
         }
 
@@ -235,7 +236,8 @@ impl Chunk {
                 let error = failed("sealing", path, error);
                 dir.fail(&error);
                 let mut now = self.state.lock();
-                (now.broken, now.sync_failed) = (Some(error.clone()), true);
+                now.broken = Some(error.clone());
+                now.sync_failed = true;
                 return Err(error);
             }
         };
@@ -245,7 +247,9 @@ impl Chunk {
         let mut now = self.state.lock();
         dir.account(end.saturating_sub(now.file_bytes), now.file_bytes.saturating_sub(end));
         *self.index.lock() = Vec::new();
-        (now.phase, now.epoch, now.file) = (Phase::Sealed, epoch, None);
+        now.phase = Phase::Sealed;
+        now.epoch = epoch;
+        now.file = None;
         (now.position, now.file_bytes, now.synced) = (end, end, now.length);
         now.broken = None;
 

@@ -126,7 +126,11 @@ impl DataDir {
         }
         let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
-            tracing::error!(dir = %self.path.display(), %error, "this data directory has failed and takes no new chunks");
+            tracing::error!(
+                dir = %self.path.display(),
+                %error,
+                "this data directory has failed and takes no new chunks"
+            );
             estimate.failed = Some(error.to_string());
         }
     }
@@ -172,7 +176,8 @@ impl Dirs {
         match self.env.disk.space(&dir.path) {
             Ok(space) => {
                 let mut estimate = dir.estimate.lock();
-                (estimate.total_bytes, estimate.free_bytes) = (space.total_bytes, space.free_bytes);
+                estimate.total_bytes = space.total_bytes;
+                estimate.free_bytes = space.free_bytes;
             }
             Err(error) => dir.fail(&FsError::from(error).during("space")),
         }
@@ -245,7 +250,8 @@ impl Dirs {
         let mut totals = Totals { used_bytes: self.used_bytes(), ..Totals::default() };
         for dir in &self.all {
             let estimate = dir.estimate.lock();
-            if estimate.failed.is_none() && !dir.hangs() && !dir.is_unread() {
+            let is_usable = estimate.failed.is_none() && !dir.hangs() && !dir.is_unread();
+            if is_usable {
                 totals.total_bytes += estimate.total_bytes;
                 totals.free_bytes += estimate.free_bytes.saturating_sub(self.reserve_bytes);
             }

@@ -39,7 +39,7 @@ impl Chunk {
     }
 
     /// Takes in another file of this chunk, which is used if it is the better one.
-    pub(super) fn take_in(&self, other: Arc<Self>) -> CommandOutcome {
+    pub(super) fn adopt_duplicate(&self, other: Arc<Self>) -> CommandOutcome {
         if self.phase() == Phase::Absent || other.rank() > self.rank() {
             // A sync of one file must not be credited to the other.
             let _sync_guard = self.syncing.lock();
@@ -63,14 +63,14 @@ impl Chunk {
     /// says.
     pub(super) fn drop_spares(&self) -> FsResult<CommandOutcome> {
         let Some(mut spares) = self.shared.spares.lock().remove(&self.id) else { return Ok(self.settled()) };
-        let result = self.drop_these(&mut spares);
+        let result = self.delete_redundant(&mut spares);
         if !spares.is_empty() {
             self.shared.spares.lock().insert(self.id, spares);
         }
         result
     }
 
-    fn drop_these(&self, spares: &mut Vec<Arc<Self>>) -> FsResult<CommandOutcome> {
+    fn delete_redundant(&self, spares: &mut Vec<Arc<Self>>) -> FsResult<CommandOutcome> {
         let used = self.snapshot();
         let path_of = |state: &ChunkState| state.place.as_ref().map(|(_, path)| path.clone());
         // A copy may have been put over one of them.
@@ -134,7 +134,8 @@ impl Store {
     pub async fn drop_spares(&self) {
         loop {
             let chunks: Vec<ChunkId> = self.0.spares.lock().keys().copied().collect();
-            if chunks.is_empty() && !self.0.dirs.all.iter().any(|dir| dir.is_unread() && !dir.has_failed()) {
+            let may_find_more = || self.0.dirs.all.iter().any(|dir| dir.is_unread() && !dir.has_failed());
+            if chunks.is_empty() && !may_find_more() {
                 return;
             }
 

@@ -190,8 +190,8 @@ fn parent(path: &Path) -> io::Result<&Path> {
 
 /// An I/O error with what was being done, as an answer.
 #[must_use]
-pub fn failed(what: &str, path: &Path, error: io::Error) -> FsError {
-    FsError::from(error).during(format_args!("{what} {}", path.display()))
+pub fn failed(action: &str, path: &Path, error: io::Error) -> FsError {
+    FsError::from(error).during(format_args!("{action} {}", path.display()))
 }
 
 #[cfg(test)]

@@ -133,7 +133,10 @@ impl Store {
                 continue;
             }
             for dir in late {
-                tracing::error!(dir = %dir.path.display(), "the disk of this data directory has stalled; continuing without it");
+                tracing::error!(
+                    dir = %dir.path.display(),
+                    "the disk of this data directory has stalled; continuing without it"
+                );
             }
             self.0.serves.store(true, Ordering::Relaxed);
             tokio::spawn(reading);

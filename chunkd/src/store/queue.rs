@@ -112,7 +112,7 @@ impl Chunk {
                         ChunkCommand::Seal { epoch, length } => chunk.seal(epoch, length),
                         ChunkCommand::Delete => chunk.delete().and_then(|()| chunk.drop_spares()),
                         ChunkCommand::Install(draft) => chunk.install(*draft),
-                        ChunkCommand::TakeIn(other) => Ok(chunk.take_in(other)),
+                        ChunkCommand::TakeIn(other) => Ok(chunk.adopt_duplicate(other)),
                         ChunkCommand::DropSpares => chunk.drop_spares(),
                     };
 

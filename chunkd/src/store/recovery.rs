@@ -117,7 +117,8 @@ pub fn open_with_progress(
     scan.window.on_progress = on_progress;
     scan.run()?;
 
-    if scan.records == 0 && header.is_err() && !scan.gap_before_records()? {
+    let looks_empty = scan.records == 0 && header.is_err();
+    if looks_empty && !scan.gap_before_records()? {
         drop(file);
         durable::remove(disk, path)?;
         return Ok(Opened::Nothing);
@@ -361,17 +362,17 @@ impl<'a> Scan<'a> {
 
         let (condition, position, remark) = if beyond.found || header.is_none() {
             let proven = beyond.proven || header.is_none();
-            let what = match (&header, proven) {
+            let remark = match (&header, proven) {
                 (None, _) => "its header is damaged".to_owned(),
                 (_, true) => format!("damaged at chunk offset {}, file byte {}", self.length, self.position),
                 _ => format!("an unsynced tail has a gap at chunk offset {}", self.length),
             };
-            (Condition::Damaged { proven }, file_len, Some(what))
+            (Condition::Damaged { proven }, file_len, Some(remark))
         } else if torn > 0 {
             let ahead = self.window.is_zero_from(self.position)?;
             durable::cut(file, self.position)?;
-            let what = || format!("a torn tail of {torn} bytes was cut at chunk offset {}", self.length);
-            (Condition::Open, self.position, (!ahead).then(what))
+            let remark = || format!("a torn tail of {torn} bytes was cut at chunk offset {}", self.length);
+            (Condition::Open, self.position, (!ahead).then(remark))
         } else {
             (Condition::Open, self.position, None)
         };

@@ -79,12 +79,12 @@ impl StoreContext {
         let call = dir.changes.begin();
 
         // One that could not be removed when it was given up.
-        let made = durable::forget(disk, &path)
+        let created = durable::forget(disk, &path)
             .and_then(|()| disk.open(&path, OpenMode::CreateNew))
             .and_then(|file| file.write_all_at(&header.encode(), 0).map(|()| file));
         drop(call);
 
-        match made {
+        match created {
             Ok(file) => {
                 dir.account(FILE_HEADER as u64, 0);
                 Ok(StagedReplica {
@@ -136,7 +136,9 @@ impl StagedReplica {
         self.plan_and_write(records).inspect_err(|_| {
             if self.file_bytes != self.position {
                 // What was not written is not here.
-                (self.position, self.length, self.digest) = (before.0, before.1, before.2);
+                self.position = before.0;
+                self.length = before.1;
+                self.digest = before.2;
                 self.index.truncate(before.3);
             }
         })
@@ -223,10 +225,10 @@ impl StagedReplica {
         }
     }
 
-    fn disk_failed(&self, what: &str, error: std::io::Error) -> FsError {
+    fn disk_failed(&self, action: &str, error: std::io::Error) -> FsError {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         let full = matches!(error.kind(), StorageFull | QuotaExceeded);
-        let error = failed(what, &self.path, error);
+        let error = failed(action, &self.path, error);
         if !full {
             self.dir.fail(&error);
         }
@@ -265,7 +267,11 @@ impl Drop for StagedReplica {
     fn drop(&mut self) {
         if !self.installed {
             if let Err(error) = durable::forget(&*self.shared.env.disk, &self.path) {
-                tracing::warn!(path = %self.path.display(), %error, "cannot remove an abandoned copy; the next start removes it");
+                tracing::warn!(
+                    path = %self.path.display(),
+                    %error,
+                    "cannot remove an abandoned copy; the next start removes it"
+                );
             }
             self.dir.account(0, self.file_bytes);
         }
@@ -289,7 +295,8 @@ impl Chunk {
         }
 
         // A copy that was ordered before the seal, by a master who counted on more bytes than were kept.
-        if old.phase == Phase::Sealed && old.epoch == draft.header.epoch && old.length < draft.length {
+        let is_sealed_in_same_epoch = old.phase == Phase::Sealed && old.epoch == draft.header.epoch;
+        if is_sealed_in_same_epoch && old.length < draft.length {
             let text = format_args!("it was sealed at {}, the copy has {}", old.length, draft.length);
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
@@ -340,7 +347,8 @@ impl Chunk {
             let error = failed("syncing the name of", &path, error);
             draft.dir.fail(&error);
             let mut now = self.state.lock();
-            (now.broken, now.sync_failed) = (Some(error.clone()), true);
+            now.broken = Some(error.clone());
+            now.sync_failed = true;
             return Err(error);
         }
 

@@ -86,7 +86,8 @@ pub(super) fn entries(lengths: &[usize]) -> Vec<Entry> {
         .iter()
         .map(|length| {
             let entry = Entry { offset, position, length: u32::try_from(*length).expect("small") };
-            (offset, position) = (entry.end(), entry.end_position());
+            offset = entry.end();
+            position = entry.end_position();
             entry
         })
         .collect()
@@ -689,7 +690,11 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_never_changes_what_is_read(lengths in lengths(), bit: proptest::sample::Index, seal: bool) {
+    fn a_flipped_bit_never_changes_what_is_read(
+        lengths in lengths(),
+        bit: proptest::sample::Index,
+        seal: bool,
+    ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("runtime");
         runtime.block_on(async {
             let disk = TestDisk::default();
@@ -752,7 +757,9 @@ proptest! {
             let expected = bytes_of(&lengths);
             for entry in entries(&lengths).into_iter().filter(|entry| entry.end() <= found.length) {
                 let range = usize::try_from(entry.offset).expect("small")..usize::try_from(entry.end()).expect("small");
-                assert!(read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]);
+                assert!(
+                    read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]
+                );
             }
             // Whatever the crash left, the master can always end the chunk at what was synced, and again
             // after that.
@@ -788,7 +795,8 @@ proptest! {
             let mut end = 0;
             for length in &lengths {
                 if let Ok(held) = add(&store, 1, end, *length, true).await {
-                    (synced, end) = (held.synced, held.length);
+                    synced = held.synced;
+                    end = held.length;
                 }
             }
             let fenced = store.order(ID, ChunkCommand::Fence(Epoch(2))).await.is_ok();
