@@ -49,9 +49,9 @@ impl Caller<'_> {
     /// Refuses an asynchronous operation that is replayed from a lost session, if the inode changed after it
     /// was acknowledged.
     pub fn expects_unchanged(&self, inode: &Inode) -> OpResult<()> {
-        let made = self.behind.filter(|_| !self.earlier.is_empty()).and_then(|behind| behind.made);
-        match (made, inode.attr.ctime) {
-            (Some(made), Some(changed)) if changed.key() > made.key() => refused(
+        let acknowledged = self.behind.filter(|_| !self.earlier.is_empty()).and_then(|behind| behind.made);
+        match (acknowledged, inode.attr.ctime) {
+            (Some(acknowledged), Some(changed)) if changed.key() > acknowledged.key() => refused(
                 ErrorCode::ErrorConflict,
                 "somebody else has changed the inode since the session was lost",
             ),

@@ -123,7 +123,8 @@ pub fn check_client(cluster: &v1::ClusterRow, supported: FeatureLevel) -> FsResu
     let newest = cluster.client_features.iter().max_by_key(|used| used.level);
     let Some(used) = newest.filter(|used| used.level > supported.get()) else { return Ok(()) };
     let text = format!(
-        "the cluster uses {}, which needs a client of feature level {}; this client supports level {supported}: upgrade it",
+        "the cluster uses {}, which needs a client of feature level {}; \
+         this client supports level {supported}: upgrade it",
         used.feature, used.level
     );
     Err(FsError::new(ErrorCode::ErrorVersion, text))

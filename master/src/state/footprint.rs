@@ -78,7 +78,9 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     for Name { parent, name, effect } in description.names() {
         let found = find_dentry(&tx, hash_key, parent, name)?;
-        if (effect == Effect::Add && found.is_some()) || (effect == Effect::Remove && found.is_none()) {
+        let will_be_refused =
+            (effect == Effect::Add && found.is_some()) || (effect == Effect::Remove && found.is_none());
+        if will_be_refused {
             return Ok(Vec::new());
         }
         inos.push(parent);

@@ -432,16 +432,27 @@ mod tests {
         #[test]
         fn parts_are_read_back(parent: u64, hash: u64, name: Vec<u8>, part: u8) {
             let key = dentry(InodeNo(parent), hash, &name);
-            prop_assert_eq!((number(&key, 0), number(&key, 1), tail(&key, 2)), (Some(parent), Some(hash), Some(name.as_slice())));
+            prop_assert_eq!(
+                (number(&key, 0), number(&key, 1), tail(&key, 2)),
+                (Some(parent), Some(hash), Some(name.as_slice()))
+            );
             let name: Vec<u8> = name.into_iter().filter(|byte| *byte != 0).collect();
             let key = xattr(InodeNo(parent), &name, part);
             prop_assert_eq!(xattr_name(&key), Some((name.as_slice(), part)));
             let key = user(ChunkId(parent), ByteOffset(hash), InodeNo(hash), ByteOffset(parent));
-            prop_assert_eq!((number(&key, 0), number(&key, 3), number(&key, 4)), (Some(parent), Some(parent), None));
+            prop_assert_eq!(
+                (number(&key, 0), number(&key, 3), number(&key, 4)),
+                (Some(parent), Some(parent), None)
+            );
         }
 
         #[test]
-        fn a_range_holds_what_begins_with_its_prefix_and_nothing_else(ino: u64, other: u64, name in "[a-z]{1,9}", longer in "[a-z]{1,3}") {
+        fn a_range_holds_what_begins_with_its_prefix_and_nothing_else(
+            ino: u64,
+            other: u64,
+            name in "[a-z]{1,9}",
+            longer in "[a-z]{1,3}",
+        ) {
             let (from, to) = xattrs(InodeNo(ino));
             let key = xattr(InodeNo(other), name.as_bytes(), 0);
             prop_assert_eq!(from <= key && key < to, ino == other);

@@ -64,9 +64,11 @@ impl Preallocation {
         let holes = self.outside(&range).saturating_sub(written);
         let first = self.ranges.partition_point(|own| own.end < range.start);
         let touched = self.ranges[first..].partition_point(|own| own.start <= range.end);
-        if holes == 0 || (touched == 0 && self.ranges.len() >= RANGES_MAX) {
+        let exceeds_limit = touched == 0 && self.ranges.len() >= RANGES_MAX;
+        if holes == 0 || exceeds_limit {
             return;
         }
+
         let merge = |all: Range<u64>, own: Range<u64>| all.start.min(own.start)..all.end.max(own.end);
         let merged = self.ranges.drain(first..first + touched).fold(range, merge);
         self.ranges.insert(first, merged);

@@ -383,7 +383,8 @@ fn find_prefetch_layouts(
 
     for inode in inodes {
         let attr = &inode.attr;
-        if attr.kind() != Kind::File || attr.size == 0 || attr.nlink == 0 || inode.ino() == ino {
+        let is_worth_prefetching = attr.kind() == Kind::File && attr.size > 0 && attr.nlink > 0;
+        if !is_worth_prefetching || inode.ino() == ino {
             continue;
         }
         if !permissions::permits(tx, cred, &inode, READ)? || !wanted(inode.ino()) {

@@ -45,9 +45,8 @@ pub fn is_undecided(kv: &dyn Kv, command: &v1::Command) -> io::Result<bool> {
     for before in &command.earlier {
         let session = SessionId(before.session);
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
-        if tx.find_session(session)?.is_some()
-            || !ended.is_some_and(|row| determines_outcome(&row, before, command.seq))
-        {
+        let outcome_is_known = ended.is_some_and(|row| determines_outcome(&row, before, command.seq));
+        if tx.find_session(session)?.is_some() || !outcome_is_known {
             return Ok(true);
         }
     }
@@ -81,7 +80,7 @@ pub fn may_number(
     let tx = Tx::new(kv);
     let has =
         |ranges: &[v1::InoRange]| ranges.iter().any(|range| (range.from..range.to).contains(&ino.get()));
-    let made = |session| -> io::Result<bool> {
+    let was_created_by = |session| -> io::Result<bool> {
         let answer: Option<v1::Answer> = tx.row(&keys::answer(session, seq))?;
         let Some(v1::answer::Body::Entry(entry)) = answer.and_then(|answer| answer.body) else {
             return Ok(false);
@@ -90,7 +89,7 @@ pub fn may_number(
     };
 
     // Check in this order: a number leaves the range when the result is stored.
-    if tx.find_session(session)?.is_some_and(|row| has(&row.inos)) || made(session)? {
+    if tx.find_session(session)?.is_some_and(|row| has(&row.inos)) || was_created_by(session)? {
         return Ok(true);
     }
 
@@ -99,7 +98,7 @@ pub fn may_number(
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
         // The nonce proves that the session was this client's.
         if let Some(row) = ended.filter(|row| determines_outcome(row, before, seq))
-            && (has(&row.inos) || made(session)?)
+            && (has(&row.inos) || was_created_by(session)?)
         {
             return Ok(true);
         }

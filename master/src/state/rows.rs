@@ -59,9 +59,9 @@ pub fn answered<T>(result: OpResult<T>) -> io::Result<Result<T, FsError>> {
 }
 
 /// The error for a corrupt row at `key`.
-pub fn corrupt(key: &[u8], what: impl std::fmt::Display) -> io::Error {
+pub fn corrupt(key: &[u8], problem: impl std::fmt::Display) -> io::Error {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-    io::Error::new(io::ErrorKind::InvalidData, format!("state row {hex}: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("state row {hex}: {problem}"))
 }
 
 /// Reads a row's value as its message.

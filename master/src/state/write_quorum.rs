@@ -26,7 +26,8 @@ pub fn required(setting: u32, replicas: u32, registered: usize) -> usize {
 #[must_use]
 pub fn unreachable(possible: usize, required: usize, registered: usize) -> FsError {
     let text = format!(
-        "a write needs {required} replicas (min_replicas), but only {possible} of {registered} chunk daemons can take one"
+        "a write needs {required} replicas (min_replicas), but only {possible} of {registered} chunk \
+         daemons can take one"
     );
     FsError::new(ErrorCode::ErrorIo, text)
 }

@@ -102,8 +102,9 @@ impl Paths<'_, '_> {
     pub fn of_audited(&mut self, ino: InodeNo) -> io::Result<Option<Bytes>> {
         let entries = self.entries(ino, NAMES_MAX)?;
         for (dir, name) in &entries {
+            let may_have_more_names = entries.len() == NAMES_MAX;
             if !ino.is_live()
-                || entries.len() == NAMES_MAX
+                || may_have_more_names
                 || self.directories.chain(self.tx, *dir)?.iter().any(|(_, row)| row.audit_opens)
             {
                 return self.of_name(*dir, name).map(Some);

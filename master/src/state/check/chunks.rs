@@ -115,11 +115,8 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
 
         let factor = replication_factor::of(cluster, &inode.attr);
         let wanted = chunk.wanted_replicas;
-        if factor > wanted
-            && inode.is_file()
-            && !found.pending_changes.contains(ino)
-            && reported.insert((*ino, slice.chunk))
-        {
+        let wants_too_few = factor > wanted && inode.is_file() && !found.pending_changes.contains(ino);
+        if wants_too_few && reported.insert((*ino, slice.chunk)) {
             violations.push(
                 Subject::Wish(*ino),
                 format!(

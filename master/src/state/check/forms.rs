@@ -9,8 +9,8 @@ use dfs_proto::ChunkId;
 
 pub fn check(found: &Found, violations: &mut Violations) {
     for (id, chunk) in &found.chunks {
-        let mut require = |holds: bool, what: &str| {
-            violations.unless(holds, Subject::Nothing, || format!("chunk {id} {what}"));
+        let mut require = |holds: bool, problem: &str| {
+            violations.unless(holds, Subject::Nothing, || format!("chunk {id} {problem}"));
         };
         let form = chunk.form();
         require(form.is_valid() && (form.has_replicas() || chunk.nodes.is_empty()), "has an invalid form");

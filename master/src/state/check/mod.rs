@@ -50,7 +50,7 @@ pub struct Check {
 impl Check {
     /// Adds the next row. The Raft layer's own rows are not part of the state.
     pub fn row(&mut self, key: &[u8], value: &[u8]) {
-        if let Err(error) = self.found.note(key, value) {
+        if let Err(error) = self.found.add_row(key, value) {
             self.violations.push(Subject::Nothing, error.to_string());
         }
     }
@@ -176,7 +176,7 @@ struct Found {
 }
 
 impl Found {
-    fn note(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    fn add_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.rows += 1;
         let at = |index| number(key, index);
         match key.first().copied() {

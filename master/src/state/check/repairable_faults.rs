@@ -42,7 +42,7 @@ pub fn of(
     mapped: &Mapped,
     subjects: BTreeSet<Subject>,
 ) -> Vec<Fault> {
-    let what = subjects.into_iter().filter_map(|subject| match subject {
+    let faults = subjects.into_iter().filter_map(|subject| match subject {
         Subject::Numbers => Some(What::Numbers(v1::Empty {})),
         Subject::Row(key) => Some(What::Row(key.into())),
         Subject::Slice(ino, at) => Some(What::Slice(v1::SlicePlace { ino, at })),
@@ -57,10 +57,10 @@ pub fn of(
         Subject::Missing(ino) => missing(ino, found, counts, mapped).map(What::Missing),
         Subject::Inode(ino) => found.inodes.get(&ino).and_then(|row| inode(ino, row, found, counts, mapped)),
         Subject::Wish(ino) => Some(What::Wish(ino)),
-        Subject::Counters => Some(What::Counters(off(found, cluster))),
+        Subject::Counters => Some(What::Counters(counter_errors(found, cluster))),
         Subject::Nothing => None,
     });
-    what.map(|what| Fault { what: Some(what) }).collect()
+    faults.map(|what| Fault { what: Some(what) }).collect()
 }
 
 /// A missing inode of which only slices or only entries remain. One that had neither cannot be recreated.
@@ -118,7 +118,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
     }))
 }
 
-fn off(found: &Found, cluster: &v1::ClusterRow) -> v1::CountersOff {
+fn counter_errors(found: &Found, cluster: &v1::ClusterRow) -> v1::CountersOff {
     let (files, chunks, live) = found.counters();
     // Wrapping: adding the difference gives the actual total, however wrong the counter is.
     let off = |there: u64, counted: u64| there.wrapping_sub(counted).cast_signed();

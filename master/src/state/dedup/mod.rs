@@ -69,7 +69,8 @@ pub fn once(
         }
         Known::Forgotten => failure(
             ErrorCode::ErrorIo,
-            "the session expired before the answer came, and is not remembered: the change may or may not have been made"
+            "the session expired before the answer came, and is not remembered: \
+             the change may or may not have been made"
                 .to_owned(),
         ),
     };

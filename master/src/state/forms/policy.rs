@@ -61,13 +61,16 @@ impl Policies {
         if let Some(known) = self.known.get(&(ino, current)) {
             return Ok(*known);
         }
+
         let mut attr = tx.find_inode(InodeNo(ino))?.map(|inode| inode.attr);
         // The old slices in snapshots and versions follow their file's policy while that file exists.
         if let Some(holder) = attr.as_mut().filter(|_| !InodeNo(ino).is_live())
             && let Some(file) = tx.find_inode(InodeNo(holder.parent))?
         {
-            (holder.erasure, holder.tier) = (file.attr.erasure, file.attr.tier);
+            holder.erasure = file.attr.erasure;
+            holder.tier = file.attr.tier;
         }
+
         let form = attr.map(|attr| self.of_file(&attr, current));
         self.known.insert((ino, current), form);
         Ok(form)
@@ -100,20 +103,20 @@ impl Policies {
                 number(key, 2)
             })?;
 
-        let mut all = None;
+        let current = chunk.attained_form().unwrap_or_default();
+        let mut common = None;
         for ino in others.into_iter().chain(extent.has_first.then_some(extent.first_ino)) {
-            all = all
-                .into_iter()
-                .chain(self.of_user(tx, ino, chunk.attained_form().unwrap_or_default())?)
-                .reduce(for_both);
+            if let Some(form) = self.of_user(tx, ino, current)? {
+                common = Some(common.map_or(form, |so_far| common_form(so_far, form)));
+            }
         }
-        Ok(all.unwrap_or(chunk.form()))
+        Ok(common.unwrap_or(chunk.form()))
     }
 }
 
 /// Shared data keeps replicas if one file asks for them, else the code with the most parity. It is in a tier
 /// if one asks for that.
-fn for_both(one: Form, other: Form) -> Form {
+fn common_form(one: Form, other: Form) -> Form {
     let local = std::cmp::max_by_key(one, other, |form| {
         (form.has_replicas(), form.parity, std::cmp::Reverse(form.data))
     });
@@ -166,7 +169,7 @@ mod tests {
         for (one, other, both) in
             [(REPLICAS, CODED, REPLICAS), (weak, CODED, CODED), (TIERED, CODED, Form { tier: 1, ..CODED })]
         {
-            assert_eq!((for_both(one, other), for_both(other, one)), (both, both));
+            assert_eq!((common_form(one, other), common_form(other, one)), (both, both));
         }
     }
 }

@@ -62,7 +62,9 @@ pub fn is_abandoned(kv: &dyn Kv, tier: u32, chunk: ChunkId) -> io::Result<bool> 
 }
 
 pub(in crate::state) fn add_objects(s: &mut ApplyContext<'_>, chunk: &ChunkState) -> OpResult<()> {
-    if row(&s.tx)?.get(chunk.form().tier).is_none_or(|tier| tier.owner == 0 || tier.owner != chunk.owner) {
+    let tier_is_gone =
+        row(&s.tx)?.get(chunk.form().tier).is_none_or(|tier| tier.owner == 0 || tier.owner != chunk.owner);
+    if tier_is_gone {
         return refused(ErrorCode::ErrorConflict, "the tier was removed during the upload");
     }
     s.tx.put_row(
@@ -96,12 +98,17 @@ fn replace(s: &mut ApplyContext<'_>, new: &TiersRow) -> OpResult<()> {
     if new.version != old.version + 1 {
         return refused(ErrorCode::ErrorConflict, "the tiers have just changed: try again");
     }
+
     for removed in old.tiers.iter().filter(|tier| new.get(tier.id).is_none()) {
-        if !s.tx.collect(&objects_from(removed.id, false, 0), 1, |_, _| Ok(()))?.is_empty() {
-            let remedy = "bring it back with `dfs set -r --tier off --wait`, and wait until no snapshot, trash entry or backup hold keeps it";
+        let has_live_objects =
+            !s.tx.collect(&objects_from(removed.id, false, 0), 1, |_, _| Ok(()))?.is_empty();
+        if has_live_objects {
+            let remedy = "bring it back with `dfs set -r --tier off --wait`, \
+                          and wait until no snapshot, trash entry or backup hold keeps it";
             return refused(ErrorCode::ErrorBusy, format!("tier {} still has data: {remedy}", removed.name));
         }
     }
+
     s.tx.put_row(vec![tag::TIERS], new);
     Ok(())
 }

@@ -86,7 +86,8 @@ impl AsOf<'_> {
             )?;
 
             let Some(next) = next.filter(|_| flow.is_continue()) else { return Ok(()) };
-            (from, limit) = (next, (2 * limit).min(PAGE_MAX));
+            from = next;
+            limit = (2 * limit).min(PAGE_MAX);
         }
     }
 

@@ -15,7 +15,8 @@ pub fn set_with_bytes(
     inode: &mut Inode,
     op: &v1::SetAttr,
 ) -> OpResult<()> {
-    if op.by_handle || op.size.is_some() || op.flags.is_some() || op.sets_policy() {
+    let sets_more = op.size.is_some() || op.flags.is_some() || op.sets_policy();
+    if op.by_handle || sets_more {
         return refused(ErrorCode::ErrorInvalid, "only mode, owner and times are set together with bytes");
     }
     check_flags(inode, op)?;
@@ -109,10 +110,10 @@ pub(super) fn check_flags(inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
     let changes =
         op.mode.is_some() || op.uid.is_some() || op.gid.is_some() || op.sets_policy() || times_set(op);
     let touches = op.atime_now || op.mtime_now;
-    if (changes && inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND))
+    let is_forbidden = (changes && inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND))
         || (touches && inode.has_flag(FLAG_IMMUTABLE))
-        || (op.size.is_some() && inode.has_flag(FLAG_APPEND))
-    {
+        || (op.size.is_some() && inode.has_flag(FLAG_APPEND));
+    if is_forbidden {
         return refused(ErrorCode::ErrorNotPermitted, "the immutable or append-only flag is set");
     }
     Ok(())
@@ -123,7 +124,8 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
     let owner = cred.uid == attr.uid;
     let may_uid = op.uid.is_none_or(|uid| owner && uid == attr.uid);
     let may_gid = op.gid.is_none_or(|gid| owner && (gid == attr.gid || permissions::in_group(cred, gid)));
-    if !(may_uid && may_gid || cred.is_capable_of_chown(attr, op.uid, op.gid)) {
+    let may_chown = may_uid && may_gid || cred.is_capable_of_chown(attr, op.uid, op.gid);
+    if !may_chown {
         return refused(ErrorCode::ErrorNotPermitted, "chown is not allowed");
     }
     if op.uid == Some(u32::MAX) || op.gid == Some(u32::MAX) {
@@ -135,7 +137,8 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
         && op.size.is_none()
         && !inode.is_dir()
         && cred.mode_without_privileges(attr) != attr.mode;
-    if (op.mode.is_some() || drops) && !permissions::owns(cred, attr) {
+    let changes_mode = op.mode.is_some() || drops;
+    if changes_mode && !permissions::owns(cred, attr) {
         return refused(ErrorCode::ErrorNotPermitted, "the mode is the owner's to change");
     }
     if op.mode.is_some() && inode.kind() == Kind::Symlink {

@@ -28,7 +28,9 @@ pub fn of(tx: &Tx<'_>, cluster: &ClusterRow, file: &Attr, slices: &[Placed]) -> 
         let form = chunk.form();
         let due = policies.of_extent_in(tx, &chunk, at, &extent)?;
         let replicas = replication_factor::of(cluster, file) as usize..=chunk.wanted_replicas as usize;
-        if due != form || (form.has_replicas() && (is_changing || !replicas.contains(&chunk.nodes.len()))) {
+        let awaits_replica_change =
+            form.has_replicas() && (is_changing || !replicas.contains(&chunk.nodes.len()));
+        if due != form || awaits_replica_change {
             report.pending_bytes += slice.length;
             report.pending_chunks.extend((due != form).then_some(slice.chunk));
         } else if policies.of_file(file, form) != form {

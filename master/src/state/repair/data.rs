@@ -66,10 +66,8 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
     let next_extent = keys::extents(id, ByteOffset(row.extent.saturating_add(1)), ByteOffset(u64::MAX));
     let next_extent = s.tx.collect(&next_extent, 1, |key, _| number(key, 1))?.first().copied();
 
-    if before > row.extent
-        || next_extent.is_some_and(|next_extent| next_extent < end)
-        || end > chunk.committed
-    {
+    let overlaps_neighbour = before > row.extent || next_extent.is_some_and(|next_extent| next_extent < end);
+    if overlaps_neighbour || end > chunk.committed {
         return Ok(None);
     }
 
@@ -122,7 +120,8 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
 
     let mut new = ExtentRow { length: old.length, has_first, others, ..ExtentRow::default() };
     if has_first {
-        (new.first_ino, new.first_offset) = (old.first_ino, old.first_offset);
+        new.first_ino = old.first_ino;
+        new.first_offset = old.first_offset;
     }
     if new == old && others == users.len() as u64 {
         return Ok(None);

@@ -41,7 +41,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     let mut lines = Vec::new();
     for what in op.faults.iter().filter_map(|fault| fault.what.as_ref()) {
         lines.extend(match what {
-            What::Row(key) => row(s, key)?,
+            What::Row(key) => delete_stray_row(s, key)?,
             What::Slice(op) => data::slice(s, op)?,
             What::Extent(op) => data::extent(s, op)?,
             What::Chunk(chunk) => data::chunk(s, ChunkId(*chunk))?,
@@ -49,8 +49,8 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Missing(op) => namespace::missing(s, op)?,
             What::Inode(op) => namespace::inode(s, op)?,
             What::Nameless(op) => namespace::nameless(s, op)?,
-            What::Counters(op) => counters(s, *op),
-            What::Numbers(_) => numbers(s)?,
+            What::Counters(op) => correct_counters(s, *op),
+            What::Numbers(_) => skip_used_numbers(s)?,
             What::Wish(ino) => schedule_replication_change(s, InodeNo(*ino))?,
         });
     }
@@ -64,7 +64,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
 }
 
 /// Deletes a derived row that its source rows contradict, or a dangling row.
-fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+fn delete_stray_row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if s.cluster.tree.is_some() && key.first() >= Some(&tag::DIRECTORY) {
         return tree::row(s, key);
     }
@@ -190,7 +190,7 @@ fn is_evident(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     Ok(any(&keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX)))? || any(&keys::dentries_after(ino, 0))?)
 }
 
-fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
+fn correct_counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
     let cluster = &mut s.cluster;
     cluster.files = cluster.files.wrapping_add_signed(op.files);
     cluster.chunks = cluster.chunks.wrapping_add_signed(op.chunks);
@@ -207,7 +207,7 @@ fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
 
 /// Numbers that were assigned and freed look like unassigned ones, so this skips far past the highest number
 /// in use.
-fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
+fn skip_used_numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     let now = u64::try_from(s.now.seconds).unwrap_or(0);
     let greatest = |table| -> io::Result<u64> {
         let (from, to) = keys::table(table);

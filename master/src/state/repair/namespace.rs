@@ -84,7 +84,7 @@ fn lose_entry(s: &mut ApplyContext<'_>, mut dir: Inode, is_dir: bool) {
 }
 
 /// A new inode with a version that no client has cached, owned by root and accessible only to root.
-fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
+fn placeholder_inode(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
     let now = Some(s.now);
     let is_dir = kind == Kind::Dir;
     let attr = Attr {
@@ -112,7 +112,7 @@ pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line
         return Ok(None);
     }
 
-    let mut inode = fresh(s, ino, op.kind(), InodeNo(op.parent));
+    let mut inode = placeholder_inode(s, ino, op.kind(), InodeNo(op.parent));
     if is_root {
         inode.attr.mode = 0o755;
     }
@@ -206,7 +206,7 @@ fn lost_and_found(s: &mut ApplyContext<'_>) -> OpResult<Option<Inode>> {
     s.cluster.next_ino += 1;
     s.cluster.files += 1;
 
-    let dir = fresh(s, ino, Kind::Dir, InodeNo::ROOT);
+    let dir = placeholder_inode(s, ino, Kind::Dir, InodeNo::ROOT);
     s.tx.put_inode(&dir);
     s.put_dentry(InodeNo::ROOT, LOST_AND_FOUND, &dir);
     root.attr.size += 1;

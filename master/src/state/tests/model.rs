@@ -249,7 +249,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_namespace_is_the_plain_one(steps in prop::collection::vec(step(), 1..60), indexed_from in 0_usize..40) {
+    fn the_namespace_is_the_plain_one(
+        steps in prop::collection::vec(step(), 1..60),
+        indexed_from in 0_usize..40,
+    ) {
         let w = World::new();
         let mut model = Model { nodes: vec![Node::Dir(BTreeMap::new())], inos: vec![ROOT] };
         for (at, step) in steps.iter().enumerate() {

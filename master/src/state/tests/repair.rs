@@ -218,7 +218,9 @@ fn intact_rows_are_not_modified() {
 fn counters_of_the_cluster_and_of_chunks() {
     let s = sample();
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| {
-        (row.files, row.chunks, row.live_bytes) = (1000, 0, 7);
+        row.files = 1000;
+        row.chunks = 0;
+        row.live_bytes = 7;
     });
     s.w.heals("the cluster counts 1000 files", &["the cluster counts"]);
     s.w.change::<ChunkState>(keys::chunk(ChunkId(s.sealed)), |row| row.live = 0);
@@ -238,7 +240,9 @@ fn counters_of_the_cluster_and_of_chunks() {
 fn the_next_numbers_are_above_all_that_are_taken() {
     let s = sample();
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| {
-        (row.next_ino, row.next_chunk, row.next_session) = (2, 1, 1);
+        row.next_ino = 2;
+        row.next_chunk = 1;
+        row.next_session = 1;
     });
     s.w.heals("which is taken", &["the next inode is"]);
     let row = cluster_row(&s.w.kv).unwrap().unwrap();

@@ -506,7 +506,13 @@ proptest! {
         let reserved = w.system(system::Op::ReserveChunk(v1::ReserveChunk::default())).unwrap();
         let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
         let to = list.chunks[0];
-        let new = v1::NewChunk { length: 400, nodes: vec![1, 2], replicas: 1, data_key: 0, ..v1::NewChunk::default() };
+        let new = v1::NewChunk {
+            length: 400,
+            nodes: vec![1, 2],
+            replicas: 1,
+            data_key: 0,
+            ..v1::NewChunk::default()
+        };
         w.system(system::Op::Relocate(v1::Relocate { to, new: Some(new), moves: vec![] })).unwrap();
         let command = |race: &Race| {
             let op = match *race {

@@ -174,8 +174,8 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
 
 fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result<()> {
     let row = s.directories.get_mut(&s.tx, dir)?;
-    (row.parent, row.name) =
-        (number(link, 1)?, Bytes::copy_from_slice(keys::tail(link, 2).unwrap_or_default()));
+    row.parent = number(link, 1)?;
+    row.name = Bytes::copy_from_slice(keys::tail(link, 2).unwrap_or_default());
     Ok(())
 }
 
@@ -225,7 +225,8 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
 
     if links.len() < PAGE {
         let tree = s.tree();
-        (tree.uncounted, tree.ready) = (None, true);
+        tree.uncounted = None;
+        tree.ready = true;
     }
     Ok(())
 }

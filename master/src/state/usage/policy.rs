@@ -107,9 +107,9 @@ pub fn set_schedule(
         );
     }
 
-    if !by.cred.is_root()
-        && s.directories.get(&s.tx, dir.ino())?.schedule.is_some_and(|old| old.uid != by.cred.uid)
-    {
+    let belongs_to_another = !by.cred.is_root()
+        && s.directories.get(&s.tx, dir.ino())?.schedule.is_some_and(|old| old.uid != by.cred.uid);
+    if belongs_to_another {
         return refused(ErrorCode::ErrorNotPermitted, "another user set this schedule");
     }
     update(s, dir.ino(), |row| row.schedule = (most > 0).then_some(Schedule { uid: by.cred.uid, ..schedule }))

@@ -84,7 +84,7 @@ pub fn relocate(s: &mut ApplyContext<'_>, op: &v1::Relocate) -> OpResult<Body> {
 /// Returns the chunk that slices move into. With `new`, creates it from its reserved number.
 pub fn open_target(s: &mut ApplyContext<'_>, to: u64, new: Option<&v1::NewChunk>) -> OpResult<ChunkState> {
     let target = match new {
-        Some(new) => make(s, ChunkId(to), new)?,
+        Some(new) => create_target(s, ChunkId(to), new)?,
         None => existing(s, to)?,
     };
     if target.phase() != Phase::Sealed {
@@ -105,7 +105,7 @@ pub fn put_target(s: &mut ApplyContext<'_>, target: ChunkState, is_new: bool) ->
 }
 
 /// Turns a reserved number into a sealed chunk without users.
-fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkState> {
+fn create_target(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkState> {
     take_reservation(s, id)?;
     if !(1..=CHUNK_SIZE_MAX).contains(&new.length) || !(1..=REPLICAS_MAX).contains(&new.replicas) {
         return refused(ErrorCode::ErrorInvalid, "a chunk out of range");
@@ -172,11 +172,9 @@ fn move_extent(
     let Some(row) = s.tx.row::<ExtentRow>(&key)? else { return Ok(1) };
 
     let source = existing(s, op.chunk)?;
-    if op.chunk == target.chunk
-        || source.phase() != Phase::Sealed
-        || row.length != op.length
-        || source.data_key > target.data_key
-    {
+    let has_newer_key = source.data_key > target.data_key;
+    let is_valid_source = op.chunk != target.chunk && source.phase() == Phase::Sealed;
+    if !is_valid_source || row.length != op.length || has_newer_key {
         let text = format!("the extent at {extent} of chunk {from} is not one to be moved");
         return refused(ErrorCode::ErrorConflict, text);
     }

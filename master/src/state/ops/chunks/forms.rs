@@ -16,10 +16,8 @@ pub(super) fn create(s: &mut ApplyContext<'_>, chunk: &mut ChunkState) -> OpResu
     let form = chunk.form();
     let id = ChunkId(chunk.chunk);
     let holders = if form.has_replicas() { Vec::new() } else { std::mem::take(&mut chunk.nodes) };
-    if !form.is_valid()
-        || holders.len() != form.width()
-        || BTreeSet::from_iter(&holders).len() != holders.len()
-    {
+    let repeats_a_holder = BTreeSet::from_iter(&holders).len() != holders.len();
+    if !form.is_valid() || holders.len() != form.width() || repeats_a_holder {
         return refused(
             ErrorCode::ErrorInvalid,
             "an invalid form, or not one chunk daemon for each fragment",

@@ -24,7 +24,8 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
     let capacity = if op.chunk_size == 0 { s.cluster.chunk_size } else { op.chunk_size };
     let replicas = if op.replicas == 0 { s.cluster.replicas } else { op.replicas };
     let in_range = (CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX).contains(&capacity) && replicas <= REPLICAS_MAX;
-    if by.session.get() == 0 || !in_range || op.placements.len() > ALLOC_CHUNKS_MAX as usize {
+    let asks_too_many = op.placements.len() > ALLOC_CHUNKS_MAX as usize;
+    if by.session.get() == 0 || !in_range || asks_too_many {
         return refused(ErrorCode::ErrorInvalid, "an allocation out of range");
     }
     if op.placements.is_empty() {
@@ -69,7 +70,8 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
 /// Checks that the nodes are distinct and registered, and that there is at least one.
 pub fn check_nodes(s: &ApplyContext<'_>, nodes: &[u64]) -> OpResult<()> {
     let different: BTreeSet<u64> = nodes.iter().copied().collect();
-    if nodes.is_empty() || different.len() != nodes.len() || nodes.len() > REPLICAS_MAX as usize {
+    let repeats_a_node = different.len() != nodes.len();
+    if nodes.is_empty() || repeats_a_node || nodes.len() > REPLICAS_MAX as usize {
         return refused(
             ErrorCode::ErrorInvalid,
             "a placement without nodes, with too many or with one twice",

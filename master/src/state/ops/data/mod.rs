@@ -113,13 +113,13 @@ fn check_quorum(s: &ApplyContext<'_>, inode: &Inode, slice: &CommitSlice) -> OpR
 
 /// Applies a prepared commit; [`done`] must follow.
 pub fn make_prepared(s: &mut ApplyContext<'_>, inode: &mut Inode, commit: &v1::Commit) -> OpResult<()> {
-    make(s, inode, &commit.slices)?;
+    insert_slices(s, inode, &commit.slices)?;
     inode.attr.mtime = Some(past_or_now(s, commit.mtime));
     Ok(())
 }
 
 /// Inserts validated slices into the file.
-fn make(s: &mut ApplyContext<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResult<()> {
+fn insert_slices(s: &mut ApplyContext<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResult<()> {
     for slice in slices {
         let end = range_end(slice.file_offset, slice.length)?;
         place(s, inode, slice, ByteOffset(end))?;
@@ -130,7 +130,7 @@ fn make(s: &mut ApplyContext<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> 
 
 fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: &v1::Commit) -> OpResult<()> {
     check(s, by, inode, &op.slices)?;
-    make(s, inode, &op.slices)?;
+    insert_slices(s, inode, &op.slices)?;
     if op.kill_priv {
         let writer = s.cred(op.writer.as_ref());
         attr_rules::drop_privileges(s, &writer, inode)?;
@@ -172,8 +172,8 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
     let extended = slice.envelope.is_none() && slices::extend(s, inode, &mut chunk, from, bytes)?;
     let extent = if extended { None } else { Some(slices::extent_for(s, &mut chunk, bytes.0, bytes.1)?) };
 
-    if slice.envelope.is_some()
-        && stored.start < chunk.committed
+    let is_committed_envelope = slice.envelope.is_some() && stored.start < chunk.committed;
+    if is_committed_envelope
         && slices::extent_before(&s.tx, ChunkId(slice.chunk), bytes.0 + bytes.1)?
             != Some((bytes.0, bytes.0 + bytes.1))
     {
@@ -209,7 +209,8 @@ fn chunk_of(s: &ApplyContext<'_>, slice: &CommitSlice) -> OpResult<ChunkState> {
 fn check_appendable(s: &ApplyContext<'_>, by: &Caller<'_>, slice: &CommitSlice) -> OpResult<()> {
     let chunk = chunk_of(s, slice)?;
     let id = chunk.chunk;
-    if chunk.phase() != Phase::Open || chunk.epoch != slice.epoch || chunk.session != by.session.get() {
+    let is_stale = chunk.phase() != Phase::Open || chunk.epoch != slice.epoch;
+    if is_stale || chunk.session != by.session.get() {
         return refused(ErrorCode::ErrorStaleEpoch, format!("chunk {id} is at epoch {}", chunk.epoch));
     }
 
@@ -325,7 +326,9 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
 
     let length = op.length.min(source.attr.size.saturating_sub(op.from_offset));
     range_end(op.to_offset, length)?;
-    if op.from == op.to && op.from_offset < op.to_offset + length && op.to_offset < op.from_offset + length {
+    let ranges_overlap =
+        op.from == op.to && op.from_offset < op.to_offset + length && op.to_offset < op.from_offset + length;
+    if ranges_overlap {
         return refused(ErrorCode::ErrorInvalid, "the ranges overlap");
     }
     if length == 0 {

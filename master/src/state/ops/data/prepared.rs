@@ -50,7 +50,8 @@ pub fn check_owner(s: &ApplyContext<'_>, by: &Caller<'_>, commit: &v1::Commit) -
 pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
     let (chunk, _) = place_of(op);
     let elsewhere = |slice: &CommitSlice| slice.chunk != chunk.get();
-    if op.slices.is_empty() || op.slices.iter().any(elsewhere) || op.set.is_some() || op.kill_priv {
+    let changes_attributes = op.set.is_some() || op.kill_priv;
+    if op.slices.is_empty() || op.slices.iter().any(elsewhere) || changes_attributes {
         return refused(ErrorCode::ErrorInvalid, "only slices of one chunk can be prepared");
     }
     Ok(v1::Commit {

@@ -75,8 +75,8 @@ pub fn lacks(s: &ApplyContext<'_>, inode: &Inode) -> io::Result<bool> {
     let chunks = s.tx.collect(&all, usize::MAX, |key, value| Ok(slices::read_row(key, value)?.1.chunk))?;
     let mut last = None;
     for id in chunks {
-        if last.replace(id) != Some(id)
-            && s.tx.find_chunk(ChunkId(id))?.is_some_and(|chunk| chunk.wanted_replicas < factor)
+        let is_next_chunk = last.replace(id) != Some(id);
+        if is_next_chunk && s.tx.find_chunk(ChunkId(id))?.is_some_and(|chunk| chunk.wanted_replicas < factor)
         {
             return Ok(true);
         }
@@ -115,7 +115,8 @@ pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
         let Some(mut chunk) = s.tx.find_chunk(ChunkId(wish.chunk))? else { continue };
 
         let lowers = wish.replicas < chunk.wanted_replicas;
-        if lowers && (chunk.phase() != Phase::Sealed || chunk.joined != wish.joined) {
+        let may_have_new_users = chunk.phase() != Phase::Sealed || chunk.joined != wish.joined;
+        if lowers && may_have_new_users {
             left.push(wish.chunk);
             continue;
         }

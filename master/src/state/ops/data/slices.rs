@@ -227,7 +227,9 @@ pub fn add_user(s: &mut ApplyContext<'_>, slice: &SliceRow, ino: InodeNo, at: By
         extent.others += 1;
         s.tx.put(keys::user(ChunkId(slice.chunk), ByteOffset(slice.extent), ino, at), Vec::new());
     } else {
-        (extent.has_first, extent.first_ino, extent.first_offset) = (true, ino.get(), at.get());
+        extent.has_first = true;
+        extent.first_ino = ino.get();
+        extent.first_offset = at.get();
     }
     s.tx.put_row(key, &extent);
     Ok(())
@@ -242,7 +244,9 @@ pub fn remove_user(
 ) -> io::Result<()> {
     let (key, mut extent) = extent_of(s, slice)?;
     if extent.has_first && (extent.first_ino, extent.first_offset) == (ino.get(), at.get()) {
-        (extent.has_first, extent.first_ino, extent.first_offset) = (false, 0, 0);
+        extent.has_first = false;
+        extent.first_ino = 0;
+        extent.first_offset = 0;
     } else {
         let user = keys::user(ChunkId(slice.chunk), ByteOffset(slice.extent), ino, at);
         extent.others =

@@ -47,7 +47,9 @@ pub fn is_complete(
         let key = keys::inode(owner);
         let Some(before) = changes.get(&key[..]).cloned().map_or_else(|| tx.get(&key), Ok)? else { continue };
         let cached = Inode::from_row(&key, decode(&key, &before)?)?.coverage;
-        if cached.epoch != epoch || (needs_snapshot && !coverage::is_current(tx, epoch, cached)?) {
+        let is_outdated =
+            cached.epoch != epoch || (needs_snapshot && !coverage::is_current(tx, epoch, cached)?);
+        if is_outdated {
             return Ok(false);
         }
 

@@ -105,6 +105,7 @@ impl Heirs {
             self.older.get(&owner).copied().map_or_else(|| coverage::newest(tx, owner, 0..self.id), Ok)?;
         self.older.insert(owner, older);
         let Some(older) = older else { return Ok(None) };
+
         let between = tx.collect(&(history(key, older), history(key, self.id)), 1, |key, _| {
             split_history(key).map(drop)
         })?;
@@ -119,11 +120,15 @@ impl Heirs {
     /// The bytes that deleting the snapshot frees through its history row of the slice `key`. An extent
     /// counts at its first user.
     pub fn exclusive_bytes(&mut self, tx: &Tx<'_>, key: &[u8]) -> io::Result<u64> {
-        let (Some(holder), at) = (self.holder(tx, key)?, number(key, 1)?) else { return Ok(0) };
+        let holder = self.holder(tx, key)?;
+        let at = number(key, 1)?;
+        let Some(holder) = holder else { return Ok(0) };
+
         let slice: SliceRow = tx.row(&keys::slice(InodeNo(holder), ByteOffset(at)))?.unwrap_or_default();
         let chunk = ChunkId(slice.chunk);
         let offset = ByteOffset(slice.extent);
         let extent: ExtentRow = tx.row(&keys::extent(chunk, offset))?.unwrap_or_default();
+
         let mut users = Vec::from_iter(extent.has_first.then_some((extent.first_ino, extent.first_offset)));
         users.extend(tx.collect(&keys::users(chunk, offset), USERS_MAX + 1, |key, _| {
             Ok((number(key, 2)?, number(key, 3)?))

@@ -12,7 +12,7 @@ use dfs_proto::v1::{Attr, Coverage, ErrorCode, SnapshotRow};
 use std::io;
 
 /// A file's versions, oldest first.
-fn all(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
+fn list(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
     if file.is_file() && file.attr.versions > 0 {
         snapshots::list(&s.tx, &listed_by(file.ino()), usize::MAX)
     } else {
@@ -22,7 +22,7 @@ fn all(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
 
 /// Deletes all but the newest `count` versions.
 fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
-    for row in all(s, file)?.iter().rev().skip(count as usize) {
+    for row in list(s, file)?.iter().rev().skip(count as usize) {
         snapshots::remove(s, row);
     }
     Ok(())
@@ -36,7 +36,7 @@ fn expire(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> 
 
 /// Deletes up to `limit` versions, and returns how many.
 pub fn remove_some(s: &mut ApplyContext<'_>, file: &Inode, limit: usize) -> io::Result<usize> {
-    let rows = all(s, file)?;
+    let rows = list(s, file)?;
     rows.iter().take(limit).for_each(|row| snapshots::remove(s, row));
     Ok(rows.len().min(limit))
 }
@@ -49,6 +49,7 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
     if count > KEEP_MAX {
         return refused(ErrorCode::ErrorInvalid, format!("a file can have at most {KEEP_MAX} versions"));
     }
+
     trim(s, &inode, count)?;
     inode.attr.versions = count;
     inode.changed(s.now);
@@ -60,15 +61,8 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
 /// A program has closed the file after a write, or is about to overwrite it with a version, which must
 /// survive this.
 pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<()> {
-    keep(
-        s,
-        &mut file,
-        if before_restore {
-            has_same_content
-        } else {
-            |kept, now| (kept.version, kept.ctime) == (now.version, now.ctime)
-        },
-    )?;
+    let is_same = if before_restore { has_same_content } else { is_unchanged };
+    add_version(s, &mut file, is_same)?;
     expire(s, &file, file.attr.versions + u32::from(before_restore))?;
     s.tx.put_inode(&file);
     Ok(())
@@ -79,24 +73,33 @@ pub fn keep_unless_kept(s: &mut ApplyContext<'_>, file: &mut Inode) -> io::Resul
     if file.attr.size == 0 {
         return Ok(());
     }
-    keep(s, file, has_same_content)?;
+    add_version(s, file, has_same_content)?;
     expire(s, file, file.attr.versions)
+}
+
+fn is_unchanged(kept: &Attr, now: &Attr) -> bool {
+    (kept.version, kept.ctime) == (now.version, now.ctime)
 }
 
 fn has_same_content(kept: &Attr, now: &Attr) -> bool {
     (kept.mtime, kept.size) == (now.mtime, now.size)
 }
 
-fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) -> bool) -> io::Result<()> {
-    if !file.is_file() || file.attr.versions == 0 || file.attr.nlink == 0 {
+fn add_version(
+    s: &mut ApplyContext<'_>,
+    file: &mut Inode,
+    is_same: fn(&Attr, &Attr) -> bool,
+) -> io::Result<()> {
+    let is_versioned = file.is_file() && file.attr.versions > 0 && file.attr.nlink > 0;
+    if !is_versioned {
         return Ok(());
     }
 
-    let newest = all(s, file)?.pop().unwrap_or_default();
+    let newest = list(s, file)?.pop().unwrap_or_default();
     let number = newest.number + 1;
-    if newest.root == file.attr.ino
-        && snapshots::describe(&s.tx, newest)?.attr.is_some_and(|kept| is_same(&kept, &file.attr))
-    {
+    let is_already_kept = newest.root == file.attr.ino
+        && snapshots::describe(&s.tx, newest)?.attr.is_some_and(|kept| is_same(&kept, &file.attr));
+    if is_already_kept {
         return Ok(());
     }
 
@@ -133,11 +136,12 @@ pub fn renamed(
     }
 
     // A file with other names would show the old versions in other places.
+    let has_one_name = moved.attr.nlink == 1;
     if let Some(replaced) =
-        replaced.filter(|old| old.attr.versions > 0 && old.attr.nlink == 0 && moved.attr.nlink == 1)
+        replaced.filter(|old| old.attr.versions > 0 && old.attr.nlink == 0 && has_one_name)
         && permissions::permits(&s.tx, by.cred, replaced, permissions::READ)?
     {
-        let rows = [all(s, replaced)?, all(s, moved)?].concat();
+        let rows = [list(s, replaced)?, list(s, moved)?].concat();
         for row in &rows {
             s.tx.delete(listed(&s.hash_key, row));
         }

@@ -46,7 +46,8 @@ pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> 
     forms::set_policy(s, &mut inode.attr, op)?;
     inode.changed(s.now);
 
-    if (op.replicas.is_some() || op.sets_form()) && inode.mapped.get() > 0 {
+    let changes_redundancy = op.replicas.is_some() || op.sets_form();
+    if changes_redundancy && inode.mapped.get() > 0 {
         replication_factor::note(s, &inode);
     }
     s.tx.put_inode(&inode);
@@ -69,13 +70,15 @@ fn check_size(tx: &Tx<'_>, by: &Caller<'_>, inode: &Inode, op: &v1::SetAttr) -> 
 
 /// Checks a change of the chattr(1) flags or the storage policy.
 fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
-    if (op.flags.is_some() || op.sets_policy()) && !permissions::owns(cred, &inode.attr) {
+    let needs_owner = op.flags.is_some() || op.sets_policy();
+    if needs_owner && !permissions::owns(cred, &inode.attr) {
         return refused(ErrorCode::ErrorNotPermitted, "only the owner may change this");
     }
 
     if let Some(flags) = op.flags {
         let changed = flags ^ inode.attr.flags;
-        if !(inode.is_file() || inode.is_dir()) || changed & !FLAGS_MODIFIABLE != 0 {
+        let supports_flags = inode.is_file() || inode.is_dir();
+        if !supports_flags || changed & !FLAGS_MODIFIABLE != 0 {
             return refused(ErrorCode::ErrorNotSupported, "this inode cannot have these flags");
         }
         if changed & (FLAG_APPEND | FLAG_IMMUTABLE) != 0 && !permissions::is_root(cred) {
@@ -84,9 +87,10 @@ fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
     }
 
     let sizes = CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX;
-    if op.replicas.max(op.min_replicas).is_some_and(|replicas| replicas > REPLICAS_MAX)
-        || op.chunk_size.is_some_and(|size| size != 0 && !sizes.contains(&size))
-    {
+    let has_too_many_replicas =
+        op.replicas.max(op.min_replicas).is_some_and(|replicas| replicas > REPLICAS_MAX);
+    let has_invalid_chunk_size = op.chunk_size.is_some_and(|size| size != 0 && !sizes.contains(&size));
+    if has_too_many_replicas || has_invalid_chunk_size {
         return refused(ErrorCode::ErrorInvalid, "replicas or chunk size out of range");
     }
     Ok(())

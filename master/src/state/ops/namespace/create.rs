@@ -29,7 +29,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
 
     permissions::may_add(&s.tx, by.cred, &parent)?;
     check_kind(by, op)?;
-    let inode = make(s, by, &parent, op)?;
+    let inode = create_unnamed(s, by, &parent, op)?;
     if op.anonymous {
         orphan::put(s, inode.ino(), Orphan::Anonymous);
         parent_index::orphaned(s, inode.ino(), parent.ino())?;
@@ -90,11 +90,16 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
 
 /// Creates an overlayfs whiteout, a character device 0:0. The caller adds the directory entry.
 pub fn whiteout(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode) -> OpResult<Inode> {
-    make(s, by, parent, &v1::Create { kind: Kind::Char.into(), ..v1::Create::default() })
+    create_unnamed(s, by, parent, &v1::Create { kind: Kind::Char.into(), ..v1::Create::default() })
 }
 
 /// Creates an inode with its ACLs. It has no name yet.
-fn make(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> OpResult<Inode> {
+fn create_unnamed(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    parent: &Inode,
+    op: &v1::Create,
+) -> OpResult<Inode> {
     let (inode, acls) = new_inode(s, by, parent, op)?;
     for (name, list) in &acls {
         s.tx.put_xattr(inode.ino(), name, &list.encode())?;

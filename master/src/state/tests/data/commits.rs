@@ -71,7 +71,9 @@ fn commits_name_bytes_that_can_be_there_and_are_nobody_elses() {
 
     w.commit(ino, vec![slice]).unwrap();
     let across = |slice: &mut v1::CommitSlice| {
-        (slice.file_offset, slice.chunk_offset, slice.record_end) = (200, 50, 150);
+        slice.file_offset = 200;
+        slice.chunk_offset = 50;
+        slice.record_end = 150;
     };
     assert_eq!(with(&across), ErrorCode::ErrorInvalid);
 

@@ -74,7 +74,8 @@ impl World {
             let mut end = attr.kind() != Kind::Dir;
             while !end {
                 let page = self.page(attr.ino, cookie, 2);
-                (cookie, end) = (page.entries.last().map_or(0, |last| last.cookie), page.end);
+                cookie = page.entries.last().map_or(0, |last| last.cookie);
+                end = page.end;
                 found.extend(
                     page.entries
                         .iter()
@@ -224,7 +225,9 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_time: 20_000, ..ProptestConfig::with_cases(cases()) })]
 
     #[test]
-    fn history_never_changes_and_leaves_nothing(ops in prop::collection::vec((0_u8..35, 0_usize..64, 0_usize..64, 0_u64..40), 0..300)) {
+    fn history_never_changes_and_leaves_nothing(
+        ops in prop::collection::vec((0_u8..35, 0_usize..64, 0_usize..64, 0_u64..40), 0..300),
+    ) {
         let w = World::new();
         let mut run = Run { writer: w.writer(), w, snapshots: Vec::new(), versions: BTreeMap::new() };
         for (at, op) in ops.into_iter().enumerate() {
@@ -248,7 +251,12 @@ proptest! {
             let (dirs, files): (Vec<_>, Vec<_>) = run.w.walk(dir.ino).into_iter().partition(|(.., attr)| attr.kind() == Kind::Dir);
             let stored = files.iter().flat_map(|(.., attr)| run.w.bytes(attr.ino)).filter(|byte| *byte != 0).count();
             let bytes = files.iter().map(|(.., attr)| attr.size).sum();
-            let walked = v1::Usage { bytes, stored_bytes: stored as u64, files: files.len() as u64, directories: dirs.len() as u64 - 1 };
+            let walked = v1::Usage {
+                bytes,
+                stored_bytes: stored as u64,
+                files: files.len() as u64,
+                directories: dirs.len() as u64 - 1,
+            };
             assert_eq!(run.w.pages(dir.ino, Topic::Usage, "")[0].usages[0].usage, Some(walked));
         }
         while !run.snapshots.is_empty() {
