@@ -292,7 +292,9 @@ mod tests {
                 let before = stamps.last;
                 let clock = Timestamp { seconds, nanos };
                 let stamp = stamps.next(clock);
-                prop_assert!(stamp.key() > before.key() && stamp.key() >= clock.key() && stamp.nanos < 1_000_000_000);
+                prop_assert!(
+                    stamp.key() > before.key() && stamp.key() >= clock.key() && stamp.nanos < 1_000_000_000
+                );
             }
         }
     }

@@ -364,7 +364,8 @@ impl Config {
         let fail = |text: String| Err(ConfigError(text));
         if self.join && !self.peers.is_empty() {
             return fail(
-                "join = true and [[peers]] exclude each other: a joining master learns its peers from the cluster; remove one of them"
+                "join = true and [[peers]] exclude each other: a joining master learns its peers from the \
+                 cluster; remove one of them"
                     .to_owned(),
             );
         }

@@ -176,7 +176,7 @@ fn main() -> ExitCode {
     };
     let code = match arguments.command {
         None => runtime.block_on(serve(env, config)),
-        Some(command) => match runtime.block_on(carry_out(env, &config, command)) {
+        Some(command) => match runtime.block_on(run_command(env, &config, command)) {
             Ok(line) => {
                 println!("{line}");
                 ExitCode::SUCCESS
@@ -190,12 +190,14 @@ fn main() -> ExitCode {
     code
 }
 
-async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
+async fn run_command(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
     let env = offline::network(env, config)?;
     match command {
         Command::Backup { out, keep } => commands::backup_and_keep(&env, config, &out, keep).await,
         Command::Restore { file, discard_newer, backup, history, bucket } => {
-            if backup.is_some() || history.is_some() || file.to_string_lossy().starts_with("s3://") {
+            let is_from_bucket =
+                backup.is_some() || history.is_some() || file.to_string_lossy().starts_with("s3://");
+            if is_from_bucket {
                 let (location, keys) =
                     bucket.resolve(&env, &file.to_string_lossy()).map_err(StartError::Usage)?;
                 return commands::restore_from_bucket(

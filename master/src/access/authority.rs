@@ -64,7 +64,8 @@ impl AccessControl {
                 let waiting = self.awaiting_renewal()?;
                 if !waiting.is_empty() && !request.force {
                     return Err(Status::failed_precondition(format!(
-                        "{} identities have not renewed their credentials ({}): run `dfs access renew` with each, revoke them, or use --force",
+                        "{} identities have not renewed their credentials ({}): \
+                         run `dfs access renew` with each, revoke them, or use --force",
                         waiting.len(),
                         waiting[..waiting.len().min(NAMED_MAX)].join(", ")
                     )));
@@ -79,7 +80,8 @@ impl AccessControl {
                 let authorities = row.authorities.as_mut().filter(|now| **now == current);
                 let authorities = authorities
                     .ok_or_else(|| Status::unavailable("the authorities were changed concurrently"))?;
-                (authorities.version, authorities.seeds) = (current.version + 1, seeds);
+                authorities.version = current.version + 1;
+                authorities.seeds = seeds;
                 token_rules::cancel_all(row);
                 Ok(())
             })

@@ -73,7 +73,8 @@ impl AccessControl {
             }
 
             if token.master == 0 {
-                (token.master, token.address) = (next_master, request.address.clone());
+                token.master = next_master;
+                token.address = request.address.clone();
             }
 
             let master = token.master;

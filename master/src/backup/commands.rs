@@ -284,7 +284,8 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
     let restore = restore_of(env, config, Path::new(""), false);
     let done = quorum_recovery::recover(env, restore, config.state_cache_bytes).await?;
     Ok(format!(
-        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; the previous data is in {}",
+        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; \
+         the previous data is in {}",
         config.data.display(),
         done.files,
         done.chunks,

@@ -90,7 +90,8 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
 
     if opened.joining.active() {
         return Err(StartError::Usage(format!(
-            "data directory {}: its master had not caught up with the others: recover another master, or restore a backup",
+            "data directory {}: its master had not caught up with the others: recover another master, \
+             or restore a backup",
             restore.dir.display()
         )));
     }

@@ -72,8 +72,8 @@ impl Restore {
         let this = self.clone();
         let begun = env.blocking(move || Ok(this.begin())).await;
         let (lock, index) = begun.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
-        let made = self.make(env).await;
-        let result = match made {
+        let written = self.write_data_directory(env).await;
+        let result = match written {
             Ok(cluster) => Ok(Restored { index, files: cluster.files, chunks: cluster.chunks }),
             Err(error) => {
                 let cleaned = clear(&self.dir);
@@ -120,9 +120,9 @@ impl Restore {
         Ok((lock, index))
     }
 
-    async fn make(&self, env: &Env) -> io::Result<ClusterRow> {
+    async fn write_data_directory(&self, env: &Env) -> io::Result<ClusterRow> {
         let this = self.clone();
-        let cluster = env.blocking(move || this.make_snapshot()).await?;
+        let cluster = env.blocking(move || this.write_checkpoint()).await?;
         let dir = self.dir.join("log");
         let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
         let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
@@ -145,7 +145,7 @@ impl Restore {
         replace_file(&self.dir.join(RESTORING), identity.as_bytes())
     }
 
-    fn make_snapshot(&self) -> io::Result<ClusterRow> {
+    fn write_checkpoint(&self) -> io::Result<ClusterRow> {
         self.write_identity(FeatureLevel::V1)?;
         let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
         let reader = file::open(&self.file, &self.wrapping_keys)?;

@@ -121,12 +121,12 @@ fn summary(chunks: usize, not_found: usize, silent: usize) -> String {
     match (not_found, silent) {
         (0, _) => format!("all {chunks} chunks with file data are on the chunk daemons"),
         (_, 0) => format!(
-            "DATA IS MISSING: {not_found} of {chunks} chunks with file data are on none of the chunk daemons that the backup knows; \
-             `dfs fsck` names the files"
+            "DATA IS MISSING: {not_found} of {chunks} chunks with file data are on none of the chunk \
+             daemons that the backup knows; `dfs fsck` names the files"
         ),
         _ => format!(
-            "DATA MAY BE MISSING: {not_found} of {chunks} chunks with file data were not found, and {silent} chunk daemons did not \
-             answer in time; run `dfs fsck` when they are up"
+            "DATA MAY BE MISSING: {not_found} of {chunks} chunks with file data were not found, \
+             and {silent} chunk daemons did not answer in time; run `dfs fsck` when they are up"
         ),
     }
 }

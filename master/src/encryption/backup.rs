@@ -99,7 +99,8 @@ pub fn decode(
     let needed = Fingerprint(u64::from_be_bytes(fingerprint));
     let Some(key) = keys.iter().find(|key| key.fingerprint() == needed) else {
         let text = format!(
-            "it is encrypted with wrapping key {needed}: add that key to wrapping_key_file or wrapping_key_command"
+            "it is encrypted with wrapping key {needed}: add that key to wrapping_key_file or \
+             wrapping_key_command"
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     };

@@ -30,7 +30,10 @@ proptest! {
     }
 
     #[test]
-    fn a_key_file_and_a_wrapped_key_round_trip([key, secret, salt] in any::<[[u8; 32]; 3]>(), id in any::<u32>()) {
+    fn a_key_file_and_a_wrapped_key_round_trip(
+        [key, secret, salt] in any::<[[u8; 32]; 3]>(),
+        id in any::<u32>(),
+    ) {
         let hex: String = key.iter().map(|byte| format!("{byte:02X}")).collect();
         let keys = WrappingKey::parse_all(format!("\u{feff}# new\r {hex}\r\n\n{}", "0".repeat(64)).as_bytes()).unwrap();
         prop_assert_eq!((keys.len(), keys[0].0), (2, key));

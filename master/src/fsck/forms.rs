@@ -69,7 +69,9 @@ async fn check_chunk(
     });
 
     if !is_local && objects != Ok(true) {
-        return (problem, Some((id, stripe.is_readable_from(|_| true) || (objects.is_err() && !is_damaged))));
+        let objects_are_unchecked = objects.is_err() && !is_damaged;
+        let may_return = stripe.is_readable_from(|_| true) || objects_are_unchecked;
+        return (problem, Some((id, may_return)));
     }
 
     if is_damaged {
@@ -79,7 +81,8 @@ async fn check_chunk(
     }
 
     let server = stripe.servers(manager).into_iter().find(|node| manager.nodes.is_attached(*node));
-    if let Some(node) = server.filter(|_| deep && !chunk.form().has_replicas())
+    let needs_authentication = deep && !chunk.form().has_replicas();
+    if let Some(node) = server.filter(|_| needs_authentication)
         && !reencrypt::is_authentic(manager, id, node).await
         && current().is_some()
     {

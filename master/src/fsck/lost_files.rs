@@ -53,16 +53,17 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
             _ => name,
         };
 
-        let what = if may_return {
+        let condition = if may_return {
             format!(
-                "may lack bytes: no available chunk daemon has all of chunk {chunk}; they are lost unless one returns"
+                "may lack bytes: no available chunk daemon has all of chunk {chunk}; \
+                 they are lost unless one returns"
             )
         } else if state::chunk_state(kv, chunk)?.is_some_and(|state| state.form.is_some()) {
             format!("has lost bytes: too few fragments or objects of chunk {chunk} are left")
         } else {
             format!("has lost bytes: no replica of chunk {chunk} is left")
         };
-        lines.push(format!("file{name} (inode {ino}) {what}"));
+        lines.push(format!("file{name} (inode {ino}) {condition}"));
     }
 
     if incomplete > 0 {

@@ -73,7 +73,8 @@ fn attr(link: &SessionLink, ino: InodeNo) -> FsResult<Attr> {
 fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<Attr> {
     let attr = attr(link, ino);
     let changes_names = |dir: &Attr| may_change_names(link, cred, dir);
-    if kind == Kind::Write && !attr.as_ref().is_ok_and(changes_names) && !opened(link, ino.get())?.write {
+    let needs_open_for_writing = kind == Kind::Write && !attr.as_ref().is_ok_and(changes_names);
+    if needs_open_for_writing && !opened(link, ino.get())?.write {
         return Err(not_opened(ino.get()));
     }
 

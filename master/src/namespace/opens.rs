@@ -291,7 +291,8 @@ impl OpenTable {
     }
 
     fn queue_if_unused(&mut self, ino: InodeNo) {
-        if self.orphans.contains(&ino) && !self.counts.contains_key(&ino) && self.queued.insert(ino) {
+        let is_unused_orphan = self.orphans.contains(&ino) && !self.counts.contains_key(&ino);
+        if is_unused_orphan && self.queued.insert(ino) {
             self.queue.push_back((ino, Ticket(self.next_ticket)));
         }
     }

@@ -71,7 +71,7 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
         if at % READS_IN_A_ROW == READS_IN_A_ROW - 1 {
             tokio::task::yield_now().await;
         }
-        match look(&link, &read, opening.as_ref(), WaitPolicy::ForHints) {
+        match try_answer(&link, &read, opening.as_ref(), WaitPolicy::ForHints) {
             Ok(shown) => replies.push(leased(read.seq, shown)),
             Err(Unready::Hidden(ino)) => {
                 waiting.push(
@@ -81,8 +81,8 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
                         .boxed(),
                 );
             }
-            Err(Unready::Unhinted(noted)) => {
-                waiting.push(read_when_hinted(Arc::clone(&link), read, noted).boxed());
+            Err(Unready::Unhinted(hint_updates)) => {
+                waiting.push(read_when_hinted(Arc::clone(&link), read, hint_updates).boxed());
             }
         }
     }
@@ -92,7 +92,10 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
 
 /// Whether a query reports on a whole tree, and should include what clients have just done there.
 pub fn surveys_tree(query: &Query) -> bool {
-    matches!(&query.op, Some(query::Op::Tree(op)) if op.cursor.is_empty() && matches!(op.topic(), Topic::Usage | Topic::Trash | Topic::Quotas))
+    matches!(
+        &query.op,
+        Some(query::Op::Tree(op)) if op.cursor.is_empty() && matches!(op.topic(), Topic::Usage | Topic::Trash | Topic::Quotas)
+    )
 }
 
 /// Answers such a query. It recalls no lease, so a client that keeps writing delays it only briefly.
@@ -141,12 +144,12 @@ async fn read_after_flush(
         let _seen = recall_guard::see(&link, hidden).await?;
         let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let wait_policy = if left.is_zero() { WaitPolicy::Nothing } else { WaitPolicy::ForHints };
-        match look(&link, &read, opening.as_ref(), wait_policy) {
+        match try_answer(&link, &read, opening.as_ref(), wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
             // The name now refers to another inode, or another session was quicker.
             Err(Unready::Hidden(ino)) => hidden = ino,
-            Err(Unready::Unhinted(mut noted)) => {
-                let _in_time = tokio::time::timeout(left, noted.changed()).await;
+            Err(Unready::Unhinted(mut hint_updates)) => {
+                let _in_time = tokio::time::timeout(left, hint_updates.changed()).await;
             }
         }
 
@@ -171,17 +174,17 @@ fn reads_only_attributes(read: &Read, ino: InodeNo) -> bool {
 async fn read_when_hinted(
     link: Arc<SessionLink>,
     read: Read,
-    mut noted: watch::Receiver<u64>,
+    mut hint_updates: watch::Receiver<u64>,
 ) -> Result<Done, NotLeading> {
     let asked = link.namespace.now();
     loop {
         let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let in_time =
-            !left.is_zero() && matches!(tokio::time::timeout(left, noted.changed()).await, Ok(Ok(())));
+            !left.is_zero() && matches!(tokio::time::timeout(left, hint_updates.changed()).await, Ok(Ok(())));
         let wait_policy = if in_time { WaitPolicy::ForHints } else { WaitPolicy::Nothing };
-        match look(&link, &read, None, wait_policy) {
+        match try_answer(&link, &read, None, wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
-            Err(Unready::Unhinted(again)) => noted = again,
+            Err(Unready::Unhinted(again)) => hint_updates = again,
             Err(Unready::Hidden(ino)) => return read_after_flush(link, read, None, ino).await,
         }
     }
@@ -215,9 +218,9 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
         let Some(Body::Entry(v1::Entry { attr: Some(attr), .. })) = &mut answer.body else { return None };
 
         // A name that now refers to another inode is looked up in the usual way.
-        if attr.ino != ino.get()
-            || (attr.ino, attr.generation, attr.kind) != (reported.ino, reported.generation, reported.kind)
-        {
+        let is_another_inode = attr.ino != ino.get()
+            || (attr.ino, attr.generation, attr.kind) != (reported.ino, reported.generation, reported.kind);
+        if is_another_inode {
             return None;
         }
 
@@ -236,7 +239,7 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
 }
 
 /// Answers a query or a hold from the applied state.
-fn look(
+fn try_answer(
     link: &Arc<SessionLink>,
     read: &Read,
     opening: Option<&Opening>,
@@ -259,7 +262,7 @@ fn look(
             Ok(Shown { answer, seen, leases })
         }
         ReadOp::Hold(hold::Op::Open(open)) => match opening {
-            Some(opening) => opening.look(&read.cred, open, seen),
+            Some(opening) => opening.try_answer(&read.cred, open, seen),
             None => Ok(Shown::new(failed(gone(InodeNo(open.ino))), seen)),
         },
         ReadOp::Hold(hold) => Ok(Shown::new(hold_now(link, hold), seen)),
@@ -294,7 +297,8 @@ fn query_if_current(
         if looks == LOOKS {
             return Err(Unready::Hidden(ino));
         }
-        (seen, looks) = (tables.leases.clock(), looks + 1);
+        seen = tables.leases.clock();
+        looks = looks + 1;
     }
 }
 
@@ -319,7 +323,7 @@ fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answ
             return (failed(ErrorCode::ErrorUnavailable), Some(*dir));
         }
 
-        let answer = ask(link, cred, query);
+        let answer = run_query(link, cred, query);
         // A path may lead elsewhere by now.
         match dirs() {
             Ok(after) if after == before => return (answer, None),
@@ -329,10 +333,10 @@ fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answ
     }
 
     // The directories on the path keep being renamed. This response is as good as any other at this moment.
-    (ask(link, cred, query), None)
+    (run_query(link, cred, query), None)
 }
 
-fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
+fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
     let access = match &query.op {
         Some(query::Op::GetSlices(slices)) => opened(link, slices.ino),
         Some(query::Op::GetChunks(chunks)) => opened(link, chunks.ino),
@@ -457,11 +461,11 @@ fn lease_returned_inodes(
     // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);
     if serving && wait_policy == WaitPolicy::ForHints {
-        let unnoted = granted.iter().filter(|ino| !tables.leases.is_noted(session, **ino, wanted)).count();
+        let unnoted = granted.iter().filter(|ino| !tables.leases.is_hinted(session, **ino, wanted)).count();
         if unnoted >= UNHINTED {
-            let noted = tables.hints.watch_hints();
+            let hint_updates = tables.hints.watch_hints();
             tables.dispatch();
-            return Err(Unready::Unhinted(noted));
+            return Err(Unready::Unhinted(hint_updates));
         }
     }
 
@@ -539,7 +543,7 @@ impl Opening {
         counts.then(|| Self { link: Arc::clone(link), ino, granted: AtomicBool::new(false) })
     }
 
-    fn look(&self, cred: &Cred, open: &v1::Open, seen: Clock) -> Result<Shown, Unready> {
+    fn try_answer(&self, cred: &Cred, open: &v1::Open, seen: Clock) -> Result<Shown, Unready> {
         let kv = self.link.namespace.kv();
         let session = self.link.session;
         let refused = |error: FsError| Ok(Shown::new(failed(error), seen));

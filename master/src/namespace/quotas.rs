@@ -204,7 +204,9 @@ pub fn limit_stats(namespace: &Namespace, ino: InodeNo, stats: &mut FsStats) {
     if let Some((total, used)) =
         limits.iter().filter_map(|limit| Some((limit.quota.bytes?, limit.usage.bytes))).min()
     {
-        (stats.total_bytes, stats.used_bytes, stats.is_quota) = (total, used.min(total), true);
+        stats.total_bytes = total;
+        stats.used_bytes = used.min(total);
+        stats.is_quota = true;
         stats.free_bytes = limits.iter().filter_map(Limit::free_bytes).fold(stats.free_bytes, u64::min);
     }
 
@@ -213,6 +215,7 @@ pub fn limit_stats(namespace: &Namespace, ino: InodeNo, stats: &mut FsStats) {
         .filter_map(|limit| Some((limit.free_files()?, limit.usage.files + limit.usage.directories)))
         .min()
     {
-        (stats.free_files, stats.files) = (Some(free), used);
+        stats.free_files = Some(free);
+        stats.files = used;
     }
 }

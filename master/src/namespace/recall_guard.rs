@@ -1,7 +1,7 @@
 //! Claims: guards that recall conflicting leases on inodes and keep new ones from being granted while they
 //! live.
 
-use super::leases::table::{ClaimId, Kind, What};
+use super::leases::table::{ClaimId, Intent, Kind};
 use super::link::SessionLink;
 use super::state::Namespace;
 use crate::leader::NotLeading;
@@ -18,26 +18,26 @@ pub struct Claim {
 impl Claim {
     /// A claim by the leader itself: waits until no session caches these inodes.
     pub async fn by_leader(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
-        Self::of(namespace, SessionId(0), What::Change, inos.to_vec()).await
+        Self::of(namespace, SessionId(0), Intent::Change, inos.to_vec()).await
     }
 
     /// A claim by the leader itself, to free orphans.
     pub async fn to_free(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
-        Self::of(namespace, SessionId(0), What::Names, inos.to_vec()).await
+        Self::of(namespace, SessionId(0), Intent::Names, inos.to_vec()).await
     }
 
     /// A claim by the leader itself: waits until no session buffers changes of an inode.
     pub async fn to_flush(namespace: &Arc<Namespace>, ino: InodeNo) -> Result<Self, NotLeading> {
-        Self::of(namespace, SessionId(0), What::See, vec![ino]).await
+        Self::of(namespace, SessionId(0), Intent::See, vec![ino]).await
     }
 
     async fn of(
         namespace: &Arc<Namespace>,
         session: SessionId,
-        what: What,
+        intent: Intent,
         inos: Vec<InodeNo>,
     ) -> Result<Self, NotLeading> {
-        let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
+        let (id, waiting) = namespace.tables().claim(session, intent, inos, namespace.now());
         // Create the guard first, so that a cancelled wait ends the claim too.
         let claim = Self { namespace: Arc::clone(namespace), id };
         if let Some(waiting) = waiting {
@@ -57,17 +57,19 @@ impl Drop for Claim {
 /// Waits until no other session buffers changes of an inode. None can start to while the returned claim
 /// lives.
 pub async fn see(link: &SessionLink, ino: InodeNo) -> Result<Claim, NotLeading> {
-    Claim::of(&link.namespace, link.session, What::See, vec![ino]).await
+    Claim::of(&link.namespace, link.session, Intent::See, vec![ino]).await
 }
 
 /// Waits for a lease, which the caller must send with the response.
 pub async fn take(link: &SessionLink, ino: InodeNo, kind: Kind) -> Result<(), NotLeading> {
-    Claim::of(&link.namespace, link.session, What::Take(kind), vec![ino]).await.map(drop)
+    Claim::of(&link.namespace, link.session, Intent::Take(kind), vec![ino]).await.map(drop)
 }
 
 /// Waits until no other session has a lease on these inodes. Each has its own claim, because a waiting claim
 /// is checked in full at every return.
 pub async fn exclude(link: &SessionLink, inos: Vec<InodeNo>) -> Result<Vec<Claim>, NotLeading> {
-    try_join_all(inos.into_iter().map(|ino| Claim::of(&link.namespace, link.session, What::Names, vec![ino])))
-        .await
+    try_join_all(
+        inos.into_iter().map(|ino| Claim::of(&link.namespace, link.session, Intent::Names, vec![ino])),
+    )
+    .await
 }

@@ -4,7 +4,7 @@ use super::dormancy::DormantSessions;
 use super::leases::getattr_callbacks::GetattrCallbacks;
 use super::leases::hint_queue::HintQueue;
 use super::leases::shared_directories::SharedDirectories;
-use super::leases::table::{Actions, ClaimId, Kind, LeaseHints, LeaseTable, Recall, What};
+use super::leases::table::{Actions, ClaimId, Intent, Kind, LeaseHints, LeaseTable, Recall};
 use super::locks::Locks;
 use super::locks::table::Lock;
 use super::mutations::name_queue::NameQueue;
@@ -130,7 +130,11 @@ impl SessionTables {
         if !session.fenced {
             session.fenced = true;
             session.generation.send_modify(|generation| *generation += 1);
-            tracing::warn!(session = %id, client = session.row.client, "disconnecting a session: it did not return a lease, or was evicted or revoked");
+            tracing::warn!(
+                session = %id,
+                client = session.row.client,
+                "disconnecting a session: it did not return a lease, or was evicted or revoked"
+            );
         }
         true
     }
@@ -260,11 +264,11 @@ impl SessionTables {
     pub fn claim(
         &mut self,
         session: SessionId,
-        what: What,
+        intent: Intent,
         inos: Vec<InodeNo>,
         now: Duration,
     ) -> (ClaimId, Option<oneshot::Receiver<()>>) {
-        let (id, passed) = self.leases.claim(session, what, inos, now);
+        let (id, passed) = self.leases.claim(session, intent, inos, now);
         let waiting = (!passed).then(|| {
             let (sender, waiting) = oneshot::channel();
             self.claimants.insert(id, sender);
@@ -325,11 +329,11 @@ impl SessionTables {
         let all = std::mem::take(&mut self.hints.forgetting);
         let (kept, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(.., bucket)| kept.has(*bucket));
         for (session, kind, bucket) in kept {
-            self.leases.noted(session, kind, bucket, now);
+            self.leases.record_hint(session, kind, bucket, now);
         }
         self.hints.forgetting = left;
         // Wake the creates that wait for the removal, because no command may follow.
-        self.hints.noted.send_modify(|times| *times += 1);
+        self.hints.commands_ended.send_modify(|times| *times += 1);
         self.dispatch();
         self.hints.forgetting.clone()
     }
@@ -338,19 +342,19 @@ impl SessionTables {
     pub fn noted(&mut self, done: bool, now: Duration) {
         for (session, kind, bucket) in std::mem::take(&mut self.hints.forgetting) {
             if !done {
-                self.leases.noted(session, kind, bucket, now);
+                self.leases.record_hint(session, kind, bucket, now);
             }
         }
 
         for (session, kind, bucket) in std::mem::take(&mut self.hints.noting) {
             if done {
-                self.leases.noted(session, kind, bucket, now);
+                self.leases.record_hint(session, kind, bucket, now);
             } else {
                 self.hints.notes.insert((session, kind, bucket));
             }
         }
 
-        self.hints.noted.send_modify(|times| *times += 1);
+        self.hints.commands_ended.send_modify(|times| *times += 1);
         self.dispatch();
     }
 
@@ -429,13 +433,13 @@ mod tests {
         for id in [comes_back, waits, holds] {
             tables.assert_held(id, [], &[], Some(Vec::new()), now);
             for kind in [Kind::Read, Kind::Write] {
-                tables.leases.noted(id, kind, bucket_of(one), now);
+                tables.leases.record_hint(id, kind, bucket_of(one), now);
             }
         }
 
-        assert!(tables.claim(holds, What::Take(Kind::Write), vec![other], now).1.is_none());
-        let (_, change) = tables.claim(comes_back, What::Change, vec![one, other], now);
-        let (_, lease) = tables.claim(waits, What::Take(Kind::Read), vec![one], now);
+        assert!(tables.claim(holds, Intent::Take(Kind::Write), vec![other], now).1.is_none());
+        let (_, change) = tables.claim(comes_back, Intent::Change, vec![one, other], now);
+        let (_, lease) = tables.claim(waits, Intent::Take(Kind::Read), vec![one], now);
         let mut change = change.expect("somebody writes");
         let mut lease = lease.expect("it came later");
         assert!(change.try_recv().is_err() && lease.try_recv().is_err());

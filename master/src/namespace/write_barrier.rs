@@ -157,7 +157,9 @@ impl Barrier {
         if (creates && count == 0) || (deletes && count <= 1) {
             self.claim = Some(Claim::by_leader(&self.namespace, &[dir]).await?);
         }
-        if !(deletes || defect::has(Defect::NoWriteBarrier) || (creates && self.freeze_if_idle().await)) {
+        let may_proceed =
+            deletes || defect::has(Defect::NoWriteBarrier) || (creates && self.freeze_if_idle().await);
+        if !may_proceed {
             // An operation with a pass may be queued behind the claim.
             let had_claim = self.claim.take().is_some();
             self.drain(dir).await?;

@@ -170,7 +170,12 @@ impl CheckpointBuilder {
         let (kept, older) = env.blocking(keep).await?;
         shared.note_snapshot(&kept)?;
         let took_ms = (shared.env.clock.boot() - begun).as_millis();
-        tracing::info!(snapshot = %kept.0.snapshot_id, bytes = kept.1.length()?, %took_ms, "a checkpoint was written");
+        tracing::info!(
+            snapshot = %kept.0.snapshot_id,
+            bytes = kept.1.length()?,
+            %took_ms,
+            "a checkpoint was written"
+        );
         shared.purge.send_replace(older);
         Ok(Some(kept))
     }

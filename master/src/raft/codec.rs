@@ -225,8 +225,8 @@ const BLANK: u32 = 0;
 const BATCH: u32 = 1;
 const MEMBERSHIP: u32 = 2;
 
-fn required<T>(field: Option<T>, what: &str) -> io::Result<T> {
-    field.ok_or_else(|| invalid(format!("a Raft message without its {what}")))
+fn required<T>(field: Option<T>, name: &str) -> io::Result<T> {
+    field.ok_or_else(|| invalid(format!("a Raft message without its {name}")))
 }
 
 impl From<&Vote> for VoteRow {

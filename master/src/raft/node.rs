@@ -273,9 +273,8 @@ impl Node {
         // Callers pass in order of arrival: a client's lock requests rely on that.
         let is_first = Arc::strong_count(&self.waiting_readers) == 1;
         let term = self.leadership.borrow().term;
-        if self.sole_voter.load(Ordering::Acquire)
-            || (is_first && self.shared.leader_lease.is_valid(term, self.env.clock.boot()))
-        {
+        let has_lease = || self.shared.leader_lease.is_valid(term, self.env.clock.boot());
+        if self.sole_voter.load(Ordering::Acquire) || (is_first && has_lease()) {
             return Ok(());
         }
 

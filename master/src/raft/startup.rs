@@ -228,11 +228,19 @@ fn reconcile_store(
     for (meta, data) in kept.iter().filter(|(meta, _)| meta.last_log_id >= purged) {
         match data.verify() {
             Ok(_) => {
-                tracing::info!(%reason, snapshot = %meta.snapshot_id, "rebuilding the state store from checkpoint and log");
+                tracing::info!(
+                    %reason,
+                    snapshot = %meta.snapshot_id,
+                    "rebuilding the state store from checkpoint and log"
+                );
                 return store.replace(Some(data)).map(|()| None);
             }
             Err(error) => {
-                tracing::warn!(snapshot = %meta.snapshot_id, %error, "cannot use a checkpoint; moving it aside");
+                tracing::warn!(
+                    snapshot = %meta.snapshot_id,
+                    %error,
+                    "cannot use a checkpoint; moving it aside"
+                );
                 snapshots.put_aside(data)?;
                 damaged = true;
             }

@@ -177,12 +177,14 @@ impl DiskReserve {
                 SpaceLevel::Plenty => tracing::info!("the disk has free space again: accepting changes"),
                 SpaceLevel::Short => {
                     tracing::error!(
-                        "the disk of the data directory is full: changes get ENOSPC until you free space on it"
+                        "the disk of the data directory is full: changes get ENOSPC until you free space on \
+                         it"
                     );
                 }
                 SpaceLevel::None => {
                     tracing::error!(
-                        "the disk is completely full: this master neither appends nor votes until you free space on it"
+                        "the disk is completely full: this master neither appends nor votes until you free \
+                         space on it"
                     );
                 }
             }
@@ -245,7 +247,7 @@ impl Place {
                         _ => {}
                     }
                 }
-                Verdict::Take => match self.take() {
+                Verdict::Take => match self.allocate_ballast() {
                     Ok(()) => *held = true,
                     Err(error) => {
                         tracing::debug!(%error, "cannot put the ballast file in place");
@@ -284,7 +286,7 @@ impl Place {
         Ok(())
     }
 
-    fn take(&self) -> io::Result<()> {
+    fn allocate_ballast(&self) -> io::Result<()> {
         let file =
             fs::OpenOptions::new().create(true).truncate(true).write(true).open(self.dir.join(FILE))?;
         let length = libc::off_t::try_from(self.reserve / 2).map_err(io::Error::other)?;

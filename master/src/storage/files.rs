@@ -29,6 +29,6 @@ pub fn drop_from_page_cache(file: &fs::File) {
 }
 
 /// An error about bytes that this version cannot read.
-pub fn invalid(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+pub fn invalid(problem: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem.to_string())
 }

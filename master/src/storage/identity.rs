@@ -45,8 +45,8 @@ pub struct Claimed {
 /// The file that becomes IDENTITY once a restore is complete.
 pub const RESTORING: &str = "RESTORING";
 
-fn failed(dir: &Path, what: &str, error: &io::Error) -> StartError {
-    StartError::Failed(format!("{what} {}: {error}", dir.display()))
+fn failed(dir: &Path, action: &str, error: &io::Error) -> StartError {
+    StartError::Failed(format!("{action} {}: {error}", dir.display()))
 }
 
 /// Locks a data directory against other processes, creating it if missing.

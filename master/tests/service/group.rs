@@ -54,7 +54,10 @@ async fn followers_name_the_leader_and_a_new_one_has_everything() {
     for (id, master) in &masters {
         if *id != leader {
             eventually("the follower names the leader", || async {
-                matches!(attach(master.address(), hello()).await, Attach::Refused(_, named) if named == address)
+                matches!(
+                    attach(master.address(), hello()).await,
+                    Attach::Refused(_, named) if named == address
+                )
             })
             .await;
             assert_eq!(status(master.address()).await.leader, address);

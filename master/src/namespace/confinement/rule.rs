@@ -82,7 +82,8 @@ impl AccessRule {
             let Some(body) = reply.answer.as_mut().and_then(|answer| answer.body.as_mut()) else { continue };
             for attr in body.attrs_mut() {
                 if attr.ino == root {
-                    (attr.ino, attr.parent) = (shown, shown);
+                    attr.ino = shown;
+                    attr.parent = shown;
                 }
                 translate(&mut attr.parent);
             }

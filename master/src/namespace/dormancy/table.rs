@@ -209,6 +209,7 @@ fn add_grant(row: &mut ContestedRow, lock: &LockSpan, origin: Origin, at_ms: u64
     if grants.len() > GRANTS_MAX {
         merge_closest(grants);
     }
+    debug_assert!(grants.len() <= GRANTS_MAX);
 }
 
 fn merge_closest(grants: &mut Vec<Grant>) {

@@ -33,12 +33,12 @@ impl GetattrCallbacks {
     }
 
     /// Delivers a session's response to a callback.
-    pub fn deliver(&mut self, session: SessionId, told: v1::Told) {
-        if self.asked.get(&told.ask).is_some_and(|(asked, _)| *asked == session)
-            && let Some((_, sender)) = self.asked.remove(&told.ask)
+    pub fn deliver(&mut self, session: SessionId, reply: v1::Told) {
+        if self.asked.get(&reply.ask).is_some_and(|(asked, _)| *asked == session)
+            && let Some((_, sender)) = self.asked.remove(&reply.ask)
         {
             // The query may have been cancelled.
-            let _gone = sender.send(told);
+            let _gone = sender.send(reply);
         }
     }
 }

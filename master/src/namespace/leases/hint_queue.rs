@@ -18,7 +18,7 @@ pub struct HintQueue {
     /// Wakes the hint writer.
     pub hints_wanted: Arc<Notify>,
     /// Counts the commands that have ended.
-    pub noted: watch::Sender<u64>,
+    pub commands_ended: watch::Sender<u64>,
 }
 
 impl HintQueue {
@@ -36,6 +36,6 @@ impl HintQueue {
 
     /// Changes whenever hints were added or removed. The caller must check whether its own were among them.
     pub fn watch_hints(&self) -> watch::Receiver<u64> {
-        self.noted.subscribe()
+        self.commands_ended.subscribe()
     }
 }

@@ -248,7 +248,7 @@ impl LockTable {
             count_down(&mut self.counts, waiter.lock.owner.session, 1);
             self.note_place(waiter.lock.owner.session, ino);
         }
-        self.tidy(ino);
+        self.remove_if_unused(ino);
         true
     }
 
@@ -332,7 +332,7 @@ impl LockTable {
         for session in released.into_iter().collect::<BTreeSet<_>>() {
             self.note_place(session, ino);
         }
-        self.tidy(ino);
+        self.remove_if_unused(ino);
     }
 
     /// Cuts `range` out of the owner's locks, puts `new` in its place and merges it with equal neighbours.
@@ -386,7 +386,7 @@ impl LockTable {
         }
 
         self.note_place(owner.session, ino);
-        self.tidy(ino);
+        self.remove_if_unused(ino);
     }
 
     /// Gives waiters of an inode, in order of arrival, the locks that nothing held conflicts with any more.
@@ -413,7 +413,7 @@ impl LockTable {
             at = 0;
         }
 
-        self.tidy(ino);
+        self.remove_if_unused(ino);
         granted
     }
 
@@ -447,7 +447,7 @@ impl LockTable {
         held.iter().filter(|held| held.conflicts(lock)).map(|held| held.owner).collect()
     }
 
-    fn tidy(&mut self, ino: InodeNo) {
+    fn remove_if_unused(&mut self, ino: InodeNo) {
         if self.files.get(&ino).is_some_and(|file| file.held.is_empty() && file.waiting.is_empty()) {
             self.files.remove(&ino);
         }
@@ -647,7 +647,10 @@ mod tests {
                         Outcome::WouldBlock => prop_assert!(blocked && !wait),
                         Outcome::Deadlock => {
                             prop_assert!(blocked && wait);
-                            prop_assert!(queue.iter().any(|(_, waiter, ..)| *waiter != owner), "nobody else waits");
+                            prop_assert!(
+                                queue.iter().any(|(_, waiter, ..)| *waiter != owner),
+                                "nobody else waits"
+                            );
                         }
                         Outcome::TooMany => prop_assert!(false, "far from the limit"),
                     }

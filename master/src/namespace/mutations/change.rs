@@ -4,7 +4,7 @@
 use super::admission::Admission;
 use super::name_locks::Turn;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
-use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
+use crate::namespace::leases::table::{ClaimId, Clock, Intent, Kind};
 use crate::namespace::link::SessionLink;
 use crate::namespace::quotas;
 use crate::namespace::recall_guard::see;
@@ -62,7 +62,7 @@ impl Change {
         }
 
         let seen = tables.leases.clock();
-        let (claim, waiting) = tables.claim(link.session, What::Change, inos, now);
+        let (claim, waiting) = tables.claim(link.session, Intent::Change, inos, now);
         if waiting.is_some() {
             tables.end_claim(claim, now);
             return None;
@@ -163,8 +163,8 @@ impl Change {
             namespace.tables().end_claim(before, namespace.now());
         }
         if !inos.is_empty() {
-            let what = if self.parents.is_empty() { What::Change } else { What::Names };
-            let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
+            let intent = if self.parents.is_empty() { Intent::Change } else { Intent::Names };
+            let (id, waiting) = namespace.tables().claim(session, intent, inos, namespace.now());
             self.claim = Some(id);
             if let Some(waiting) = waiting {
                 let _phase = trace::phase("lease_recall");

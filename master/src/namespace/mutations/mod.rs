@@ -340,7 +340,7 @@ fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
     let now = link.namespace.now();
     for first in (range.from..range.to).step_by(usize::try_from(INODES_PER_BUCKET).unwrap_or(usize::MAX)) {
         for kind in [Kind::Read, Kind::Write] {
-            tables.leases.noted(link.session, kind, bucket_of(InodeNo(first)), now);
+            tables.leases.record_hint(link.session, kind, bucket_of(InodeNo(first)), now);
         }
     }
     tables.dispatch();

@@ -99,7 +99,8 @@ fn lead(line: &mut Line, turns: &mut BTreeMap<Turn, Taken>) -> Vec<Turn> {
     let mut first = None;
     for turn in &line.turns {
         let Some(taken) = turns.get_mut(turn) else { break };
-        if line.leading > 0 && (taken.async_session.is_none() || taken.async_session != first) {
+        let shares_first_session = taken.async_session.is_some() && taken.async_session == first;
+        if line.leading > 0 && !shares_first_session {
             break;
         }
         first = taken.async_session;
@@ -178,7 +179,10 @@ mod tests {
                 let taken = |turn: &Turn| &names.turns[turn];
                 for (one, other) in has.iter().flat_map(|one| has.range(..one).map(move |other| (taken(one), taken(other)))) {
                     let share = one.async_session.is_some() && one.async_session == other.async_session;
-                    prop_assert!(share || !one.names.iter().any(|name| other.names.contains(name)), "two have one name");
+                    prop_assert!(
+                        share || !one.names.iter().any(|name| other.names.contains(name)),
+                        "two have one name"
+                    );
                 }
             }
             while let Some(turn) = has.pop_first() {

@@ -47,7 +47,8 @@ pub async fn propose<T: Send + 'static>(
             // The final command reports the error.
             break;
         }
-        (command.body, command.begun) = (Some(body_of(rest)), true);
+        command.body = Some(body_of(rest));
+        command.begun = true;
     }
     change.propose(command, turn).await
 }

@@ -494,7 +494,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_survive_the_way_through_bytes(numbers: (u64, u64, u64), kind in 0_u32..3, data: Vec<u8>, committed: bool) {
+        fn records_survive_the_way_through_bytes(
+            numbers: (u64, u64, u64),
+            kind in 0_u32..3,
+            data: Vec<u8>,
+            committed: bool,
+        ) {
             let mut bytes = Vec::new();
             let id = StoredId(numbers.0, numbers.1, numbers.2);
             let payload = StoredPayload { kind, data: data.into() };

@@ -38,7 +38,8 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     let tail = &bytes[at..];
     let changed = || {
         invalid(format!(
-            "the Raft log is damaged at byte {at} of {} ({error}): it was written whole and has changed since; {REMEDY}",
+            "the Raft log is damaged at byte {at} of {} ({error}): \
+             it was written whole and has changed since; {REMEDY}",
             path.display(),
         ))
     };
@@ -46,16 +47,16 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     if is_one_bit_from_whole(tail) {
         return Err(changed());
     }
-    if error.kind() == io::ErrorKind::UnexpectedEof && find_record(&tail[1..]).is_none()
-        || tail.iter().all(|byte| *byte == 0)
-    {
+    let is_incomplete_last_record =
+        error.kind() == io::ErrorKind::UnexpectedEof && find_record(&tail[1..]).is_none();
+    if is_incomplete_last_record || tail.iter().all(|byte| *byte == 0) {
         return Ok(());
     }
 
     if let Some(distance) = find_record(&tail[1..]) {
         return Err(invalid(format!(
-            "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
-             them; {REMEDY}",
+            "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: \
+             refusing to drop them; {REMEDY}",
             path.display(),
             at + 1 + distance,
         )));
@@ -65,7 +66,12 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
         return Err(changed());
     }
 
-    tracing::warn!(file = %path.display(), at, bytes = tail.len(), "cut off the last write of the Raft log, torn by a power loss");
+    tracing::warn!(
+        file = %path.display(),
+        at,
+        bytes = tail.len(),
+        "cut off the last write of the Raft log, torn by a power loss"
+    );
     let file = fs::OpenOptions::new().write(true).open(path)?;
     file.set_len(at as u64)?;
     file.sync_all()

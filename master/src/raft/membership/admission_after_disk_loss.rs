@@ -105,7 +105,8 @@ fn report_wait(last: Option<LogId>, members: &Membership, confirmed: &BTreeSet<u
         tracing::warn!(
             ?voters,
             ?confirmed,
-            "this master counts in no quorum until enough other masters confirm the leader: start the masters that are down"
+            "this master counts in no quorum until enough other masters confirm the leader: \
+             start the masters that are down"
         );
     }
 }
@@ -126,13 +127,13 @@ impl Admission {
         sleep(self.election).await;
         loop {
             self.shared.joining.until_not_admitted().await;
-            if self.seek().await.is_err() {
+            if self.seek_admission().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn seek(&self) -> Result<(), Fatal<u64>> {
+    async fn seek_admission(&self) -> Result<(), Fatal<u64>> {
         let joining = &self.shared.joining;
         // Fixed for each leader, so that the goal does not advance while the leader appends entries.
         let mut goal: Option<LogId> = None;
@@ -151,7 +152,11 @@ impl Admission {
                 if intersects_every_quorum(members.membership(), &confirmed) {
                     joining.confirm(leader, *members.log_id());
                     if goal.is_some() && own.last >= goal {
-                        tracing::info!(%leader, ?confirmed, "the other masters confirm the leader: this master counts in quorums from now on");
+                        tracing::info!(
+                            %leader,
+                            ?confirmed,
+                            "the other masters confirm the leader: this master counts in quorums from now on"
+                        );
                         joining.admit();
                         break;
                     }

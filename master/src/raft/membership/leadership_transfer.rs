@@ -37,7 +37,7 @@ use tokio::time::{Instant, timeout_at};
 /// How long the log must stay unchanged before the proposals in flight count as appended.
 const LOG_SETTLE_TIME: Duration = Duration::from_millis(20);
 /// How long another master may take to respond to a transfer message.
-const NOTE_TIME: Duration = Duration::from_millis(500);
+const MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Records the vote that a candidate is about to request, on behalf of the leader that is stepping down.
 ///
@@ -92,12 +92,15 @@ pub enum TransferError {
 }
 
 /// A guard that reports this master as the leader again, unless the transfer has succeeded.
-struct Stay<'n>(&'n Node, bool);
+struct ResumeLeading<'n> {
+    node: &'n Node,
+    is_armed: bool,
+}
 
-impl Drop for Stay<'_> {
+impl Drop for ResumeLeading<'_> {
     fn drop(&mut self) {
-        if self.1 {
-            self.0.lead.stay();
+        if self.is_armed {
+            self.node.lead.stay();
         }
     }
 }
@@ -129,7 +132,7 @@ impl Node {
         timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| TransferError::Stopped)?;
         self.lead.leave();
 
-        let mut stay = Stay(self, true);
+        let mut stay = ResumeLeading { node: self, is_armed: true };
         // Earlier proposals are replicated first; their callers retry and get the outcome from the next
         // leader. An entry appended after this check would be missing on the successor and cost it votes.
         let mut last = None;
@@ -146,10 +149,10 @@ impl Node {
         }
 
         if for_good {
-            stay.1 = false;
+            stay.is_armed = false;
             self.shared.elections.bar(Bar::Transferring);
         }
-        self.give_up_lead(to, &address).await?;
+        self.step_down_for(to, &address).await?;
         drop(stay);
 
         let leads = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != self.id));
@@ -171,7 +174,7 @@ impl Node {
         Some((best.id, best.address.clone()))
     }
 
-    async fn give_up_lead(&self, to: u64, address: &str) -> Result<(), TransferError> {
+    async fn step_down_for(&self, to: u64, address: &str) -> Result<(), TransferError> {
         let seen = self.raft.server_metrics().borrow().clone();
         if seen.vote.leader_id().node_id != self.id || !seen.vote.is_committed() {
             return Err(TransferError::NotLeading);
@@ -182,14 +185,14 @@ impl Node {
         let membership = seen.membership_config.membership();
         let voters: Vec<u64> =
             membership.voter_ids().filter(|voter| *voter != self.id && *voter != to).collect();
-        let notes = voters.into_iter().filter_map(|voter| {
+        let notifications = voters.into_iter().filter_map(|voter| {
             let address = &membership.get_node(&voter)?.addr;
             let body = Body::Expect(ExpectRow { vote: Some((&next).into()) });
-            Some(async move { (voter, self.network.peer(voter, address).call(body, NOTE_TIME).await) })
+            Some(async move { (voter, self.network.peer(voter, address).call(body, MESSAGE_TIMEOUT).await) })
         });
 
-        for (voter, noted) in join_all(notes).await {
-            if let Err(error) = noted {
+        for (voter, reply) in join_all(notifications).await {
+            if let Err(error) = reply {
                 tracing::info!(voter, %error, "cannot notify a master of the leadership transfer");
             }
         }
@@ -198,7 +201,7 @@ impl Node {
         // This master's vote counts too, and may be needed.
         expect(&self.raft, next).await.map_err(Box::new)?;
 
-        let taken = self.network.peer(to, address).call(body, NOTE_TIME).await;
+        let taken = self.network.peer(to, address).call(body, MESSAGE_TIMEOUT).await;
         taken.map(drop).map_err(|error| TransferError::Declined { to, source: error })
     }
 }

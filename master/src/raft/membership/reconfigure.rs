@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long a leader with a full disk waits before it retries a failed leadership transfer.
-const LEAVE_AGAIN: Duration = Duration::from_secs(2);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long the leader may need to learn that a responsive master is up to date.
 const PROGRESS_WAIT: Duration = Duration::from_secs(3);
@@ -99,7 +99,7 @@ enum Step {
     RemoveLearner(u64),
 }
 
-fn most(of: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
+fn has_majority(of: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
     of.intersection(alive).count() > of.len() / 2
 }
 
@@ -170,7 +170,7 @@ impl Group {
             return Err(Refusal::LastVoter(id));
         }
 
-        if !most(&left, current) || !most(&voters, alive) {
+        if !has_majority(&left, current) || !has_majority(&voters, alive) {
             let up = left.intersection(current).count();
             let of = left.len();
             return Err(Refusal::NoMajority { id, up, of });
@@ -236,7 +236,7 @@ impl Node {
         Ok(())
     }
 
-    fn leading(&self) -> Result<(), ChangeError> {
+    fn check_leading(&self) -> Result<(), ChangeError> {
         if self.leadership().borrow().leading {
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl Node {
     /// When it does not answer or cannot be taken in, or this master does not lead.
     pub async fn add_master(&self, address: &str) -> Result<(u64, bool), ChangeError> {
         let _guard = self.changing.lock().await;
-        self.leading()?;
+        self.check_leading()?;
         self.finish_change().await?;
 
         let asked = self
@@ -259,7 +259,7 @@ impl Node {
             .map_err(|error| ChangeError::Refused(format!("{address}: {error}")))?;
         if let Some(step) = self.group().add(address, &asked)? {
             self.check_settings(asked.id, address).await?;
-            self.carry_out(step).await?;
+            self.apply_step(step).await?;
         }
         Ok((asked.id, self.group().voters().contains(&asked.id)))
     }
@@ -271,13 +271,13 @@ impl Node {
     /// before it is removed.
     pub async fn remove_master(&self, id: u64) -> Result<bool, ChangeError> {
         let guard = self.changing.lock().await;
-        self.leading()?;
+        self.check_leading()?;
         self.finish_change().await?;
 
         let group = self.group();
         let until = Instant::now() + PROGRESS_WAIT;
         let step = loop {
-            let (alive, current) = self.alive(&group).await;
+            let (alive, current) = self.probe_members(&group).await;
             match group.remove(id, &alive, &current) {
                 Ok(step) => break step,
                 // A master has just started, or this leader was just elected. The followers' progress will be
@@ -293,7 +293,7 @@ impl Node {
             return Err(self.hand_over_repeatedly(id).await);
         }
 
-        self.carry_out(step).await?;
+        self.apply_step(step).await?;
         Ok(true)
     }
 
@@ -329,7 +329,7 @@ impl Node {
         }
 
         let _guard = self.changing.lock().await;
-        self.leading()?;
+        self.check_leading()?;
         self.finish_change().await?;
 
         let RaftStatus { members, last_log, .. } = self.status();
@@ -338,7 +338,7 @@ impl Node {
         let Some(address) = group.nodes.get(&id) else { return Ok(()) };
 
         match self.probe(id, address, 0).await {
-            Ok(row) if !row.joining => self.carry_out(Step::Promote(id)).await,
+            Ok(row) if !row.joining => self.apply_step(Step::Promote(id)).await,
             // It may have caught up without noticing yet, or be down. Retry later.
             Ok(_) | Err(_) => Ok(()),
         }
@@ -353,10 +353,11 @@ impl Node {
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
         let answers = join_all(asked.map(|(id, address)| self.probe(*id, address, 0))).await;
         let others = answers.iter().flatten().filter(|row| row.short).count();
-        let roomy = answers.iter().flatten().any(|row| !row.short && !row.joining);
+        let successor_has_space = answers.iter().flatten().any(|row| !row.short && !row.joining);
         let crowded = voters.len() - others - usize::from(short) <= voters.len() / 2;
-        self.shared.crowded.store(crowded || (short && !roomy), Ordering::Release);
-        if short && roomy && !crowded {
+
+        self.shared.crowded.store(crowded || (short && !successor_has_space), Ordering::Release);
+        if short && successor_has_space && !crowded {
             self.transfer_to_master_with_space();
         }
     }
@@ -371,9 +372,12 @@ impl Node {
         tokio::spawn(async move {
             tracing::info!("this master's disk is full; transferring leadership to a master with free space");
             if let Err(reason) = node.hand_over(false).await {
-                tracing::warn!(%reason, "cannot transfer leadership, and this master's disk is full: free space on it");
+                tracing::warn!(
+                    %reason,
+                    "cannot transfer leadership, and this master's disk is full: free space on it"
+                );
                 // Each attempt stalls the clients.
-                tokio::time::sleep(LEAVE_AGAIN).await;
+                tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
             }
             node.yielding_leadership.store(false, Ordering::Release);
         });
@@ -390,7 +394,7 @@ impl Node {
     }
 
     /// The masters that respond, and those of them that have nearly caught up.
-    async fn alive(&self, group: &Group) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    async fn probe_members(&self, group: &Group) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let asked = group.nodes.iter().filter(|(id, _)| **id != self.id).map(|(id, address)| async move {
             self.probe(*id, address, 0).await.ok().map(|row| (*id, row.joining))
         });
@@ -412,12 +416,12 @@ impl Node {
 
     async fn finish_change(&self) -> Result<(), ChangeError> {
         match self.group().unfinished() {
-            Some(step) => self.carry_out(step).await,
+            Some(step) => self.apply_step(step).await,
             None => Ok(()),
         }
     }
 
-    async fn carry_out(&self, step: Step) -> Result<(), ChangeError> {
+    async fn apply_step(&self, step: Step) -> Result<(), ChangeError> {
         tracing::info!(?step, "changing the group of masters");
         let one = |id: u64| BTreeSet::from([id]);
         let (change, retain) = match step {

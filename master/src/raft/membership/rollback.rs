@@ -54,7 +54,8 @@ fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
 fn led_further(id: u64, start: &Position, own: &Position, other: &Position) -> Option<String> {
     let ours = own.vote.leader_id();
     let theirs = other.vote.leader_id();
-    if other.vote.is_committed() && theirs.node_id == id && theirs > ours {
+    let follows_this_master = other.vote.is_committed() && theirs.node_id == id;
+    if follows_this_master && theirs > ours {
         return Some(format!("it had led in term {}", theirs.term));
     }
     let untruncated = |last: &LogId| last.leader_id >= *ours || last.leader_id == *start.vote.leader_id();
@@ -102,7 +103,8 @@ pub async fn detected(
     tracing::error!(
         witness,
         evidence,
-        "the data directory is older than what this master has acknowledged (an old copy, or a disk that lost synced writes): the master counts in no quorum until it has caught up with the others"
+        "the data directory is older than what this master has acknowledged (an old copy, or a disk that \
+         lost synced writes): the master counts in no quorum until it has caught up with the others"
     );
     shared.elections.bar(Bar::Joining);
     // In a task, because the request that brought the evidence may be cancelled, and no master is compared
@@ -116,11 +118,11 @@ async fn record(raft: Raft, shared: Arc<ReplicaState>, id: u64) -> io::Result<()
     shared.joining.begin_again();
     shared.elections.bar(Bar::Joining);
     shared.rollback.checks().start = None;
-    let noting = Arc::clone(&shared);
-    let noted = shared.env.blocking(move || noting.joining.save()).await;
+    let replica = Arc::clone(&shared);
+    let saved = shared.env.blocking(move || replica.joining.save()).await;
     drop(transition);
     step_down(&raft, id).await?;
-    noted
+    saved
 }
 
 /// Ends this master's leadership or candidacy, with the smallest vote above its own.

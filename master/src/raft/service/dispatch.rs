@@ -198,7 +198,8 @@ async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteReque
     if answer.vote_granted {
         shared.leader_lease.revoke(answer.vote.leader_id().term);
     }
-    if answer.vote_granted && last.is_some_and(|last| last.index == 0) && !shared.joining.is_admitted() {
+    let cluster_is_new = last.is_some_and(|last| last.index == 0);
+    if answer.vote_granted && cluster_is_new && !shared.joining.is_admitted() {
         let joining = Arc::clone(&shared.joining);
         shared.env.blocking(move || joining.admit_as_founding()).await?;
     }

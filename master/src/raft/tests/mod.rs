@@ -367,9 +367,10 @@ async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
     let mut other = single_master(home.path());
     other.key = ClusterKey::new(b"fedcba9876543210").unwrap();
     other.cluster_id = other.key.cluster_id();
-    assert!(
-        matches!(Node::start(Env::real(), other).await.err(), Some(StartError::Usage(line)) if line.contains("cluster"))
-    );
+    assert!(matches!(
+        Node::start(Env::real(), other).await.err(),
+        Some(StartError::Usage(line)) if line.contains("cluster")
+    ));
 
     let mut nobody = single_master(home.path());
     nobody.id = 2;

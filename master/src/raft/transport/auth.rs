@@ -160,7 +160,8 @@ impl Auth {
         let ours = self.group.level.get();
         if newest < ours {
             return Err(Status::failed_precondition(format!(
-                "master {} supports feature level {newest}, the cluster is at level {ours}: upgrade its dfs-master",
+                "master {} supports feature level {newest}, the cluster is at level {ours}: \
+                 upgrade its dfs-master",
                 envelope.from
             )));
         }

@@ -388,7 +388,12 @@ async fn run_link(
                 if let Err(error) = served {
                     let text = error.to_string();
                     if text != last_logged {
-                        tracing::info!(master = to, %address, error = text, "lost the connection to a master");
+                        tracing::info!(
+                            master = to,
+                            %address,
+                            error = text,
+                            "lost the connection to a master"
+                        );
                         last_logged = text;
                     }
                 }
@@ -434,7 +439,8 @@ async fn serve_stream(
         if let Some(call) = next.take() {
             number += 1;
             if waiting.is_empty() {
-                (last_contact, in_transit) = (Instant::now(), Duration::ZERO);
+                last_contact = Instant::now();
+                in_transit = Duration::ZERO;
             }
             if waiting.len() >= CALLS_MAX {
                 // Read barriers go on at the speed of the nearest majority. They must not end the stream to a
@@ -536,7 +542,8 @@ impl RaftNetwork<TypeConfig> for Client {
                 if network.shared.elections.bar(Bar::Removed) {
                     tracing::warn!(
                         by = id,
-                        "this master was removed from the group: stop it, or add it again with an empty data directory and `join = true`"
+                        "this master was removed from the group: stop it, \
+                         or add it again with an empty data directory and `join = true`"
                     );
                 }
                 Err(rpc_error(&io::Error::other("this master is no longer a member of the group")))

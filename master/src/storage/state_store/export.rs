@@ -132,7 +132,8 @@ impl Export {
 
     /// Saves a key's pre-image before the key is changed.
     fn preserve(&mut self, kv: &dyn Kv, key: &[u8]) -> io::Result<()> {
-        if key < self.cursor.as_slice() || self.is_in_a_gap(key) || self.kept.contains_key(key) {
+        let needs_no_pre_image = key < self.cursor.as_slice() || self.is_in_a_gap(key);
+        if needs_no_pre_image || self.kept.contains_key(key) {
             return Ok(());
         }
         match kv.get(key)? {

@@ -172,7 +172,8 @@ impl Memtable {
         self.wait_for_capacity()?;
         let mut tables = self.inner.tables.write();
         if tables.active.is_empty() {
-            (tables.active, tables.bytes) = (rows, bytes);
+            tables.active = rows;
+            tables.bytes = bytes;
         } else {
             // The table still has rows, for example from a concurrent write.
             for (key, value) in rows {
@@ -326,7 +327,8 @@ impl MemtableCore {
         std::mem::forget(fails);
         {
             let mut tables = self.tables.write();
-            (tables.flushing, tables.flushing_bytes) = (Arc::default(), 0);
+            tables.flushing = Arc::default();
+            tables.flushing_bytes = 0;
         }
         self.publish_progress(None);
         Ok(())
@@ -359,9 +361,9 @@ impl MemtableCore {
         Ok(())
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Frozen<'_>) -> T) -> T {
+    fn with_frozen<T>(&self, read: impl FnOnce(&Frozen<'_>) -> T) -> T {
         let tables = self.tables.read();
-        look(&Frozen { inner: self, tables: &tables })
+        read(&Frozen { inner: self, tables: &tables })
     }
 }
 
@@ -381,7 +383,10 @@ impl Frozen<'_> {
             && error.kind() == io::ErrorKind::InvalidData
             && !self.inner.failed.swap(true, Ordering::AcqRel)
         {
-            tracing::error!(%error, "this master stops at the next change; the next start rebuilds the state store");
+            tracing::error!(
+                %error,
+                "this master stops at the next change; the next start rebuilds the state store"
+            );
         }
         result
     }
@@ -408,8 +413,8 @@ impl Kv for Frozen<'_> {
         Ok(())
     }
 
-    fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
-        look(self);
+    fn freeze(&self, with_frozen: &mut dyn FnMut(&dyn Kv)) {
+        with_frozen(self);
     }
 }
 
@@ -423,15 +428,15 @@ impl Drop for FailOnDrop<'_> {
 
 impl Kv for Memtable {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.inner.look(|rows| rows.get(key))
+        self.inner.with_frozen(|rows| rows.get(key))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        self.inner.look(|rows| rows.scan(from, to, each))
+        self.inner.with_frozen(|rows| rows.scan(from, to, each))
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        self.inner.look(|rows| rows.last(from, to, skip))
+        self.inner.with_frozen(|rows| rows.last(from, to, skip))
     }
 
     fn apply(&self, writes: &WriteSet) -> io::Result<()> {
@@ -474,8 +479,8 @@ impl Kv for Memtable {
         self.inner.store.flush()
     }
 
-    fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
-        self.inner.look(|rows| look(rows));
+    fn freeze(&self, with_frozen: &mut dyn FnMut(&dyn Kv)) {
+        self.inner.with_frozen(|rows| with_frozen(rows));
     }
 }
 
@@ -696,7 +701,10 @@ mod tests {
                 kv.apply(&writes).unwrap();
                 twin.apply(&writes).unwrap();
                 prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
-                prop_assert_eq!(kv.last(&[from], &[to], &|_| false).unwrap(), twin.last(&[from], &[to], &|_| false).unwrap());
+                prop_assert_eq!(
+                    kv.last(&[from], &[to], &|_| false).unwrap(),
+                    twin.last(&[from], &[to], &|_| false).unwrap()
+                );
             }
         }
     }

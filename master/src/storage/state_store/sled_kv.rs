@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The contents of `STATE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Note {
+struct StateFile {
     format: u32,
     /// Which `state-N` holds the state; 0: none.
     generation: u64,
@@ -94,7 +94,7 @@ impl Ends {
     }
 
     /// Whether the range between two keys is certainly empty.
-    fn lack(&self, from: &[u8], to: &[u8]) -> bool {
+    fn is_range_empty(&self, from: &[u8], to: &[u8]) -> bool {
         let Some(table) = from.first().copied() else { return false };
         let is_one_table =
             to.first() == Some(&table) || table.checked_add(1).is_some_and(|next| to == [next]);
@@ -140,7 +140,7 @@ fn may_be_locked(error: &sled::Error) -> bool {
 
 /// Catches panics: sled asserts on its files' contents, and a damaged file must cause a rebuild, not end the
 /// process.
-fn guarded<T>(act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn catch_panic<T>(act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::InvalidData, "state store: its files are damaged"))
     })
@@ -177,7 +177,7 @@ pub enum RebuildReason {
 
 /// The generation that the contents of `STATE` name, if its files can be trusted.
 fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
-    let state: Note = toml::from_str(str::from_utf8(contents)?)?;
+    let state: StateFile = toml::from_str(str::from_utf8(contents)?)?;
     let is_same_boot = || !state.boot.is_empty() && state.boot == boot_id();
 
     if state.format != FORMAT {
@@ -226,7 +226,7 @@ impl SledKv {
 
         // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty
         // store trusted.
-        store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
+        store.write_state_file(if usable.is_ok() { opened.generation } else { 0 }, false)?;
         *store.opened.write() = Some(opened);
         Ok((store, usable))
     }
@@ -243,7 +243,7 @@ impl SledKv {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
 
         let db = loop {
-            match guarded(|| Ok(config.open()))? {
+            match catch_panic(|| Ok(config.open()))? {
                 Err(error) if may_be_locked(&error) && Instant::now() < deadline => {
                     std::thread::sleep(POLL_INTERVAL);
                 }
@@ -251,7 +251,7 @@ impl SledKv {
             }
         };
 
-        let ends = guarded(|| Ends::of(&db))?;
+        let ends = catch_panic(|| Ends::of(&db))?;
         let file = fs::OpenOptions::new().write(true).open(self.path(generation).join("db"))?;
         Ok(Opened { db, file, ends, generation })
     }
@@ -260,7 +260,7 @@ impl SledKv {
     fn finish(&self, opened: &Opened) -> io::Result<()> {
         let dir = self.path(opened.generation);
         let writes = redo_journal::find(&dir)?;
-        guarded(|| take_in_parts(opened, &writes, &mut |_| {}))?;
+        catch_panic(|| take_in_parts(opened, &writes, &mut |_| {}))?;
         redo_journal::remove(&dir)
     }
 
@@ -275,8 +275,8 @@ impl SledKv {
         Ok(())
     }
 
-    fn note(&self, generation: u64, clean: bool) -> io::Result<()> {
-        let note = Note { format: FORMAT, generation, boot: boot_id(), clean };
+    fn write_state_file(&self, generation: u64, clean: bool) -> io::Result<()> {
+        let note = StateFile { format: FORMAT, generation, boot: boot_id(), clean };
         let text = toml::to_string(&note).map_err(io::Error::other)?;
         replace_file(&self.dir.join("STATE"), text.as_bytes())
     }
@@ -286,8 +286,8 @@ impl SledKv {
     }
 
     /// Runs a read, and samples it for the cache statistics.
-    fn ask<T>(&self, ask: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
-        self.reads.of(|| self.with_opened(ask))
+    fn sampled_read<T>(&self, read: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
+        self.reads.of(|| self.with_opened(read))
     }
 
     /// The cache hits among the sampled lookups.
@@ -299,7 +299,7 @@ impl SledKv {
         let result = {
             let opened = self.opened.read();
             let opened = opened.as_ref().ok_or_else(closed)?;
-            guarded(|| act(opened))
+            catch_panic(|| act(opened))
         };
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
             // The next start builds it again.
@@ -330,8 +330,8 @@ impl SledKv {
 
         // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
-        let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
-        self.note(next, false)?;
+        let fresh = Opened { ends: catch_panic(|| Ends::of(&fresh.db))?, ..fresh };
+        self.write_state_file(next, false)?;
 
         let old = self.opened.write().replace(fresh);
         drop(old);
@@ -349,8 +349,8 @@ impl SledKv {
 
     fn note_failure(&self) {
         // A store without `STATE` is not trusted either, and removing the file needs no free space.
-        let noted = self.note(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
-        if let Err(error) = noted {
+        let marked = self.write_state_file(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
+        if let Err(error) = marked {
             tracing::error!(%error, "cannot record that the state store has failed");
         }
     }
@@ -411,14 +411,14 @@ impl SledKv {
             return Ok(());
         };
         let Opened { db, generation, .. } = opened;
-        guarded(move || {
+        catch_panic(move || {
             db.flush().map_err(sled_error)?;
             drop(db);
             Ok(())
         })
         .inspect_err(|_| self.note_failure())?;
         sync_tree(&self.path(generation))?;
-        self.note(generation, true)
+        self.write_state_file(generation, true)
     }
 }
 
@@ -472,8 +472,8 @@ fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize
 
 impl Kv for SledKv {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.ask(|opened| {
-            if opened.ends.lack(key, key) {
+        self.sampled_read(|opened| {
+            if opened.ends.is_range_empty(key, key) {
                 return Ok(None);
             }
             Ok(opened.db.get(key).map_err(sled_error)?.map(|value| value.to_vec()))
@@ -485,8 +485,8 @@ impl Kv for SledKv {
             return Ok(());
         }
 
-        self.ask(|opened| {
-            if opened.ends.lack(from, to) {
+        self.sampled_read(|opened| {
+            if opened.ends.is_range_empty(from, to) {
                 return Ok(());
             }
             for row in opened.db.range(from..to) {
@@ -504,8 +504,8 @@ impl Kv for SledKv {
             return Ok(None);
         }
 
-        self.ask(|opened| {
-            if opened.ends.lack(from, to) {
+        self.sampled_read(|opened| {
+            if opened.ends.is_range_empty(from, to) {
                 return Ok(None);
             }
             for row in opened.db.range(from..to).rev() {
@@ -547,7 +547,7 @@ mod tests {
     }
 
     fn set_boot(dir: &Path, boot: &str) {
-        let mut note: Note = toml::from_str(&fs::read_to_string(dir.join("STATE")).unwrap()).unwrap();
+        let mut note: StateFile = toml::from_str(&fs::read_to_string(dir.join("STATE")).unwrap()).unwrap();
         note.boot = boot.to_owned();
         fs::write(dir.join("STATE"), toml::to_string(&note).unwrap()).unwrap();
     }
@@ -710,11 +710,14 @@ mod tests {
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         store.replace(&mut [2, 7].map(|table| Ok((vec![table, 5], vec![1]))).into_iter()).unwrap();
 
-        let lack = |store: &SledKv, from: &[u8], to: &[u8]| {
-            store.with_opened(|opened| Ok(opened.ends.lack(from, to))).unwrap()
+        let is_range_empty = |store: &SledKv, from: &[u8], to: &[u8]| {
+            store.with_opened(|opened| Ok(opened.ends.is_range_empty(from, to))).unwrap()
         };
-        assert!(lack(&store, &[2, 6], &[3]) && lack(&store, &[3, 0], &[3, 9]));
-        assert!(!lack(&store, &[2, 5], &[3]) && !lack(&store, &[2, 6], &[7, 6]), "there is something");
+        assert!(is_range_empty(&store, &[2, 6], &[3]) && is_range_empty(&store, &[3, 0], &[3, 9]));
+        assert!(
+            !is_range_empty(&store, &[2, 5], &[3]) && !is_range_empty(&store, &[2, 6], &[7, 6]),
+            "there is something"
+        );
 
         let rows = [(vec![2, 5], None), (vec![2, 8], Some(vec![2])), (vec![2, 9], None)];
         store.apply(&write_set(rows)).unwrap();
@@ -726,7 +729,7 @@ mod tests {
 
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(found(&store), [None, Some(vec![2]), None]);
-        assert!(!lack(&store, &[2, 8], &[3]) && lack(&store, &[2, 9], &[3]));
+        assert!(!is_range_empty(&store, &[2, 8], &[3]) && is_range_empty(&store, &[2, 9], &[3]));
     }
 
     #[test]

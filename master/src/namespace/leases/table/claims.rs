@@ -1,7 +1,8 @@
 //! Claim arbitration: the order in which claims pass, and the recalls that they cause.
 
 use super::{
-    Claim, ClaimId, Kind, Lease, LeaseHints, LeaseTable, Recall, Recalled, SEALING, What, lease_mut, stamp_of,
+    Claim, ClaimId, Intent, Kind, Lease, LeaseHints, LeaseTable, Recall, Recalled, SEALING, lease_mut,
+    stamp_of,
 };
 use crate::state::lease_hints::bucket_of;
 use dfs_proto::{InodeNo, SessionId};
@@ -16,7 +17,7 @@ impl LeaseTable {
     pub fn claim(
         &mut self,
         session: SessionId,
-        what: What,
+        intent: Intent,
         mut inos: Vec<InodeNo>,
         now: Duration,
     ) -> (ClaimId, bool) {
@@ -28,10 +29,10 @@ impl LeaseTable {
             self.nodes.entry(*ino).or_default().claims.push(id);
         }
 
-        self.claims.insert(id, Claim { session, what, inos });
+        self.claims.insert(id, Claim { session, intent, inos });
         self.waiting.insert(id);
         let passed = self.try_pass(id, now);
-        if passed && what == What::See {
+        if passed && intent == Intent::See {
             // A query that need not wait reads at once.
             self.remove(id);
         }
@@ -43,7 +44,7 @@ impl LeaseTable {
     pub fn end(&mut self, id: ClaimId, now: Duration) {
         let passed = !self.waiting.contains(&id);
         let Some(claim) = self.remove(id) else { return };
-        if claim.what.is_change() && passed {
+        if claim.intent.is_change() && passed {
             self.changes += 1;
             for ino in &claim.inos {
                 self.progress(claim.session, *ino, now);
@@ -73,17 +74,17 @@ impl LeaseTable {
     fn try_pass(&mut self, id: ClaimId, now: Duration) -> bool {
         let Some(claim) = self.claims.get(&id) else { return false };
         let session = claim.session;
-        let what = claim.what;
+        let intent = claim.intent;
         let inos = claim.inos.clone();
 
         let mut passes = true;
         for ino in &inos {
-            passes &= self.try_clear(id, session, what, *ino, now);
+            passes &= self.try_clear(id, session, intent, *ino, now);
         }
         if !passes {
             return false;
         }
-        let What::Take(kind) = what else {
+        let Intent::Take(kind) = intent else {
             self.waiting.remove(&id);
             return true;
         };
@@ -105,17 +106,17 @@ impl LeaseTable {
         &mut self,
         id: ClaimId,
         session: SessionId,
-        what: What,
+        intent: Intent,
         ino: InodeNo,
         now: Duration,
     ) -> bool {
-        if !self.is_its_turn(id, session, what, ino) {
+        if !self.is_its_turn(id, session, intent, ino) {
             return false;
         }
-        let mut is_clear = !self.recall_others(session, what, ino, now);
-        is_clear &= !self.unreclaimed_may_conflict(session, what, ino);
-        if let What::Take(kind) = what {
-            is_clear &= self.is_noted(session, ino, kind);
+        let mut is_clear = !self.recall_others(session, intent, ino, now);
+        is_clear &= !self.unreclaimed_may_conflict(session, intent, ino);
+        if let Intent::Take(kind) = intent {
+            is_clear &= self.is_hinted(session, ino, kind);
         }
         is_clear
     }
@@ -128,39 +129,39 @@ impl LeaseTable {
             return false;
         };
         let session = claim.session;
-        let what = claim.what;
+        let intent = claim.intent;
         let mut rest = claim.inos.partition_point(|other| *other < ino)..claim.inos.len();
-        rest.any(|at| !self.try_clear(id, session, what, self.claims[&id].inos[at], now))
+        rest.any(|at| !self.try_clear(id, session, intent, self.claims[&id].inos[at], now))
     }
 
     /// Whether the claim need not wait for an earlier one.
-    fn is_its_turn(&self, id: ClaimId, session: SessionId, what: What, ino: InodeNo) -> bool {
+    fn is_its_turn(&self, id: ClaimId, session: SessionId, intent: Intent, ino: InodeNo) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
         // Claims that recall a lease wait for its holder, not the other way round.
-        if what.is_change() && node.leases.iter().any(|lease| lease.session == session) {
+        if intent.is_change() && node.leases.iter().any(|lease| lease.session == session) {
             return true;
         }
         node.claims.iter().all(|other| {
             let Some(claim) = self.claims.get(other) else { return true };
             // A lease holder's change may have passed although it came later.
             let before = *other < id || !self.waiting.contains(other);
-            !before || claim.session == session || !what.yields_to(claim.what)
+            !before || claim.session == session || !intent.yields_to(claim.intent)
         })
     }
 
     /// Recalls the conflicting leases of other sessions. True: there are some.
-    fn recall_others(&mut self, session: SessionId, what: What, ino: InodeNo, now: Duration) -> bool {
+    fn recall_others(&mut self, session: SessionId, intent: Intent, ino: InodeNo, now: Duration) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return false };
         let mut barred = false;
-        let keep = what.leaves();
+        let keep = intent.leaves();
         let own = node.leases.iter().find(|lease| lease.session == session);
-        let both_flush = what.is_change() && own.is_some_and(|lease| lease.flushing);
+        let both_flush = intent.is_change() && own.is_some_and(|lease| lease.flushing);
 
         let bars = |lease: &&Lease| {
             lease.session != session
-                && what.conflicts_with(lease.kind)
+                && intent.conflicts_with(lease.kind)
                 && !(both_flush && lease.flushing)
-                && !(what == What::Names && lease.session == SEALING)
+                && !(intent == Intent::Names && lease.session == SEALING)
         };
 
         for lease in node.leases.iter().filter(bars) {
@@ -190,12 +191,12 @@ impl LeaseTable {
     }
 
     /// Whether a session that has not reclaimed yet may hold a conflicting lease.
-    pub(super) fn unreclaimed_may_conflict(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
+    pub(super) fn unreclaimed_may_conflict(&self, session: SessionId, intent: Intent, ino: InodeNo) -> bool {
         let bucket = bucket_of(ino);
         let bars = |notes: &LeaseHints| {
             [Kind::Read, Kind::Write]
                 .into_iter()
-                .any(|kind| what.conflicts_with(kind) && notes.of(kind).has(bucket))
+                .any(|kind| intent.conflicts_with(kind) && notes.of(kind).has(bucket))
         };
         // If this session holds the write lease, no other session holds any.
         !self.unclaimed.is_empty()

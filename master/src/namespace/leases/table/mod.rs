@@ -69,7 +69,7 @@ pub enum Kind {
 
 /// The kind of a claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub enum What {
+pub enum Intent {
     Change,
     /// A change of names, or the freeing of an orphan. It does not wait for a seal.
     Names,
@@ -77,7 +77,7 @@ pub enum What {
     Take(Kind),
 }
 
-impl What {
+impl Intent {
     /// Whether a command is proposed and applied.
     fn is_change(self) -> bool {
         matches!(self, Self::Change | Self::Names)
@@ -179,7 +179,7 @@ struct Node {
 #[derive(Clone, Debug)]
 struct Claim {
     session: SessionId,
-    what: What,
+    intent: Intent,
     inos: Vec<InodeNo>,
 }
 
@@ -378,7 +378,7 @@ impl LeaseTable {
             self.settle(ino, now);
         }
         if let Some(notes) = notes {
-            self.settle_noted(&notes, now);
+            self.settle_hinted(&notes, now);
         }
     }
 
@@ -407,7 +407,7 @@ impl LeaseTable {
             self.settle(ino, now);
         }
         if let Some(notes) = self.unclaimed.remove(&session) {
-            self.settle_noted(&notes, now);
+            self.settle_hinted(&notes, now);
         }
     }
 
@@ -423,7 +423,7 @@ impl LeaseTable {
 
     /// Reveals inodes whose contents a seal has decided.
     pub fn decided(&mut self, inos: &[InodeNo], now: Duration) {
-        let (change, _) = self.claim(SEALING, What::Change, inos.to_vec(), now);
+        let (change, _) = self.claim(SEALING, Intent::Change, inos.to_vec(), now);
         self.end(change, now);
         for ino in inos {
             self.forget(SEALING, *ino, now);
@@ -454,7 +454,7 @@ impl LeaseTable {
     #[must_use]
     pub fn is_hidden(&self, session: SessionId, ino: InodeNo) -> bool {
         self.writer(ino).is_some_and(|writer| writer != session)
-            || self.unreclaimed_may_conflict(session, What::See, ino)
+            || self.unreclaimed_may_conflict(session, Intent::See, ino)
     }
 
     /// Whether another session may have changed an inode since then.
@@ -481,7 +481,7 @@ impl LeaseTable {
     /// Whether a change of an inode by a session has been proposed and not been applied yet.
     fn is_changing(&self, session: SessionId, ino: InodeNo) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return false };
-        let is_its_change = |claim: &Claim| claim.session == session && claim.what.is_change();
+        let is_its_change = |claim: &Claim| claim.session == session && claim.intent.is_change();
         let passed = |id: &ClaimId| !self.waiting.contains(id);
         node.claims.iter().any(|id| passed(id) && self.claims.get(id).is_some_and(is_its_change))
     }
@@ -517,13 +517,16 @@ impl LeaseTable {
         }
 
         let held = self.held(session, ino);
+        let is_forbidden =
+            !ino.is_leasable() || (kind == Kind::Write && (self.pauses_write_grants || !ino.is_live()));
+        let exceeds_limit = held.is_none() && self.total >= self.limit;
+        let is_free = || self.is_free(session, ino, kind) || defect::has(Defect::GrantedTwice);
         if held >= Some(kind)
-            || !ino.is_leasable()
-            || (kind == Kind::Write && (self.pauses_write_grants || !ino.is_live()))
+            || is_forbidden
             || self.has_changed(session, ino, seen)
-            || (held.is_none() && self.total >= self.limit)
-            || !(self.is_free(session, ino, kind) || defect::has(Defect::GrantedTwice))
-            || !self.is_noted(session, ino, kind)
+            || exceeds_limit
+            || !is_free()
+            || !self.is_hinted(session, ino, kind)
         {
             return false;
         }
@@ -553,7 +556,8 @@ impl LeaseTable {
             if lease.sent >= Some(lease.kind) {
                 continue;
             }
-            (lease.sent, lease.grant) = (Some(lease.kind), number);
+            lease.sent = Some(lease.kind);
+            lease.grant = number;
             grants.push((*ino, lease.kind));
             if let Some(recalled) = self.recalled.get(&(session, *ino)) {
                 self.actions.recalls.push(Recall { session, ino: *ino, grant: number, keep: recalled.keep });
@@ -620,7 +624,7 @@ impl LeaseTable {
 
     /// Whether a session could be given a lease at once.
     fn is_free(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
-        !self.unreclaimed_may_conflict(session, What::Take(kind), ino)
+        !self.unreclaimed_may_conflict(session, Intent::Take(kind), ino)
             && self.others_allow(session, ino, kind, |_| true)
     }
 
@@ -640,8 +644,8 @@ impl LeaseTable {
         counts: impl Fn(&ClaimId) -> bool,
     ) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
-        let bars = |lease: &Lease| lease.session != session && What::Take(kind).conflicts_with(lease.kind);
-        let refuses = |claim: &Claim| claim.session != session && !claim.what.allows_grant(kind);
+        let bars = |lease: &Lease| lease.session != session && Intent::Take(kind).conflicts_with(lease.kind);
+        let refuses = |claim: &Claim| claim.session != session && !claim.intent.allows_grant(kind);
         let mut claims = node.claims.iter().filter(|id| counts(id)).filter_map(|id| self.claims.get(id));
         !node.leases.iter().any(bars) && !claims.any(refuses)
     }

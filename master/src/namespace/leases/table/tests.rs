@@ -32,7 +32,7 @@ fn table() -> LeaseTable {
 fn begin(leases: &mut LeaseTable, session: SessionId) {
     leases.assert_session(session, [], NOW);
     for (ino, kind) in INOS.into_iter().flat_map(|ino| [(ino, Kind::Read), (ino, Kind::Write)]) {
-        leases.noted(session, kind, bucket_of(ino), NOW);
+        leases.record_hint(session, kind, bucket_of(ino), NOW);
     }
 }
 
@@ -50,7 +50,7 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
 
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()), "it has one");
     assert!(!leases.grant(a, ino, Kind::Write, leases.clock()));
-    let (change, passed) = leases.claim(c, What::Change, vec![ino], NOW);
+    let (change, passed) = leases.claim(c, Intent::Change, vec![ino], NOW);
     assert!(!passed);
 
     let recalls = leases.take_actions().recalls;
@@ -71,13 +71,15 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
 
 proptest! {
     #[test]
-    fn a_batch_passes_with_its_last_lease_in_any_order(order in Just(Vec::from_iter(0..2 * FEW_INODES)).prop_shuffle()) {
+    fn a_batch_passes_with_its_last_lease_in_any_order(
+        order in Just(Vec::from_iter(0..2 * FEW_INODES)).prop_shuffle(),
+    ) {
         let mut leases = table();
         let [holder, reaper, _] = SESSIONS;
         let inos: Vec<_> = (INOS[0].get()..).take(order.len()).map(InodeNo).collect();
         assert!(inos.iter().all(|ino| leases.grant(holder, *ino, Kind::Read, leases.clock())));
         let (grant, _) = leases.sent(holder, &inos);
-        let (batch, _) = leases.claim(reaper, What::Change, inos.clone(), NOW);
+        let (batch, _) = leases.claim(reaper, Intent::Change, inos.clone(), NOW);
         assert_eq!(leases.take_actions().recalls.len(), inos.len());
         for at in order {
             assert_eq!(leases.take_actions(), Actions::default());
@@ -92,17 +94,17 @@ fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_i
     let mut leases = table();
     let [a, b, c] = SESSIONS;
     let [ino, _] = INOS;
-    let (_, passed) = leases.claim(a, What::Take(Kind::Write), vec![ino], NOW);
+    let (_, passed) = leases.claim(a, Intent::Take(Kind::Write), vec![ino], NOW);
     assert!(passed && leases.writer(ino) == Some(a));
 
-    let (look, passed) = leases.claim(b, What::See, vec![ino], NOW);
+    let (look, passed) = leases.claim(b, Intent::See, vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.is_empty(), "the holder does not know of its lease yet");
     let (grant, _) = leases.sent(a, &[ino]);
     assert_eq!(leases.take_actions().recalls, [Recall { session: a, ino, grant, keep: Some(Kind::Read) }]);
 
-    let (take, passed) = leases.claim(c, What::Take(Kind::Write), vec![ino], NOW);
+    let (take, passed) = leases.claim(c, Intent::Take(Kind::Write), vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.is_empty(), "the query comes first");
-    let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
+    let (flush, passed) = leases.claim(a, Intent::Change, vec![ino], NOW);
     assert!(passed, "or nobody would ever go on");
 
     leases.end(flush, NOW);
@@ -121,11 +123,11 @@ fn who_waits_is_not_overtaken() {
     let mut leases = table();
     let [a, b, c] = SESSIONS;
     let [ino, _] = INOS;
-    let (first, _) = leases.claim(a, What::Change, vec![ino], NOW);
-    let (take, passed) = leases.claim(b, What::Take(Kind::Read), vec![ino], NOW);
+    let (first, _) = leases.claim(a, Intent::Change, vec![ino], NOW);
+    let (take, passed) = leases.claim(b, Intent::Take(Kind::Read), vec![ino], NOW);
     assert!(!passed);
 
-    let (second, passed) = leases.claim(c, What::Change, vec![ino], NOW);
+    let (second, passed) = leases.claim(c, Intent::Change, vec![ino], NOW);
     assert!(!passed, "changes without end would keep the reader waiting for ever");
     leases.end(first, NOW);
     assert_eq!(leases.take_actions().passed, [take]);
@@ -146,14 +148,14 @@ fn nobody_sees_what_a_lost_session_has_prepared_before_it_is_decided() {
     }
     leases.sent(a, &INOS);
 
-    let (look, passed) = leases.claim(b, What::See, vec![ino], NOW);
+    let (look, passed) = leases.claim(b, Intent::See, vec![ino], NOW);
     assert!(!passed);
     leases.undecided(&[ino]);
     leases.end_session(a, NOW);
     assert!(leases.take_actions().passed.is_empty() && leases.is_hidden(c, ino));
     assert!(leases.grant(c, other, Kind::Write, leases.clock()), "all else is free");
 
-    let (rename, passed) = leases.claim(c, What::Names, vec![ino], NOW);
+    let (rename, passed) = leases.claim(c, Intent::Names, vec![ino], NOW);
     assert!(passed, "or a file whose replicas are gone could not be removed");
     leases.end(rename, NOW);
 
@@ -189,10 +191,10 @@ fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
     let [ino, other] = INOS;
     leases.assert_session(a, [], NOW);
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()));
-    let (take, passed) = leases.claim(a, What::Take(Kind::Read), vec![ino], NOW);
+    let (take, passed) = leases.claim(a, Intent::Take(Kind::Read), vec![ino], NOW);
     assert!(!passed);
     assert_eq!(leases.take_actions().notes, [(a, Kind::Read, bucket_of(ino))]);
-    leases.noted(a, Kind::Read, bucket_of(ino), NOW);
+    leases.record_hint(a, Kind::Read, bucket_of(ino), NOW);
     assert_eq!(leases.take_actions().passed, [take]);
     assert!(!leases.grant(a, other, Kind::Read, leases.clock()), "the table is full");
     assert!(!leases.grant(b, ino, Kind::Read, leases.clock()), "it takes no leases");
@@ -206,18 +208,18 @@ fn a_session_that_reads_many_buckets_gets_hints_for_whole_groups() {
     leases.assert_session(a, [], NOW);
 
     for bucket in 0..MANY_BUCKETS {
-        assert!(!leases.is_noted(a, InodeNo(INODES_PER_BUCKET * u64::from(bucket)), Kind::Read));
+        assert!(!leases.is_hinted(a, InodeNo(INODES_PER_BUCKET * u64::from(bucket)), Kind::Read));
         assert_eq!(leases.take_actions().notes, [(a, Kind::Read, bucket)]);
-        leases.noted(a, Kind::Read, bucket, NOW);
+        leases.record_hint(a, Kind::Read, bucket, NOW);
     }
 
-    assert!(!leases.is_noted(a, far, Kind::Read));
+    assert!(!leases.is_hinted(a, far, Kind::Read));
     let notes = leases.take_actions().notes;
     assert!(notes.len() > 1 && notes.contains(&(a, Kind::Read, BUCKETS - 1)), "{notes:?}");
-    leases.noted(a, Kind::Read, BUCKETS - 2, NOW);
-    assert!(!leases.is_noted(a, far, Kind::Read));
+    leases.record_hint(a, Kind::Read, BUCKETS - 2, NOW);
+    assert!(!leases.is_hinted(a, far, Kind::Read));
     assert_eq!(leases.take_actions().notes.len(), notes.len() - 1, "a delivered recall is not sent again");
-    assert!(!leases.is_noted(a, far, Kind::Write));
+    assert!(!leases.is_hinted(a, far, Kind::Write));
     assert_eq!(leases.take_actions().notes, [(a, Kind::Write, BUCKETS - 1)]);
 }
 
@@ -247,10 +249,10 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
     assert!(!leases.grant(a, other, Kind::Read, leases.clock()));
     assert_eq!(leases.take_actions().notes, [(a, Kind::Read, far)]);
 
-    leases.noted(a, Kind::Read, far, NOW);
+    leases.record_hint(a, Kind::Read, far, NOW);
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
     // A lease that is granted during the scan counts.
-    leases.noted(a, Kind::Write, near, NOW);
+    leases.record_hint(a, Kind::Write, near, NOW);
     assert_eq!(leases.take_unused(1), Some(Vec::new()));
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     assert!(unused(&mut leases).is_empty());
@@ -281,12 +283,12 @@ fn after_an_election_only_what_a_silent_session_may_hold_waits_for_it() {
     leases.assert_session(b, [(other, Kind::Write)], NOW);
     assert_eq!(leases.take_actions().recalls.len(), 1, "it had no such lease");
 
-    let (_, passed) = leases.claim(b, What::Change, vec![other], NOW);
+    let (_, passed) = leases.claim(b, Intent::Change, vec![other], NOW);
     assert!(passed);
-    let (_, passed) = leases.claim(b, What::See, vec![ino], NOW);
+    let (_, passed) = leases.claim(b, Intent::See, vec![ino], NOW);
     assert!(passed, "nobody can have written there");
 
-    let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
+    let (change, passed) = leases.claim(b, Intent::Change, vec![ino], NOW);
     assert!(!passed);
     leases.assert_session(a, [(ino, Kind::Read), (other, Kind::Read)], NOW);
 
@@ -307,13 +309,13 @@ fn a_session_that_does_not_give_back_is_overdue_unless_it_is_at_it() {
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
 
     leases.sent(a, &[ino]);
-    leases.claim(b, What::See, vec![ino], NOW);
+    leases.claim(b, Intent::See, vec![ino], NOW);
     assert!(leases.overdue(NOW).is_empty());
     assert_eq!(leases.overdue(NOW * 2), BTreeSet::from([a]));
 
     leases.progress(a, ino, NOW * 2);
     assert!(leases.overdue(NOW * 2).is_empty());
-    let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW * 2);
+    let (flush, passed) = leases.claim(a, Intent::Change, vec![ino], NOW * 2);
     assert!(passed && leases.overdue(NOW * 9).is_empty(), "the log takes its time");
 
     leases.end(flush, NOW * 9);
@@ -330,10 +332,10 @@ fn a_writer_flushes_although_a_silent_session_may_hold_something_near() {
 
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (c, near)]);
     leases.assert_session(a, [(ino, Kind::Write)], NOW);
-    let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
+    let (change, passed) = leases.claim(b, Intent::Change, vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.len() == 1);
 
-    let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
+    let (flush, passed) = leases.claim(a, Intent::Change, vec![ino], NOW);
     assert!(passed, "nobody else can hold anything where it writes");
     leases.end(flush, NOW);
     leases.returned(a, ino, 0, None, NOW);
@@ -354,12 +356,12 @@ fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
         grants.push(leases.sent(session, &[ino]).0);
     }
 
-    let (change, _) = leases.claim(c, What::Change, vec![ino], NOW);
+    let (change, _) = leases.claim(c, Intent::Change, vec![ino], NOW);
     leases.flushing(a, ino, grants[0], NOW);
-    let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
+    let (flush, passed) = leases.claim(a, Intent::Change, vec![ino], NOW);
     assert!(!passed, "the other one may still rely on its lease");
 
-    let (other, passed) = leases.claim(b, What::Change, vec![ino], NOW);
+    let (other, passed) = leases.claim(b, Intent::Change, vec![ino], NOW);
     assert!(!passed);
     assert!(leases.take_actions().passed.is_empty());
     leases.flushing(b, ino, grants[1], NOW);
@@ -379,7 +381,7 @@ fn an_undelivered_lease_does_not_block_others_for_ever() {
     let [a, b, _] = SESSIONS;
     let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
-    let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
+    let (change, passed) = leases.claim(b, Intent::Change, vec![ino], NOW);
     assert!(!passed);
     leases.end_undelivered(NOW, NOW);
     assert!(leases.take_actions().passed.is_empty(), "the answer may be on its way");
@@ -399,7 +401,7 @@ fn a_reclaim_of_a_weaker_lease_unblocks_queries() {
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     leases.sent(a, &[ino]);
 
-    let (query_claim, passed) = leases.claim(b, What::See, vec![ino], NOW);
+    let (query_claim, passed) = leases.claim(b, Intent::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
     drop(leases.take_actions());
     leases.assert_session(a, [(ino, Kind::Read)], NOW);
@@ -417,13 +419,13 @@ fn a_running_query_does_not_cost_a_reader_its_lease_after_an_election() {
     reads.add(Kind::Read, bucket_of(ino));
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (b, reads)]);
     begin(&mut leases, c);
-    let (query_claim, passed) = leases.claim(c, What::See, vec![ino], NOW);
+    let (query_claim, passed) = leases.claim(c, Intent::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
     leases.assert_session(a, [], NOW);
     assert_eq!(leases.take_actions().passed, [query_claim]);
     leases.assert_session(b, [(ino, Kind::Read)], NOW);
     assert_eq!((leases.take_actions().recalls, leases.held(b, ino)), (vec![], Some(Kind::Read)));
-    assert!(!leases.claim(c, What::Change, vec![ino], NOW).1, "somebody caches it");
+    assert!(!leases.claim(c, Intent::Change, vec![ino], NOW).1, "somebody caches it");
 }
 
 /// What a lease costs, with one holder an inode: the hash table grows by doubling and is at least 7/16 full,
@@ -444,7 +446,7 @@ enum Step {
     /// A query: reads the state, and is granted a lease if possible.
     Ask(usize, usize, Kind),
     /// Makes a claim on one inode or both.
-    Claim(usize, What, bool, bool),
+    Claim(usize, Intent, bool, bool),
     /// A change that has passed is applied, or anything else that waits is given up.
     End(usize),
     /// The oldest message to a client arrives.
@@ -492,7 +494,7 @@ struct World {
     inbox: Vec<VecDeque<Message>>,
     attached: Vec<bool>,
     /// Claims: who, what, on what, whether it has passed.
-    claims: BTreeMap<ClaimId, (usize, What, Vec<InodeNo>, bool)>,
+    claims: BTreeMap<ClaimId, (usize, Intent, Vec<InodeNo>, bool)>,
 }
 
 impl World {
@@ -517,7 +519,7 @@ impl World {
 
             for (session, kind, bucket) in actions.notes {
                 self.log[client(session)].add(kind, bucket);
-                self.leases.noted(session, kind, bucket, NOW);
+                self.leases.record_hint(session, kind, bucket, NOW);
             }
             for id in actions.passed {
                 self.passed(id);
@@ -530,16 +532,16 @@ impl World {
     }
 
     fn passed(&mut self, id: ClaimId) {
-        let (who, what, inos, passed) = self.claims.get_mut(&id).expect("only claims that were made pass");
+        let (who, intent, inos, passed) = self.claims.get_mut(&id).expect("only claims that were made pass");
         assert!(!*passed, "passed twice");
         *passed = true;
         let who = *who;
-        let what = *what;
+        let intent = *intent;
         let inos = inos.clone();
         if !self.leases.is_claim(id) {
             self.claims.remove(&id);
         }
-        if matches!(what, What::Take(_)) {
+        if matches!(intent, Intent::Take(_)) {
             self.send(who, &inos);
         }
     }
@@ -560,30 +562,30 @@ impl World {
                     self.send(who, &[INOS[ino]]);
                 }
             }
-            Step::Claim(who, what, first, second) if self.attached[who] && self.claims.len() < 6 => {
+            Step::Claim(who, intent, first, second) if self.attached[who] && self.claims.len() < 6 => {
                 let chosen = |both: bool, one: bool| match (both, one) {
-                    (true, _) if what == What::Change => INOS.to_vec(),
+                    (true, _) if intent == Intent::Change => INOS.to_vec(),
                     (_, true) => vec![INOS[0]],
                     (_, false) => vec![INOS[1]],
                 };
 
                 let inos = chosen(first, second);
-                let (id, passed) = self.leases.claim(SESSIONS[who], what, inos.clone(), NOW);
-                self.claims.insert(id, (who, what, inos, false));
+                let (id, passed) = self.leases.claim(SESSIONS[who], intent, inos.clone(), NOW);
+                self.claims.insert(id, (who, intent, inos, false));
                 if passed {
                     self.passed(id);
                 }
             }
             Step::End(which) => {
                 let Some(id) = self.claims.keys().nth(which).copied() else { return };
-                let (who, what, inos, passed) = self.claims.remove(&id).expect("just found");
-                if what == What::See && passed {
+                let (who, intent, inos, passed) = self.claims.remove(&id).expect("just found");
+                if intent == Intent::See && passed {
                     for ino in &inos {
                         assert!(!self.leases.is_hidden(SESSIONS[who], *ino), "asked, and not answered");
                     }
                 }
 
-                if what == What::Change && passed {
+                if intent == Intent::Change && passed {
                     for ino in inos {
                         *self.versions.get_mut(&ino).expect("known") += 1;
                         // The client that makes the change updates its own cache, if it has one.
@@ -673,7 +675,7 @@ impl World {
         let waiting = self
             .claims
             .iter()
-            .filter(|(_, (of, what, _, passed))| *of == who && !(*passed && *what == What::Change));
+            .filter(|(_, (of, intent, _, passed))| *of == who && !(*passed && *intent == Intent::Change));
         for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.claims.remove(&id);
             self.leases.end(id, NOW);
@@ -705,10 +707,10 @@ impl World {
                 );
             }
 
-            for (who, what, inos, passed) in self.claims.values() {
+            for (who, intent, inos, passed) in self.claims.values() {
                 let others = assumed_holders.iter().any(|(other, _)| other != who);
                 assert!(
-                    !(*passed && *what == What::Change && inos.contains(&ino) && others),
+                    !(*passed && *intent == Intent::Change && inos.contains(&ino) && others),
                     "a change passes while somebody caches the inode"
                 );
             }
@@ -721,7 +723,7 @@ impl World {
             assert!(self.leases.lease(*session, *ino).is_some(), "recalled from somebody who has nothing");
         }
         for (session, ino) in SESSIONS.into_iter().flat_map(|session| INOS.map(|ino| (session, ino))) {
-            let (_, passes) = self.leases.clone().claim(session, What::See, vec![ino], NOW);
+            let (_, passes) = self.leases.clone().claim(session, Intent::See, vec![ino], NOW);
             assert_eq!(passes, !self.leases.is_hidden(session, ino), "who need not wait finds an answer");
         }
     }
@@ -773,12 +775,12 @@ fn client(session: SessionId) -> usize {
     SESSIONS.iter().position(|other| *other == session).expect("one of them")
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn intent() -> impl Strategy<Value = Intent> {
     prop_oneof![
-        2 => Just(What::Change),
-        1 => Just(What::See),
-        1 => Just(What::Take(Kind::Read)),
-        1 => Just(What::Take(Kind::Write)),
+        2 => Just(Intent::Change),
+        1 => Just(Intent::See),
+        1 => Just(Intent::Take(Kind::Read)),
+        1 => Just(Intent::Take(Kind::Write)),
     ]
 }
 
@@ -789,8 +791,8 @@ fn kind() -> impl Strategy<Value = Kind> {
 fn steps() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (0..3_usize, 0..2_usize, kind()).prop_map(|(who, ino, kind)| Step::Ask(who, ino, kind)),
-        6 => (0..3_usize, what(), any::<bool>(), any::<bool>())
-            .prop_map(|(who, what, both, one)| Step::Claim(who, what, both, one)),
+        6 => (0..3_usize, intent(), any::<bool>(), any::<bool>())
+            .prop_map(|(who, intent, both, one)| Step::Claim(who, intent, both, one)),
         5 => (0..6_usize).prop_map(Step::End),
         9 => (0..3_usize).prop_map(Step::Deliver),
         7 => (0..3_usize, 0..2_usize, prop::bool::weighted(0.2))
@@ -824,11 +826,11 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
     for who in 0..3 {
         for ino in 0..2 {
             all.push(Step::Ask(who, ino, Kind::Read));
-            all.push(Step::Claim(who, What::Take(Kind::Write), false, ino == 0));
+            all.push(Step::Claim(who, Intent::Take(Kind::Write), false, ino == 0));
             all.push(Step::Return(who, ino, false));
         }
-        all.push(Step::Claim(who, What::Change, true, true));
-        all.push(Step::Claim(who, What::See, false, true));
+        all.push(Step::Claim(who, Intent::Change, true, true));
+        all.push(Step::Claim(who, Intent::See, false, true));
         all.push(Step::Deliver(who));
     }
 
