@@ -215,7 +215,8 @@ impl ControlStream {
         if let Err(error) = self.terms.keep(welcome.term).await {
             tracing::error!(
                 %error,
-                "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads"
+                "cannot persist the leader's term; refusing its commands until a disk is writable, \
+                 but serving reads"
             );
         }
         tracing::info!(master = address, term = welcome.term, "attached to the master");

@@ -285,7 +285,10 @@ mod tests {
         #[test]
         fn stamps_only_rise_and_follow_the_clock_when_they_can(
             start in (0_i64..9, 0_u32..1_000_000_000),
-            clocks in prop::collection::vec((0_i64..9, prop_oneof![0_u32..3, 999_999_997_u32..1_000_000_000]), 1..30),
+            clocks in prop::collection::vec(
+                (0_i64..9, prop_oneof![0_u32..3, 999_999_997_u32..1_000_000_000]),
+                1..30,
+            ),
         ) {
             let mut stamps = Stamps { term: 1, last: Timestamp { seconds: start.0, nanos: start.1 } };
             for (seconds, nanos) in clocks {

@@ -187,11 +187,16 @@ mod tests {
     proptest! {
         #[test]
         fn any_k_fragments_give_any_range_of_any_other(
-            data in 2_u32..=16, parity in 1_u32..=4, blocks in 1_usize..400, skip: usize, order in Just(Vec::from_iter(0..20_usize)).prop_shuffle()
+            data in 2_u32..=16,
+            parity in 1_u32..=4,
+            blocks in 1_usize..400,
+            skip: usize,
+            order in Just(Vec::from_iter(0..20_usize)).prop_shuffle(),
         ) {
             let (form, all) = fragments(data, parity, blocks);
             let from = skip % blocks * BLOCK;
-            let ranges: Vec<_> = order.into_iter().filter_map(|index| Some((index, all.get(index)?.slice(from..)))).collect();
+            let ranges: Vec<_> =
+                order.into_iter().filter_map(|index| Some((index, all.get(index)?.slice(from..)))).collect();
             let (sources, lost) = ranges.split_at(data as usize);
             for (index, range) in lost {
                 prop_assert!(decode(form, sources, *index)? == range);

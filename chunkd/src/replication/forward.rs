@@ -1,10 +1,10 @@
 //! Append forwarding to the other replicas, over one long-lived stream per address that all chunks share.
 //!
 //! ```text
-//!            forward            connected
-//!   (none) ───────────► Dialing ─────────► Streaming ── no answer for FORWARD_PROGRESS_MS, ──► all who wait fail,
-//!      ▲                   │ refused           │        broken, refused                         back to Dialing
-//!      └───────────────────┴───────────────────┴── nothing to do for FORWARD_IDLE_MS
+//!          forward            connected
+//! (none) ───────────► Dialing ─────────► Streaming ── no answer for FORWARD_PROGRESS_MS, ──► waiters fail,
+//!    ▲                   │ refused           │        broken, refused                         back to Dialing
+//!    └───────────────────┴───────────────────┴── nothing to do for FORWARD_IDLE_MS
 //! ```
 //!
 //! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.

@@ -2,7 +2,7 @@
 //! complete.
 //!
 //! ```text
-//!   Store::draft ──► CHUNK.copy: header ── add ──► records ── finish ──► sealed, synced ── install ──► CHUNK.chunk
+//!   Store::draft ──► CHUNK.copy: header ─add─► records ─finish─► sealed, synced ─install─► CHUNK.chunk
 //!                         └── dropped, or the machine stops: removed, now or at the next start
 //! ```
 //!

@@ -277,7 +277,8 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
 /// `Usage` without the confirmation; see `quorum_recovery.rs`.
 pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<String, StartError> {
     if !confirmed {
-        let text = "changes that only the other masters have will be lost permanently, and those masters must never run again with their data: confirm with --others-are-lost";
+        let text = "changes that only the other masters have will be lost permanently, and those \
+                    masters must never run again with their data: confirm with --others-are-lost";
         return Err(StartError::Usage(text.to_owned()));
     }
 

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   IDENTITY, log/, snapshots/, state-N/ ──> RECOVERY: all of it as a backup file, synced and checked
-//!        ──> IDENTITY first, then the rest, moved into before-recovery/ ──> RECOVERY restored (`restore`) ──> served
+//!        ──> IDENTITY first, then the rest, moved into before-recovery/
+//!        ──> RECOVERY restored (`restore`) ──> served
 //! ```
 //!
 //! Every log entry is applied, even one that may not have been committed: its proposer never saw it fail.

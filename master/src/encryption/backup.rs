@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! header    "dfsENCB1"  fingerprint of the wrapping key (8)  salt (32)
-//! segment   ciphertext of 64 KiB  tag (16)         the last segment, and only it, is shorter; it may be empty
+//! segment   ciphertext of 64 KiB  tag (16)         only the last segment is shorter; it may be empty
 //! ```
 
 use super::{Fingerprint, WrappingKey};

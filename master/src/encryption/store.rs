@@ -55,7 +55,10 @@ impl KeyStore {
         let needed = Fingerprint(keyring.wrapping_key);
         let source = &self.config.source;
         self.keys().wrapping.get(&needed).cloned().ok_or_else(|| {
-            KeyError(format!("the cluster is encrypted, and its wrapping key {needed} is not in {source}: add it from another master or from your copy"))
+            KeyError(format!(
+                "the cluster is encrypted, and its wrapping key {needed} is not in {source}: \
+                 add it from another master or from your copy"
+            ))
         })
     }
 

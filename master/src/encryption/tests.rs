@@ -35,7 +35,9 @@ proptest! {
         id in any::<u32>(),
     ) {
         let hex: String = key.iter().map(|byte| format!("{byte:02X}")).collect();
-        let keys = WrappingKey::parse_all(format!("\u{feff}# new\r {hex}\r\n\n{}", "0".repeat(64)).as_bytes()).unwrap();
+        let keys =
+            WrappingKey::parse_all(format!("\u{feff}# new\r {hex}\r\n\n{}", "0".repeat(64)).as_bytes())
+                .unwrap();
         prop_assert_eq!((keys.len(), keys[0].0), (2, key));
         let wrapped = WrappedKey { id, wrapped: keys[0].wrap_key(id, &secret, salt), created: None };
         prop_assert_eq!(keys[0].unwrap_key(&wrapped).unwrap(), &secret[..]);

@@ -94,7 +94,8 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
 pub fn surveys_tree(query: &Query) -> bool {
     matches!(
         &query.op,
-        Some(query::Op::Tree(op)) if op.cursor.is_empty() && matches!(op.topic(), Topic::Usage | Topic::Trash | Topic::Quotas)
+        Some(query::Op::Tree(op))
+            if op.cursor.is_empty() && matches!(op.topic(), Topic::Usage | Topic::Trash | Topic::Quotas)
     )
 }
 

@@ -78,7 +78,11 @@ impl RaftConfig {
 
 /// This master does not lead, or stopped leading before the outcome was known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", if *.unknown { "the outcome is unknown: the leader has changed or lost its majority" } else { "this master does not lead" })]
+#[error("{}", if *.unknown {
+    "the outcome is unknown: the leader has changed or lost its majority"
+} else {
+    "this master does not lead"
+})]
 pub struct NotLeader {
     /// The leader's `host:port`, if known.
     pub leader: Option<String>,

@@ -54,9 +54,10 @@ const OLD_LOG: &str = "log.old";
 
 /// Advice for the operator when a data directory is damaged beyond repair. An older copy of the directory is
 /// no remedy: the master would vote with outdated state.
-pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start this master on an empty \
-    one (with `peers` or `join = true` in its settings); otherwise run `dfs-master recover` on an intact master, or `dfs-master \
-    restore` with a backup; never put back an older copy of the directory";
+pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start \
+    this master on an empty one (with `peers` or `join = true` in its settings); otherwise run `dfs-master \
+    recover` on an intact master, or `dfs-master restore` with a backup; never put back an older copy of \
+    the directory";
 
 /// A master's storage, open.
 pub struct Opened {

@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! tag  key after the tag                       value
-//! 00   (anything)                              the Raft layer's own: last applied entry, membership; no row of the state
+//! 00   (anything)                              the Raft layer's own: last applied entry, membership; no row
+//!                                              of the state
 //! 01                                           ClusterRow: settings, counters, next numbers
 //! 02   ino                                     InodeRow
 //! 03   parent, hash(name), name                DentryRow; the hash is the readdir cookie
@@ -22,23 +23,32 @@
 //! 0d   ino                                     one byte, Orphan: an inode without a name
 //! 0e   chunk                                   Timestamp: sealed and without live bytes since then
 //! 0f   node, chunk                             nothing: the node holds a replica of the chunk
-//! 10   session, lease kind, bucket             nothing: the session may hold such leases on inodes of the bucket
-//! 11   chunk                                   nothing: the number is reserved for a chunk that is being made by compaction
-//! 12   ino                                     8 bytes, the inode's version when its replication factor was set: the change is pending
+//! 10   session, lease kind, bucket             nothing: the session may hold such leases on inodes of the
+//!                                              bucket
+//! 11   chunk                                   nothing: the number is reserved for a chunk that is being
+//!                                              made by compaction
+//! 12   ino                                     8 bytes, the inode's version when its replication factor was
+//!                                              set: the change is pending
 //! 16   session                                 EndedRow: it ended without a goodbye, its answers are kept
 //! 17   seconds since 1970, session             nothing: the session ended then
-//! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row
-//! 19   seconds since 1970, id                  BackupHold, from level 2: chunks of the backup taken then are kept
-//! 1a                                           AccessRow, from level 3: certificate authorities and join tokens
+//! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the
+//!                                              inode's row
+//! 19   seconds since 1970, id                  BackupHold, from level 2: chunks of the backup taken then are
+//!                                              kept
+//! 1a                                           AccessRow, from level 3: certificate authorities and join
+//!                                              tokens
 //! 1b   id                                      IdentityRow, from level 3
-//! 1c   ino, parent, name                       nothing: the parent index, from level 3; parent 0: an orphan's last ancestors
+//! 1c   ino, parent, name                       nothing: the parent index, from level 3; parent 0: an
+//!                                              orphan's last ancestors
 //! 20                                           KeyringRow: the wrapped data keys
-//! 21   directory                               DirectoryRow, from level 4 like all below: usage, quota, trash retention, schedule
+//! 21   directory                               DirectoryRow, from level 4 like all below: usage, quota,
+//!                                              trash retention, schedule
 //! 22   directory                               nothing: it has a quota or a schedule
 //! 23   id                                      SnapshotRow, of a snapshot or a version
 //! 24   root, id                                nothing: the snapshots taken of an inode
 //! 25   owner, hash(name) or number, name       DentryRow: an entry of `.snapshots`, or a file's version
-//! 26   key of table 02, 03, 04, 07, 1c; 00, id HistoryRow: what the snapshots up to `id` see in place of that row
+//! 26   key of table 02, 03, 04, 07, 1c; 00, id HistoryRow: what the snapshots up to `id` see in place of
+//!                                              that row
 //! 27   id, that key                            nothing: the history rows by snapshot
 //! 28   id                                      the last key that was released: the snapshot is deleted
 //! 29   retention in seconds, number            TrashRow
@@ -423,7 +433,8 @@ mod tests {
     proptest! {
         #[test]
         fn keys_sort_as_their_parts_do(a in any::<(u64, u64, Vec<u8>)>(), b in any::<(u64, u64, Vec<u8>)>()) {
-            let dentry_key = |(parent, hash, name): &(u64, u64, Vec<u8>)| dentry(InodeNo(*parent), *hash, name);
+            let dentry_key =
+                |(parent, hash, name): &(u64, u64, Vec<u8>)| dentry(InodeNo(*parent), *hash, name);
             prop_assert_eq!(dentry_key(&a).cmp(&dentry_key(&b)), a.cmp(&b));
             let slice_key = |(ino, at, _): &(u64, u64, Vec<u8>)| slice(InodeNo(*ino), ByteOffset(*at));
             prop_assert_eq!(slice_key(&a).cmp(&slice_key(&b)), (a.0, a.1).cmp(&(b.0, b.1)));

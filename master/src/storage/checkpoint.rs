@@ -628,8 +628,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn a_snapshot_reads_back_and_no_flipped_bit_does(
-            blocks in prop::collection::vec(prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4), 0..4),
-            flip: prop::sample::Index, bit in 0_u8..8,
+            blocks in prop::collection::vec(
+                prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4),
+                0..4,
+            ),
+            flip: prop::sample::Index,
+            bit in 0_u8..8,
         ) {
             let snapshots = Checkpoints::Sim(SimStorage::new());
             let ((_, data), _) = write(&snapshots, 3, &blocks);

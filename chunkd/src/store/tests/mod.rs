@@ -675,7 +675,8 @@ proptest! {
             let cut = cut.index(disk.content(&path()).expect("there").len());
             disk.tamper(&path(), |bytes| bytes.truncate(cut));
             let store = open(&disk).await;
-            let whole: Vec<_> = entries(&lengths).into_iter().filter(|entry| entry.end_position() <= cut as u64).collect();
+            let whole: Vec<_> =
+                entries(&lengths).into_iter().filter(|entry| entry.end_position() <= cut as u64).collect();
             let end = chunk_length(&whole);
             if cut < FILE_HEADER {
                 assert_eq!((store.count(), disk.files().len()), (0, 0));
@@ -683,7 +684,8 @@ proptest! {
                 assert_eq!(store.report()[0].length, end);
                 assert!(!store.report()[0].damaged);
                 assert_eq!(add(&store, 1, end, 30, true).await.expect("goes on").length, end + 30);
-                let expected = [&bytes_of(&lengths)[..usize::try_from(end).expect("small")], &payload(end, 30)].concat();
+                let expected =
+                    [&bytes_of(&lengths)[..usize::try_from(end).expect("small")], &payload(end, 30)].concat();
                 assert!(read(&open(&disk).await, 0, expected.len()).await.expect("read") == expected);
             }
         });
@@ -709,7 +711,8 @@ proptest! {
             disk.tamper(&path(), |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             let store = open(&disk).await;
             for entry in entries(&lengths) {
-                let range = usize::try_from(entry.offset).expect("small")..usize::try_from(entry.end()).expect("small");
+                let range = usize::try_from(entry.offset).expect("small")
+                    ..usize::try_from(entry.end()).expect("small");
                 let untouched = (bit / 8) as u64 >= entry.end_position();
                 match read(&store, entry.offset, entry.length as usize).await {
                     Ok(bytes) => assert!(bytes == expected[range]),
@@ -756,7 +759,8 @@ proptest! {
             assert!(!seal || (found.sealed && found.length == synced));
             let expected = bytes_of(&lengths);
             for entry in entries(&lengths).into_iter().filter(|entry| entry.end() <= found.length) {
-                let range = usize::try_from(entry.offset).expect("small")..usize::try_from(entry.end()).expect("small");
+                let range = usize::try_from(entry.offset).expect("small")
+                    ..usize::try_from(entry.end()).expect("small");
                 assert!(
                     read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]
                 );
@@ -816,7 +820,8 @@ proptest! {
                     assert_eq!(store.order(ID, seal()).await.expect("sealed").length, committed);
                     let expected = bytes_of(&lengths);
                     for store in [&store, &open(&disk).await] {
-                        let read = read(store, 0, usize::try_from(committed).expect("small")).await.expect("read");
+                        let read =
+                            read(store, 0, usize::try_from(committed).expect("small")).await.expect("read");
                         assert!(read[..] == expected[..read.len()]);
                     }
                 }

@@ -285,7 +285,8 @@ proptest! {
                 // The copy goes to the other directory.
                 let there = disk.files().remove(0);
                 let all = &store.0.dirs.all;
-                all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them").fail(&ErrorCode::ErrorIo.into());
+                let holder = all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them");
+holder.fail(&ErrorCode::ErrorIo.into());
             }
             *disk.faults.changes_left.lock() = Some(changes);
             let copied = copy(&from, &store, total(&lengths)).await.is_ok();

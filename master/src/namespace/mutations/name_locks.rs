@@ -154,7 +154,11 @@ mod tests {
     proptest! {
         #[test]
         fn nobody_shares_a_name_but_with_his_own_and_everybody_gets_his_turn(
-            steps in prop::collection::vec((prop::collection::vec(0_u8..4, 0..3), any::<bool>(), 0_usize..8), 1..60)) {
+            steps in prop::collection::vec(
+                (prop::collection::vec(0_u8..4, 0..3), any::<bool>(), 0_usize..8),
+                1..60,
+            ),
+        ) {
             let mut names = NameLockTable::default();
             let mut has: BTreeSet<Turn> = BTreeSet::new();
             let mut waits: BTreeSet<Turn> = BTreeSet::new();
@@ -177,7 +181,9 @@ mod tests {
                     has.insert(turn);
                 }
                 let taken = |turn: &Turn| &names.turns[turn];
-                for (one, other) in has.iter().flat_map(|one| has.range(..one).map(move |other| (taken(one), taken(other)))) {
+                for (one, other) in
+                    has.iter().flat_map(|one| has.range(..one).map(move |other| (taken(one), taken(other))))
+                {
                     let share = one.async_session.is_some() && one.async_session == other.async_session;
                     prop_assert!(
                         share || !one.names.iter().any(|name| other.names.contains(name)),

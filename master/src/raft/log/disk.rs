@@ -503,7 +503,11 @@ mod tests {
             let mut bytes = Vec::new();
             let id = StoredId(numbers.0, numbers.1, numbers.2);
             let payload = StoredPayload { kind, data: data.into() };
-            let vote = StoredVote(if committed { Vote::new_committed(numbers.0, numbers.1) } else { Vote::new(numbers.0, numbers.1) });
+            let vote = StoredVote(if committed {
+                Vote::new_committed(numbers.0, numbers.1)
+            } else {
+                Vote::new(numbers.0, numbers.1)
+            });
             id.encode(&mut bytes).unwrap();
             payload.encode(&mut bytes).unwrap();
             vote.encode(&mut bytes).unwrap();

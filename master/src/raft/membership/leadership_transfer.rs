@@ -10,8 +10,8 @@
 //!   waits until B lacks nothing
 //!   says no more that it leads
 //!   waits until B has all of its log
-//!   Expect (T+1, B) ───────────────────────────────────────────────────► note the vote of B, durably: A is nobody's
-//!   notes the vote of B itself: it is no leader any more                 leader any more
+//!   Expect (T+1, B) ───────────────────────────────────────────────────► persist a vote for B, and no
+//!   notes the vote of B itself: it is no leader any more                 longer follow A
 //!   TakeOver ────────────────────────────► wants to lead, in term T+1 ─► vote as in any election
 //! ```
 //!

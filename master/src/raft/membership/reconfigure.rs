@@ -1,8 +1,8 @@
 //! Reconfiguration: adds and removes masters while the cluster serves.
 //!
 //! ```text
-//!   add ──► learner ──(nearly caught up, not joining)──► voter ──► remove: joint consensus, then a configuration without it
-//!              the current leader promotes it                       a leader transfers leadership before it is removed
+//!   add:     learner ──(nearly caught up, not joining)──► voter; the current leader promotes it
+//!   remove:  voter ──► joint consensus ──► a configuration without it; a leader transfers leadership first
 //! ```
 //!
 //! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step

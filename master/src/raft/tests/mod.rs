@@ -691,8 +691,7 @@ async fn three_masters_on_simulated_storage_agree_after_each_was_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_started_again_in_its_term_knows_all_that_it_acknowledged_when_it_says_that_it_leads()
- {
+async fn a_leader_restarted_in_its_term_serves_only_with_all_that_it_acknowledged() {
     let mut cluster = Cluster::start(1_000_000, false).await;
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..60).await;

@@ -464,7 +464,8 @@ async fn serve_stream(
                 Ok(Some(message)) => {
                     last_contact = Instant::now();
                     *answered = true;
-                    let envelope = auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
+                    let envelope =
+                    auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
                     if let Some(reply) = waiting.remove(&envelope.call) {
                         drop(reply.send(reply_body(envelope)));
                     }
@@ -477,7 +478,9 @@ async fn serve_stream(
                 Some(call) => next = Some(call).filter(|call| !call.reply.is_closed()),
                 None => return Ok(()),
             },
-            () = sleep_until(last_contact + SILENCE + in_transit), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
+            () = sleep_until(last_contact + SILENCE + in_transit), if !waiting.is_empty() => {
+                return Err(io::Error::other("no answer"));
+            }
         }
     }
 }

@@ -7,9 +7,10 @@
 //! when it has also applied a commit that the leader made in its own term.
 //!
 //! ```text
-//! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
-//!                      │     ^─────────────────────(rollback.rs)─────────────────┴───────────────────────────────┤
-//!                      └──(all masters are empty: this one forms the cluster)────────────────────────────────────^
+//! empty directory
+//!   └─> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
+//!        │     ^─────────────────────(rollback.rs)─────────────────┴───────────────────────────────┤
+//!        └──(all masters are empty: this one forms the cluster)────────────────────────────────────^
 //! ```
 //!
 //! While a cluster is formed, all masters but its founder are joining. Only the founder can be a candidate

@@ -1,8 +1,10 @@
 //! The tiers' row, and the index of objects.
 //!
 //! ```text
-//!   number reserved ──Relocate──▶ live row ──DropChunks──▶ dropped row ──no backup in a bucket needs it──▶ objects deleted, row removed
-//!         └──ReleaseChunks──▶ no row: a listing finds what was uploaded
+//!   number reserved ──Relocate──▶ live row ──DropChunks──▶ dropped row
+//!         │ ReleaseChunks                                       │ no backup in a bucket needs it
+//!         ▼                                                     ▼
+//!   no row: a listing finds what was uploaded              objects deleted, row removed
 //! ```
 
 use crate::state::context::ApplyContext;

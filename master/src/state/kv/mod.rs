@@ -359,18 +359,32 @@ mod tests {
             let mut kept = model.clone();
             for step in steps {
                 match step {
-                    Step::Put(k, v) => { tx.put(vec![k], vec![v]); model.insert(k, v); }
-                    Step::Delete(k) => { tx.delete(vec![k]); model.remove(&k); }
-                    Step::Keep => { tx.keep(); kept = model.clone(); }
-                    Step::Rollback => { tx.rollback(); model = kept.clone(); }
+                    Step::Put(k, v) => {
+                        tx.put(vec![k], vec![v]);
+                        model.insert(k, v);
+                    }
+                    Step::Delete(k) => {
+                        tx.delete(vec![k]);
+                        model.remove(&k);
+                    }
+                    Step::Keep => {
+                        tx.keep();
+                        kept = model.clone();
+                    }
+                    Step::Rollback => {
+                        tx.rollback();
+                        model = kept.clone();
+                    }
                 }
             }
             let mut seen = Vec::new();
             tx.scan(&[from], &[to], &mut |key, value| {
                 seen.push((key[0], value[0]));
                 if seen.len() == take { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            }).unwrap();
-            let inside: Vec<(u8, u8)> = model.iter().map(|(k, v)| (*k, *v)).filter(|(k, _)| from <= *k && *k < to).collect();
+            })
+            .unwrap();
+            let inside: Vec<(u8, u8)> =
+                model.iter().map(|(k, v)| (*k, *v)).filter(|(k, _)| from <= *k && *k < to).collect();
             prop_assert_eq!(seen, inside.iter().copied().take(take).collect::<Vec<_>>());
             let last = tx.last(&[from], &[to]).unwrap().map(|(k, v)| (k[0], v[0]));
             prop_assert_eq!(last, inside.last().copied());

@@ -32,7 +32,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (node(), name(), any::<bool>()).prop_map(|(at, name, dir)| Step::Make(at, name, dir)),
         2 => (node(), name(), any::<bool>()).prop_map(|(at, name, dir)| Step::Unlink(at, name, dir)),
-        5 => (node(), name(), node(), name(), 0_u8..5).prop_map(|(a, n, b, m, how)| Step::Rename(a, n, b, m, how)),
+        5 => (node(), name(), node(), name(), 0_u8..5)
+            .prop_map(|(a, n, b, m, how)| Step::Rename(a, n, b, m, how)),
         2 => (node(), node(), name()).prop_map(|(what, at, name)| Step::Link(what, at, name)),
     ]
 }

@@ -497,7 +497,12 @@ proptest! {
         let chunks: Vec<u64> = w.alloc(2).iter().map(|chunk| chunk.chunk).collect();
         for (place, ino) in (0..).zip(&inos) {
             for piece in 0..3 {
-                w.write(*ino, piece * 10, chunks[(place as usize + piece as usize) % 2], ((place * 3 + piece) * 10, 10));
+                w.write(
+                    *ino,
+                    piece * 10,
+                    chunks[(place as usize + piece as usize) % 2],
+                    ((place * 3 + piece) * 10, 10),
+                );
             }
         }
         for chunk in &chunks {
@@ -516,14 +521,34 @@ proptest! {
         w.system(system::Op::Relocate(v1::Relocate { to, new: Some(new), moves: vec![] })).unwrap();
         let command = |race: &Race| {
             let op = match *race {
-                Race::Set(file, replicas) => mutation::Op::SetAttr(v1::SetAttr { ino: inos[file], replicas: Some(replicas), ..Default::default() }),
-                Race::Copy(from, to, from_offset, to_offset, length) => mutation::Op::CopyRange(v1::CopyRange {
-                    from: inos[from], to: inos[to], from_offset, to_offset, length, ..Default::default()
+                Race::Set(file, replicas) => mutation::Op::SetAttr(v1::SetAttr {
+                    ino: inos[file],
+                    replicas: Some(replicas),
+                    ..Default::default()
                 }),
+                Race::Copy(from, to, from_offset, to_offset, length) => {
+                    mutation::Op::CopyRange(v1::CopyRange {
+                        from: inos[from],
+                        to: inos[to],
+                        from_offset,
+                        to_offset,
+                        length,
+                        ..Default::default()
+                    })
+                }
                 Race::Punch(file, offset, length) => mutation::Op::Fallocate(v1::Fallocate {
-                    ino: inos[file], offset, length, punch_hole: true, keep_size: true, ..Default::default()
+                    ino: inos[file],
+                    offset,
+                    length,
+                    punch_hole: true,
+                    keep_size: true,
+                    ..Default::default()
                 }),
-                Race::Truncate(file, size) => mutation::Op::SetAttr(v1::SetAttr { ino: inos[file], size: Some(size), ..Default::default() }),
+                Race::Truncate(file, size) => mutation::Op::SetAttr(v1::SetAttr {
+                    ino: inos[file],
+                    size: Some(size),
+                    ..Default::default()
+                }),
                 Race::Move(file) => {
                     // The first piece of each file, wherever it is: each is an extent of ten bytes.
                     let chunk = chunks[file % 2];
@@ -548,13 +573,22 @@ proptest! {
         for (seq, (ino, replicas)) in (1_000_000..).zip(inos.iter().zip([1, 2, 4, 1])) {
             let op = v1::SetAttr { ino: *ino, replicas: Some(replicas), ..Default::default() };
             let body = Some(command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::SetAttr(op)) }));
-            racing.run(v1::Command { session: w.session, seq, lowest_unanswered: seq, cred: Some(root()), body, ..Default::default() });
+            racing.run(v1::Command {
+                session: w.session,
+                seq,
+                lowest_unanswered: seq,
+                cred: Some(root()),
+                body,
+                ..Default::default()
+            });
         }
         racing.complete_changes();
         prop_assert_eq!(pending_replication_changes(&*racing.kv, InodeNo(0), 99).unwrap(), vec![]);
-        for chunk in super::chunks(&*racing.kv, ChunkId(0), 99).unwrap().iter().filter(|chunk| chunk.live > 0) {
+        for chunk in super::chunks(&*racing.kv, ChunkId(0), 99).unwrap().iter().filter(|chunk| chunk.live > 0)
+        {
             let users = inos.iter().zip([1, 2, 4, 1]).filter(|(ino, _)| {
-                let slices = super::slices(&*racing.kv, InodeNo(**ino), dfs_proto::ByteOffset(0), 999).unwrap();
+                let slices =
+                    super::slices(&*racing.kv, InodeNo(**ino), dfs_proto::ByteOffset(0), 999).unwrap();
                 slices.iter().any(|(_, slice)| slice.chunk == chunk.chunk)
             });
             prop_assert_eq!(Some(chunk.wanted_replicas), users.map(|(_, factor)| factor).max());

@@ -6,7 +6,7 @@
 //! only and is not fsynced: after a power loss the store is rebuilt anyway.
 //!
 //! ```text
-//! row      u32 key length  u32 value length, or u32::MAX: the row is removed  key  value      any number of them
+//! row      u32 key length  u32 value length, or u32::MAX: the row is removed  key  value      repeated
 //! end      u32 u32::MAX  u32 CRC-32C of all before
 //! ```
 //!
@@ -122,8 +122,10 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_put_is_found_whole_or_not_at_all(
-            writes in prop::collection::btree_map(bytes(), prop::option::of(bytes()), 0..20).prop_map(write_set),
-            cut in any::<prop::sample::Index>(), flip in any::<prop::sample::Index>(),
+            writes in prop::collection::btree_map(bytes(), prop::option::of(bytes()), 0..20)
+                .prop_map(write_set),
+            cut in any::<prop::sample::Index>(),
+            flip in any::<prop::sample::Index>(),
         ) {
             let dir = tempfile::tempdir().unwrap();
             put(dir.path(), &writes).unwrap();

@@ -788,14 +788,23 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
         fn it_behaves_as_its_twin_in_memory(
-            batches in prop::collection::vec(prop::collection::btree_map(prop::collection::vec(0_u8..4, 1..3), prop::option::of(any::<u8>()), 0..6), 1..12),
-            from in prop::collection::vec(0_u8..5, 0..3), to in prop::collection::vec(0_u8..5, 0..3),
+            batches in prop::collection::vec(
+                prop::collection::btree_map(
+                    prop::collection::vec(0_u8..4, 1..3),
+                    prop::option::of(any::<u8>()),
+                    0..6,
+                ),
+                1..12,
+            ),
+            from in prop::collection::vec(0_u8..5, 0..3),
+            to in prop::collection::vec(0_u8..5, 0..3),
         ) {
             let dir = tempfile::tempdir().unwrap();
             let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
             let twin = MemKv::new();
             for batch in batches {
-                let writes = write_set(batch.into_iter().map(|(key, value)| (key, value.map(|value| vec![value]))));
+                let writes =
+                    write_set(batch.into_iter().map(|(key, value)| (key, value.map(|value| vec![value]))));
                 store.apply(&writes).unwrap();
                 twin.apply(&writes).unwrap();
             }
@@ -804,7 +813,8 @@ mod tests {
                 kv.scan(&from, &to, &mut |key, value| {
                     rows.push((key.to_vec(), value.to_vec()));
                     ControlFlow::Continue(())
-                }).unwrap();
+                })
+                .unwrap();
                 rows
             };
             prop_assert_eq!(rows(&store), rows(&twin));

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!                           nothing is held there             a lease is wanted there
-//!  the leader knows:  noted ─────────────────────▶ not noted ─────────────────────────────────▶ noted: leases are given again
+//!  the leader knows:  noted ─────────────────────▶ not noted ─────────────────────────────────▶ noted: grants
 //!  the log has:       noted ──────────────────────────▶ forgotten ───────────────────▶ noted ───┘
 //! ```
 //!

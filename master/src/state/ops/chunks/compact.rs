@@ -2,7 +2,7 @@
 //! their copies.
 //!
 //! ```text
-//!   ReserveChunk ──▶ daemons make the chunk, every replica on its disk ──▶ Relocate(new) ──▶ Relocate … ──▶ old chunk idle
+//!   ReserveChunk ──▶ every replica is built and durable ──▶ Relocate(new) ──▶ Relocate … ──▶ old chunk idle
 //!                └──▶ it fails, or another master leads ──▶ ReleaseChunks ──▶ what was made is deleted
 //! ```
 //!

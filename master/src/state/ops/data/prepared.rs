@@ -4,9 +4,10 @@
 //! client sends the commit together with the bytes, and the inode's row keeps it invisibly.
 //!
 //! ```text
-//!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ applied      every replica has acknowledged the bytes to the client
-//!                          │ └─────Commit───────────▶ dropped      a daemon failed: the client sends the bytes again
-//!                          └───────SealedChunk──────▶ either       the client is gone: applied if the chunk has the bytes
+//!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ applied      every replica has acknowledged the bytes
+//!                          │ └─────Commit───────────▶ dropped      a daemon failed: the client resends them
+//!                          └───────SealedChunk──────▶ either       the client is gone: applied if the chunk
+//!                                                                has the bytes
 //! ```
 //!
 //! A client reports the bytes as durable only after both: the row is in a majority of logs, and every replica

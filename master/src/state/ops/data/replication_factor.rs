@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   a commit, a copy ──▶ raises the chunk's factor at once
-//!   SetAttr ──▶ the change is pending ──▶ the leader checks the users of the file's chunks ──▶ SetWishes ──▶ Reviewed: done
+//!   SetAttr ──▶ the change is pending ──▶ the leader checks the users of the file's chunks
+//!           ──▶ SetWishes ──▶ Reviewed: done
 //! ```
 //!
 //! So no chunk's factor is below that of a file that uses it, unless the file has a pending change. A factor

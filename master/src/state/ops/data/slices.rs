@@ -1,9 +1,9 @@
 //! The slice map: maps file ranges to chunk ranges, and counts the references to each extent.
 //!
 //! ```text
-//!   file   |---- slice A ----|   hole   |-- slice B --|          rows (ino, file offset): never overlapping, all below size
+//!   file   |---- slice A ----|   hole   |-- slice B --|          rows (ino, file offset): disjoint, below size
 //!                 |                           |
-//!   chunk  ...|------ extent X ------|...|--- extent Y ---|...   rows (chunk, offset): as it was committed, never overlapping
+//!   chunk  ...|------ extent X ------|...|--- extent Y ---|...   rows (chunk, offset): disjoint, as committed
 //! ```
 //!
 //! A slice lies inside one extent. An extent counts its users, which are slices; it goes, and its bytes stop

@@ -239,7 +239,10 @@ proptest! {
                 100 => {
                     let mut row = v1::ClusterRow { next_ino: 1 << 50, ..run.w.row() };
                     usage::accounting::restart(row.tree.as_mut().unwrap());
-                    run.w.kv.apply(&write_set([(keys::cluster(), Some(prost::Message::encode_to_vec(&row)))])).unwrap();
+                    run.w
+                        .kv
+                        .apply(&write_set([(keys::cluster(), Some(prost::Message::encode_to_vec(&row)))]))
+                        .unwrap();
                 }
                 _ if at % 25 == 0 => run.verify(),
                 _ => {}
@@ -248,8 +251,10 @@ proptest! {
         run.w.settle();
         let all = run.w.walk(ROOT);
         for (.., dir) in all.iter().filter(|(.., attr)| attr.kind() == Kind::Dir) {
-            let (dirs, files): (Vec<_>, Vec<_>) = run.w.walk(dir.ino).into_iter().partition(|(.., attr)| attr.kind() == Kind::Dir);
-            let stored = files.iter().flat_map(|(.., attr)| run.w.bytes(attr.ino)).filter(|byte| *byte != 0).count();
+            let (dirs, files): (Vec<_>, Vec<_>) =
+                run.w.walk(dir.ino).into_iter().partition(|(.., attr)| attr.kind() == Kind::Dir);
+            let stored =
+                files.iter().flat_map(|(.., attr)| run.w.bytes(attr.ino)).filter(|byte| *byte != 0).count();
             let bytes = files.iter().map(|(.., attr)| attr.size).sum();
             let walked = v1::Usage {
                 bytes,
@@ -262,7 +267,8 @@ proptest! {
         while !run.snapshots.is_empty() {
             run.verify();
             let (dir, name, ..) = run.snapshots.remove(run.snapshots.len() / 2);
-            let exclusive: u64 = run.w.pages(dir, Topic::ExclusiveBytes, &name).iter().map(|page| page.exclusive_bytes).sum();
+            let exclusive: u64 =
+                run.w.pages(dir, Topic::ExclusiveBytes, &name).iter().map(|page| page.exclusive_bytes).sum();
             let before = run.w.row().live_bytes;
             run.w.change_tree(dir, Change::DeleteSnapshot(name.into())).unwrap();
             run.w.settle();

@@ -571,8 +571,10 @@ proptest! {
         prop_assert_eq!((cluster.live_bytes, cluster.files), (0, 1));
         prop_assert_eq!(files.w.seal(files.writer.chunk.chunk).live, 0);
         // All chunks can be dropped now, except those that were abandoned unsealed.
-        let idle: Vec<u64> = idle_chunks(&files.w.kv, ChunkId(0), 1000).unwrap().iter().map(|(id, _)| id.get()).collect();
-        let dropped = files.w.system(system::Op::DropChunks(v1::DropChunks { chunks: idle.clone() })).unwrap();
+        let idle: Vec<u64> =
+            idle_chunks(&files.w.kv, ChunkId(0), 1000).unwrap().iter().map(|(id, _)| id.get()).collect();
+        let dropped =
+            files.w.system(system::Op::DropChunks(v1::DropChunks { chunks: idle.clone() })).unwrap();
         prop_assert_eq!(dropped, system_answer::Body::Chunks(v1::ChunkList { chunks: idle }));
         files.w.check();
         let left = chunks(&files.w.kv, ChunkId(0), 1000).unwrap();
