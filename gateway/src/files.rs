@@ -1,8 +1,13 @@
 //! File operations that the three protocols share.
+//!
+//! Every upload and copy fills a [`Draft`], and gives it a name only when it is complete and durable. A
+//! reader therefore sees the old file or the new one, and an interrupted upload leaves nothing behind.
 
-use crate::http;
+use crate::http::{self, Failure};
 use bytes::Bytes;
-use dfs_client::{Attr, ErrorCode, File, FileSystem, FsError, FsResult, Inode};
+use dfs_client::v1::SetAttr;
+use dfs_client::{Attr, ErrorCode, File, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
+use futures::StreamExt;
 use s3s::Body;
 use s3s::crypto::{Checksum, Md5};
 use std::io;
@@ -16,27 +21,27 @@ const QUOTA_STEP: u64 = 16 << 20;
 
 /// None if the path leads to nothing.
 pub fn found<T>(result: FsResult<T>) -> FsResult<Option<T>> {
+    use ErrorCode::{ErrorNotDir, ErrorNotFound, ErrorStale};
     match result {
-        Err(error)
-            if matches!(
-                error.code,
-                ErrorCode::ErrorNotFound | ErrorCode::ErrorNotDir | ErrorCode::ErrorStale
-            ) =>
-        {
-            Ok(None)
-        }
+        Err(error) if matches!(error.code, ErrorNotFound | ErrorNotDir | ErrorStale) => Ok(None),
         result => result.map(Some),
     }
 }
 
-/// The directory and the last name of an absolute path.
+/// The directory and the last name of an absolute path. The root is its own directory.
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     let path = path.strip_suffix(b"/").unwrap_or(path);
-    path.iter()
-        .rposition(|byte| *byte == b'/')
-        .map_or((b"/", path), |slash| (&path[..slash.max(1)], &path[slash + 1..]))
+    match path.iter().rposition(|byte| *byte == b'/') {
+        Some(slash) => (&path[..slash.max(1)], &path[slash + 1..]),
+        None => (b"/", path),
+    }
 }
 
+pub fn parent(path: &[u8]) -> &[u8] {
+    split(path).0
+}
+
+/// With an empty name the path ends with a slash, and then resolves only to a directory.
 pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     [dir.strip_suffix(b"/").unwrap_or(dir), b"/", name].concat()
 }
@@ -46,9 +51,15 @@ pub fn is_within(path: &[u8], top: &[u8]) -> bool {
     join(path, b"").starts_with(&join(top, b""))
 }
 
+/// Whether a path has a name that is kept for unfinished uploads. Listings hide those.
+pub fn is_reserved(path: &[u8]) -> bool {
+    path.split(|byte| *byte == b'/').any(|name| name.starts_with(TEMPORARY_PREFIX.as_bytes()))
+}
+
 /// An ETag that changes with the content. Its suffix tells S3 clients that it is no MD5 of the data.
 pub fn etag(attr: &Attr) -> String {
-    let [born, modified] = [attr.btime, attr.mtime].map(Option::unwrap_or_default);
+    let born = attr.btime.unwrap_or_default();
+    let modified = attr.mtime.unwrap_or_default();
     let state =
         format!("{}.{} {}.{} {}", born.seconds, born.nanos, modified.seconds, modified.nanos, attr.size);
     hex::encode(Md5::checksum(state.as_bytes())) + "-1"
@@ -57,19 +68,19 @@ pub fn etag(attr: &Attr) -> String {
 /// Creates a directory and those above it. Returns the new ones.
 pub async fn make_dirs(fs: &FileSystem, mut dir: &[u8]) -> FsResult<Vec<Inode>> {
     let mut missing = Vec::new();
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     while dir != b"/" && found(fs.stat(dir).await)?.is_none() {
         missing.push(dir);
-        dir = split(dir).0;
+        dir = parent(dir);
     }
     for dir in missing.into_iter().rev() {
         match fs.mkdir(dir, DIR_MODE).await {
             Err(error) if error.code == ErrorCode::ErrorExists => {}
             Err(error) => return Err(error),
-            Ok(_) => made.push(fs.inode(dir).await?),
+            Ok(_) => created.push(fs.inode(dir).await?),
         }
     }
-    Ok(made)
+    Ok(created)
 }
 
 /// Reads exactly this much: a response has promised its length.
@@ -82,6 +93,8 @@ pub async fn read_exact(file: &File, offset: u64, len: usize) -> FsResult<Bytes>
     }
 }
 
+/// A body that reads the file as the client takes it. The status has been sent by then, so an error closes
+/// the connection, and the client sees a body that is too short.
 pub fn download(file: File, range: Range<u64>) -> Body {
     http::stream(futures::stream::try_unfold((file, range), async |(file, range)| {
         if range.is_empty() {
@@ -95,8 +108,8 @@ pub fn download(file: File, range: Range<u64>) -> Body {
     }))
 }
 
-/// Those of a copy's source.
-#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+/// The permissions of a copy's source. They are part of a stored format: the record of a copied S3 part.
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Permissions {
     mode: u32,
     gid: u32,
@@ -109,20 +122,25 @@ impl Permissions {
         Self { mode, gid, has_acl }
     }
 
-    /// A copy of a private file is private too. If its group bits apply to other users, they grant only what
-    /// everyone had.
+    /// Keeps the copy of a private file private.
     pub async fn restrict(self, copy: &Inode) -> FsResult<()> {
-        let attr = copy.attr();
+        let mode = self.restricted_mode(copy.attr());
+        if mode != copy.attr().mode {
+            copy.set(SetAttr { mode: Some(mode), ..SetAttr::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// If the copy's group bits apply to other users than the source's, they grant only what everyone had.
+    fn restricted_mode(self, copy: &Attr) -> u32 {
         let mut denied = !self.mode & 0o077;
-        if attr.gid != self.gid || (self.has_acl && !attr.has_acl) {
+
+        // With an ACL, the group bits are its mask, and the owning group may have had less.
+        let loses_acl = self.has_acl && !copy.has_acl;
+        if copy.gid != self.gid || loses_acl {
             denied |= (denied & 0o007) << 3;
         }
-        if attr.mode & denied == 0 {
-            return Ok(());
-        }
-        copy.set(dfs_client::v1::SetAttr { mode: Some(attr.mode & !denied), ..Default::default() })
-            .await
-            .map(drop)
+        copy.mode & !denied
     }
 }
 
@@ -140,24 +158,89 @@ impl Draft {
 
     pub async fn append(&mut self, data: &[u8]) -> FsResult<()> {
         let end = self.size + data.len() as u64;
-        if end / QUOTA_STEP > self.size / QUOTA_STEP
-            && self
-                .dir
-                .space()
-                .await
-                .is_ok_and(|space| space.is_quota && space.used_bytes + end > space.total_bytes)
-        {
+        let check_is_due = end / QUOTA_STEP > self.size / QUOTA_STEP;
+        if check_is_due && self.would_exceed_quota(end).await {
             return Err(ErrorCode::ErrorQuota.into());
         }
+
         self.file.write_at(self.size, data).await?;
         self.size = end;
         Ok(())
     }
 
-    /// Appends by reference.
+    async fn would_exceed_quota(&self, size: u64) -> bool {
+        self.dir
+            .space()
+            .await
+            .is_ok_and(|space| space.is_quota && space.used_bytes + size > space.total_bytes)
+    }
+
+    pub async fn append_body(&mut self, mut body: Body) -> Result<(), Failure> {
+        while let Some(piece) = body.next().await {
+            let piece = piece.map_err(|cause| Failure::UploadInterrupted(Some(cause)))?;
+            self.append(&piece).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends by reference: both files then share the chunks, and no data passes through the gateway.
     pub async fn append_range(&mut self, source: &File, range: Range<u64>) -> FsResult<()> {
         self.file.clone_range(self.size, source, range.clone()).await?;
         self.size += range.end - range.start;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_client::v1::Timestamp;
+
+    #[test]
+    fn paths_split_at_their_last_name() {
+        for (path, dir, name) in [("/a/b", "/a", "b"), ("/a/b/", "/a", "b"), ("/a", "/", "a"), ("/", "/", "")]
+        {
+            assert_eq!(split(path.as_bytes()), (dir.as_bytes(), name.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn paths_are_compared_by_whole_names() {
+        assert!(is_within(b"/a", b"/a/"));
+        assert!(is_within(b"/a/b", b"/"));
+        assert!(!is_within(b"/ab", b"/a"));
+        assert!(!is_within(b"/a", b"/a/b"));
+
+        assert!(is_reserved(b"/a/.dfs-uploads-0/b"));
+        assert!(!is_reserved(b"/a.dfs-uploads-0"));
+    }
+
+    #[test]
+    fn a_failed_lookup_is_not_a_missing_file() {
+        assert_eq!(found::<()>(Err(ErrorCode::ErrorNotDir.into())), Ok(None));
+        for code in [ErrorCode::ErrorAccess, ErrorCode::ErrorTimedOut, ErrorCode::ErrorIo] {
+            assert!(found::<()>(Err(code.into())).is_err());
+        }
+    }
+
+    #[test]
+    fn an_etag_follows_the_content_alone() {
+        let old = Attr::default();
+        let later = Some(Timestamp { seconds: 0, nanos: 1 });
+        for changed in [Attr { size: 1, ..old }, Attr { mtime: later, ..old }, Attr { btime: later, ..old }] {
+            assert_ne!(etag(&changed), etag(&old));
+        }
+        assert_eq!(etag(&Attr { mode: 0o600, ctime: later, atime: later, ..old }), etag(&old));
+    }
+
+    #[test]
+    fn a_copy_has_no_more_readers_than_its_source() {
+        let copy = Attr { mode: 0o644, gid: 1, ..Attr::default() };
+        let mode_after = |mode, gid, has_acl| Permissions { mode, gid, has_acl }.restricted_mode(&copy);
+        assert_eq!(mode_after(0o777, 2, false), 0o644);
+        assert_eq!(mode_after(0o400, 1, false), 0o600);
+        assert_eq!(mode_after(0o640, 1, false), 0o640);
+        assert_eq!(mode_after(0o640, 2, false), 0o600);
+        assert_eq!(mode_after(0o640, 1, true), 0o600);
     }
 }

@@ -6,11 +6,18 @@ use dfs_telemetry::{Counter, Scrape, Source};
 #[derive(Default)]
 pub struct Metrics {
     /// By the first digit of the status, from 2.
-    pub responses: [Counter; 4],
+    responses: [Counter; 4],
     pub received_bytes: Counter,
     pub sent_bytes: Counter,
     pub refused_connections: Counter,
     pub failed_authentications: Counter,
+}
+
+impl Metrics {
+    pub fn count_response(&self, status: hyper::StatusCode) {
+        let class = usize::from(status.as_u16() / 100).clamp(2, 5);
+        self.responses[class - 2].add(1);
+    }
 }
 
 impl Source for Gateway {

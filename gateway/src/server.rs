@@ -1,9 +1,12 @@
 //! The HTTP/1.1 listeners, and the limits on connections and headers.
+//!
+//! Each protocol has a port of its own, and all three share the limits. Every listener, connection and
+//! request is a task. On a stop the listeners close, and each connection ends after its current response.
 
-use crate::config::OFF;
+use crate::config::{Config, OFF};
 use crate::http::{Failure, Request, Response};
 use crate::tenants::Caller;
-use crate::{Gateway, console, request_body, s3, webdav};
+use crate::{Gateway, StartError, console, request_body, s3, webdav};
 use dfs_telemetry::trace::Operation;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -31,7 +34,9 @@ const HEADER_BYTES_MAX: usize = 32 << 10;
 const SEND_TIMEOUT_MS: u32 = 120_000;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+    Retry-After: 1\r\nConnection: close\r\nContent-Length: 21\r\n\r\n\
+    too many connections\n";
 
 #[derive(Clone, Copy, Debug)]
 enum Protocol {
@@ -40,9 +45,47 @@ enum Protocol {
     WebDav,
 }
 
+/// The number of connections from each address that has any.
+#[derive(Default)]
+struct OpenConnections(HashMap<IpAddr, usize>);
+
+impl OpenConnections {
+    fn try_add(&mut self, address: IpAddr, config: &Config) -> bool {
+        let gateway_is_full = self.0.values().sum::<usize>() >= config.connections;
+        let address_is_full = self.0.get(&address) >= Some(&config.connections_per_address);
+        if gateway_is_full || address_is_full {
+            return false;
+        }
+
+        *self.0.entry(address).or_default() += 1;
+        true
+    }
+
+    fn remove(&mut self, address: IpAddr) {
+        if let Some(count @ 2..) = self.0.remove(&address) {
+            self.0.insert(address, count - 1);
+        }
+    }
+}
+
+/// The address under which limits count a peer. One host can use all addresses of its IPv6 network.
+fn counted_address(peer: IpAddr) -> IpAddr {
+    match peer.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+/// The size of a request's target and headers.
+fn head_bytes(request: &Request) -> usize {
+    let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    target + headers.sum::<usize>()
+}
+
 pub struct Server {
     gateway: Arc<Gateway>,
-    connections: Mutex<HashMap<IpAddr, usize>>,
+    connections: Mutex<OpenConnections>,
     /// Each listener and connection holds a receiver.
     stopping: watch::Sender<bool>,
 }
@@ -56,15 +99,12 @@ struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut connections = self.server.connections.lock();
-        if let Some(count @ 2..) = connections.remove(&self.address) {
-            connections.insert(self.address, count - 1);
-        }
+        self.server.connections.lock().remove(self.address);
     }
 }
 
 impl Server {
-    pub async fn start(gateway: &Arc<Gateway>) -> io::Result<Arc<Self>> {
+    pub async fn start(gateway: &Arc<Gateway>) -> Result<Arc<Self>, StartError> {
         let server = Arc::new(Self {
             gateway: Arc::clone(gateway),
             connections: Mutex::default(),
@@ -81,11 +121,16 @@ impl Server {
         for (protocol, address) in listeners.into_iter().filter(|(_, address)| *address != OFF) {
             let listener = TcpListener::bind(address)
                 .await
-                .map_err(|error| io::Error::other(format!("cannot listen on {address}: {error}")))?;
+                .map_err(|source| StartError::Listen { address: address.clone(), source })?;
             let address = listener.local_addr()?;
             tracing::info!(?protocol, %address, "listening");
-            if config.tls.is_none() && !address.ip().is_loopback() {
-                tracing::warn!(%address, "keys and data cross the network unencrypted: set tls_certificate and tls_key");
+
+            let is_exposed = config.tls.is_none() && !address.ip().is_loopback();
+            if is_exposed {
+                tracing::warn!(
+                    %address,
+                    "keys and data cross the network unencrypted: set tls_certificate and tls_key"
+                );
             }
             tokio::spawn(Arc::clone(&server).listen(listener, protocol));
         }
@@ -122,22 +167,10 @@ impl Server {
         }
     }
 
-    fn admit(self: &Arc<Self>, address: IpAddr, protocol: Protocol) -> Option<Arc<Connection>> {
-        // One host can use all addresses of its IPv6 network.
-        let address = match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address => address,
-        };
-        let mut open = self.connections.lock();
-        let config = &self.gateway.config;
-        if open.values().sum::<usize>() >= config.connections
-            || open.get(&address) >= Some(&config.connections_per_address)
-        {
-            return None;
-        }
-
-        *open.entry(address).or_default() += 1;
-        Some(Arc::new(Connection { server: Arc::clone(self), address, protocol }))
+    fn admit(self: &Arc<Self>, peer: IpAddr, protocol: Protocol) -> Option<Arc<Connection>> {
+        let address = counted_address(peer);
+        let is_admitted = self.connections.lock().try_add(address, &self.gateway.config);
+        is_admitted.then(|| Arc::new(Connection { server: Arc::clone(self), address, protocol }))
     }
 }
 
@@ -173,15 +206,17 @@ impl Connection {
     async fn respond(self: Arc<Self>, request: hyper::Request<Incoming>) -> Response {
         let gateway = &self.server.gateway;
         let is_head = request.method() == Method::HEAD;
-        let expects = request.headers().contains_key(header::EXPECT);
+        let awaits_continue = request.headers().contains_key(header::EXPECT);
         let is_empty = request.body().is_end_stream();
-        let caller = Caller::new(Arc::clone(gateway), self.address);
-        let request = request.map(|body| request_body::watched(body, gateway, expects));
+
+        let caller = Arc::new(Caller::new(Arc::clone(gateway), self.address));
+        let request = request.map(|body| request_body::watch(body, gateway, awaits_continue));
         let (mut head, body) = self.dispatch(&caller, request).await.into_parts();
-        gateway.metrics.responses[usize::from(head.status.as_u16() / 100).clamp(2, 5) - 2].add(1);
+        gateway.metrics.count_response(head.status);
 
         // Without a 100 Continue, the two sides may disagree on whether a body follows.
-        if expects && (is_empty || !head.status.is_success()) {
+        let body_may_be_unread = is_empty || !head.status.is_success();
+        if awaits_continue && body_may_be_unread {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
 
@@ -190,31 +225,24 @@ impl Connection {
             .entry(header::CONTENT_SECURITY_POLICY)
             .or_insert(HeaderValue::from_static("sandbox; default-src 'none'"));
         head.headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
         if let Some(length) = body.size_hint().exact() {
             gateway.metrics.sent_bytes.add(if is_head { 0 } else { length });
             return Response::from_parts(head, body);
         }
 
+        // The caller moves into the body, and keeps its tenant's session open.
         let counted = body.map_frame(move |frame| {
-            // The whole caller moves here, and keeps its tenant's session open.
-            let caller = &caller;
             caller.gateway.metrics.sent_bytes.add(frame.data_ref().map_or(0, |data| data.len() as u64));
             frame
         });
         Response::from_parts(head, Body::http_body_unsync(counted))
     }
 
-    async fn dispatch(&self, caller: &Caller, request: Request) -> Response {
-        let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
-        if target
-            + request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
-            > HEADER_BYTES_MAX
-        {
-            return Failure::new(
-                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "the URL and the headers may have at most 32 KiB",
-            )
-            .into();
+    async fn dispatch(&self, caller: &Arc<Caller>, request: Request) -> Response {
+        if head_bytes(&request) > HEADER_BYTES_MAX {
+            let line = "the URL and the headers may have at most 32 KiB";
+            return Failure::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, line).into();
         }
 
         let reads = request.method().is_safe() || request.method() == "PROPFIND";
@@ -232,5 +260,39 @@ impl Connection {
                     .await
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::request;
+
+    #[test]
+    fn connections_are_limited_for_each_address_and_in_all() {
+        let mut config = Config::default();
+        config.connections = 3;
+        config.connections_per_address = 2;
+        let address = |host: u8| IpAddr::from([127, 0, 0, host]);
+
+        let mut open = OpenConnections::default();
+        let admitted = [1, 1, 1, 2, 3].map(|host| open.try_add(address(host), &config));
+        assert_eq!(admitted, [true, true, false, true, false]);
+
+        open.remove(address(1));
+        open.remove(address(2));
+        assert_eq!(open.0, HashMap::from([(address(1), 1)]));
+    }
+
+    #[test]
+    fn an_ipv6_network_counts_as_one_address() {
+        let counted = |text: &str| counted_address(text.parse().unwrap()).to_string();
+        assert_eq!(counted("2001:db8:0:1:2:3:4:5"), "2001:db8:0:1::");
+        assert_eq!(counted("::ffff:192.0.2.1"), "192.0.2.1");
+    }
+
+    #[test]
+    fn the_query_and_repeated_headers_count_towards_the_limit() {
+        assert_eq!(head_bytes(&request("GET /a?b\nc: de\nc: f").unwrap()), 9);
     }
 }

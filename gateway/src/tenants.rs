@@ -1,8 +1,19 @@
 //! Tenants: the identities that the gateway acts as. Each has its own session, so that no cache is shared
 //! between two of them.
+//!
+//! ```text
+//! unknown ── a request names its access key ──▶ delegated ── a request proves the secret ──▶ connected
+//!    ▲                                              │                                           │
+//!    └───────────── idle, revoked or expired ───────┴───────────────────────────────────────────┘
+//! ```
+//!
+//! A delegation is the leader's answer to an access key: the identity's secret key, and a short-lived
+//! certificate with which the gateway acts as that identity. A request asks the leader again if the answer is
+//! older than [`CONFIRMATION_TTL`], so a revocation takes effect within that time.
 
 use crate::Gateway;
 use crate::config::Config;
+use crate::http::Refusal;
 use crate::s3::key_walk::listed_etags::ListedEtags;
 use crate::sorted_dirs::SortedDirs;
 use crate::throttle::Throttle;
@@ -20,9 +31,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
 /// How long an identity counts as valid after the leader has confirmed it.
-const CONFIRMED: Duration = Duration::from_secs(2);
+const CONFIRMATION_TTL: Duration = Duration::from_secs(2);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
-const IDLE: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const TENANTS_MAX: usize = 256;
 
@@ -35,10 +46,22 @@ pub struct Tenant {
     /// Connected only for a caller who has proved the secret key.
     session: OnceCell<FileSystem>,
     /// When a request last had the identity confirmed.
-    confirmed: Mutex<Instant>,
+    confirmed_at: Mutex<Instant>,
 }
 
 impl Tenant {
+    fn new(delegation: Delegation, user: Cred, confirmed_at: Instant) -> Self {
+        Self {
+            delegation,
+            dirs: SortedDirs::new(),
+            etags: ListedEtags::new(),
+            locks: LockTable::default(),
+            user,
+            session: OnceCell::new(),
+            confirmed_at: Mutex::new(confirmed_at),
+        }
+    }
+
     pub async fn fs(&self) -> FsResult<&FileSystem> {
         self.session.get_or_try_init(|| self.delegation.connect(&self.user)).await
     }
@@ -55,6 +78,7 @@ pub struct Tenants {
     /// The gateway's own identity.
     pub admin: Admin,
     user: Cred,
+    /// Locked before a tenant's `confirmed_at`.
     by_identity: Mutex<HashMap<u64, Arc<Tenant>>>,
     throttle: Throttle,
     reaches_leader: AtomicBool,
@@ -82,11 +106,12 @@ impl Tenants {
     /// `ErrorNotFound`: the identity is not valid, or is new and may not be looked up.
     async fn get(&self, identity: u64, may_look_up: bool) -> FsResult<Arc<Tenant>> {
         let known = self.by_identity.lock().get(&identity).cloned();
-        let began = Instant::now();
+        // A confirmation counts from the question, because its answer may be delayed.
+        let asked_at = Instant::now();
         if let Some(tenant) = known {
-            if tenant.confirmed.lock().elapsed() > CONFIRMED {
+            if tenant.confirmed_at.lock().elapsed() > CONFIRMATION_TTL {
                 self.refresh(&tenant).await?;
-                *tenant.confirmed.lock() = began;
+                *tenant.confirmed_at.lock() = asked_at;
             }
             return Ok(tenant);
         }
@@ -94,49 +119,38 @@ impl Tenants {
         if !may_look_up {
             return Err(ErrorCode::ErrorNotFound.into());
         }
-
         let delegation = self.admin.delegate(identity).await?;
-        if self.count() >= TENANTS_MAX {
-            self.evict(CONFIRMED);
-        }
 
+        if self.count() >= TENANTS_MAX {
+            self.evict(CONFIRMATION_TTL);
+        }
         let mut all = self.by_identity.lock();
         if all.len() >= TENANTS_MAX {
-            return Err(FsError::new(
-                ErrorCode::ErrorBusy,
-                format!("{TENANTS_MAX} identities are using this gateway"),
-            ));
+            let cause = format!("{TENANTS_MAX} identities are using this gateway");
+            return Err(FsError::new(ErrorCode::ErrorBusy, cause));
         }
 
-        let new = Tenant {
-            delegation,
-            dirs: SortedDirs::new(),
-            etags: ListedEtags::new(),
-            locks: LockTable::default(),
-            user: self.user.clone(),
-            session: OnceCell::new(),
-            confirmed: Mutex::new(began),
-        };
-        Ok(Arc::clone(all.entry(identity).or_insert(Arc::new(new))))
+        // A concurrent request may have added the tenant meanwhile.
+        let tenant = Arc::new(Tenant::new(delegation, self.user.clone(), asked_at));
+        Ok(Arc::clone(all.entry(identity).or_insert(tenant)))
     }
 
+    /// Drops the tenant if the leader refuses it, but not if the leader is unreachable.
     async fn refresh(&self, tenant: &Arc<Tenant>) -> FsResult<()> {
-        let result = tenant.delegation.refresh().await;
-        if result
-            .as_ref()
-            .is_err_and(|error| matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess))
-        {
-            self.by_identity.lock().remove(&tenant.delegation.identity.id);
-            tokio::spawn(Arc::clone(tenant).close());
-        }
-        result
+        tenant.delegation.refresh().await.inspect_err(|error| {
+            if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess) {
+                self.by_identity.lock().remove(&tenant.delegation.identity.id);
+                tokio::spawn(Arc::clone(tenant).close());
+            }
+        })
     }
 
     /// Requests and WebDAV locks hold references, and so keep their tenant.
     fn evict(&self, idle: Duration) {
-        for (_, tenant) in self.by_identity.lock().extract_if(|_, tenant| {
-            Arc::strong_count(tenant) == 1 && tenant.confirmed.lock().elapsed() > idle
-        }) {
+        let is_unused = |tenant: &Arc<Tenant>| {
+            Arc::strong_count(tenant) == 1 && tenant.confirmed_at.lock().elapsed() > idle
+        };
+        for (_, tenant) in self.by_identity.lock().extract_if(|_, tenant| is_unused(tenant)) {
             tokio::spawn(tenant.close());
         }
     }
@@ -149,7 +163,8 @@ impl Tenants {
                 self.admin.delegate(0).await.err().filter(|error| error.code != ErrorCode::ErrorNotFound);
             self.reaches_leader.store(probe.is_none(), Ordering::Relaxed);
             probe.inspect(|error| tracing::warn!(%error, "cannot reach the cluster"));
-            self.evict(IDLE);
+
+            self.evict(IDLE_TIMEOUT);
             let tenants: Vec<_> = self.by_identity.lock().values().cloned().collect();
             join_all(tenants.into_iter().map(|tenant| async move { self.refresh(&tenant).await })).await;
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
@@ -162,17 +177,11 @@ impl Tenants {
     }
 }
 
-/// Why a caller is not served.
-pub enum Refusal {
-    Denied,
-    Throttled,
-    Unavailable,
-}
-
 /// The sender of one request. It lives until the response is sent.
 pub struct Caller {
     pub gateway: Arc<Gateway>,
     address: IpAddr,
+    /// Keeps the session open during a long download.
     tenant: OnceLock<Arc<Tenant>>,
 }
 
@@ -188,35 +197,40 @@ impl Caller {
         proves: impl FnOnce(&AccessKey) -> bool,
     ) -> Result<Arc<Tenant>, Refusal> {
         let tenants = &self.gateway.tenants;
-        let identity = AccessKey::identity(access_key).ok_or_else(|| self.fail())?;
-        match tenants.get(identity, !tenants.throttle.is_exhausted(self.address)).await {
+        let identity = AccessKey::identity(access_key).ok_or_else(|| self.record_failure())?;
+
+        // An address that keeps failing cannot make the gateway ask the leader about further keys.
+        let may_look_up = !tenants.throttle.is_exhausted(self.address, Instant::now());
+        match tenants.get(identity, may_look_up).await {
             Ok(tenant) if proves(&tenant.delegation.access_key()) => {
                 self.tenant.get_or_init(|| Arc::clone(&tenant));
                 Ok(tenant)
             }
             Err(error) if error.code != ErrorCode::ErrorNotFound => {
                 static FAILED: LogRateLimit = LogRateLimit::new();
-                FAILED
-                    .now()
-                    .inspect(|suppressed| tracing::warn!(%error, suppressed, "cannot check an access key"));
-                Err(Refusal::Unavailable)
+                if let Some(suppressed) = FAILED.now() {
+                    tracing::warn!(%error, suppressed, "cannot check an access key");
+                }
+                Err(Refusal::Unavailable(error))
             }
-            _ => Err(self.fail()),
+            _ => Err(self.record_failure()),
         }
     }
 
-    /// Records a failed authentication.
-    pub fn fail(&self) -> Refusal {
+    /// Logs and counts a failed authentication, and returns the answer to it.
+    pub fn record_failure(&self) -> Refusal {
         static FAILED: LogRateLimit = LogRateLimit::new();
-        FAILED.now().inspect(
-            |suppressed| tracing::warn!(address = %self.address, suppressed, "an authentication failed"),
-        );
+        if let Some(suppressed) = FAILED.now() {
+            tracing::warn!(address = %self.address, suppressed, "an authentication failed");
+        }
         self.gateway.metrics.failed_authentications.add(1);
+
         let throttle = &self.gateway.tenants.throttle;
-        if throttle.is_exhausted(self.address) {
+        let now = Instant::now();
+        if throttle.is_exhausted(self.address, now) {
             return Refusal::Throttled;
         }
-        throttle.record_failure(self.address);
+        throttle.record_failure(self.address, now);
         Refusal::Denied
     }
 }

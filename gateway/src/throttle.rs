@@ -20,14 +20,39 @@ impl Throttle {
         Self(Mutex::new(LruCache::new(ADDRESSES_MAX)))
     }
 
-    pub fn is_exhausted(&self, address: IpAddr) -> bool {
-        self.0.lock().peek(&address).is_some_and(|full| *full > Instant::now() + INTERVAL * (BURST - 1))
+    pub fn is_exhausted(&self, address: IpAddr, now: Instant) -> bool {
+        self.0.lock().peek(&address).is_some_and(|full_at| *full_at > now + INTERVAL * (BURST - 1))
     }
 
-    pub fn record_failure(&self, address: IpAddr) {
+    pub fn record_failure(&self, address: IpAddr, now: Instant) {
         let mut buckets = self.0.lock();
-        let now = Instant::now();
-        let full = buckets.get_or_insert_mut(address, || now);
-        *full = now.max(*full) + INTERVAL;
+        let full_at = buckets.get_or_insert_mut(address, || now);
+        *full_at = now.max(*full_at) + INTERVAL;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_address_gets_a_burst_and_then_one_attempt_in_each_interval() {
+        let throttle = Throttle::new();
+        let start = Instant::now();
+        let count_attempts = |host: u8, intervals: u32| {
+            let address = IpAddr::from([127, 0, 0, host]);
+            let now = start + INTERVAL * intervals;
+            let mut attempts = 0;
+            while attempts <= BURST && !throttle.is_exhausted(address, now) {
+                throttle.record_failure(address, now);
+                attempts += 1;
+            }
+            attempts
+        };
+
+        assert_eq!(count_attempts(1, 0), BURST);
+        assert_eq!(count_attempts(2, 0), BURST);
+        assert_eq!(count_attempts(1, 1), 1);
+        assert_eq!(count_attempts(1, 1000), BURST);
     }
 }

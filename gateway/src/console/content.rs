@@ -72,8 +72,8 @@ impl Call<'_> {
         if !replace && self.fs.stat(path).await.is_ok() {
             return Err(Failure::new(StatusCode::CONFLICT, "A file of this name exists."));
         }
-        files::make_dirs(self.fs, files::split(path).0).await?;
-        let mut draft = Draft::new(self.fs.inode(files::split(path).0).await?).await?;
+        files::make_dirs(self.fs, files::parent(path)).await?;
+        let mut draft = Draft::new(self.fs.inode(files::parent(path)).await?).await?;
         while let Some(piece) = body.next().await {
             draft.append(&piece.map_err(|_| Failure::bad_request("The upload was interrupted."))?).await?;
         }

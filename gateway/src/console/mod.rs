@@ -115,7 +115,7 @@ async fn route(caller: &Caller, request: Request) -> Result<Response> {
     }
 
     let parameters = match method {
-        "POST" => Parameters::parse(&String::from_utf8_lossy(&http::small_body(&mut body).await?)),
+        "POST" => Parameters::parse(&String::from_utf8_lossy(&http::read_small_body(&mut body).await?)),
         _ => Parameters::parse(head.uri.query().unwrap_or_default()),
     };
     match (method, path) {

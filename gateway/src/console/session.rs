@@ -45,7 +45,7 @@ pub async fn redeem<'t>(
 ) -> Result<(Arc<Tenant>, Ticket<'t>)> {
     let ticket = Ticket::parse(text)
         .filter(|ticket| !caller.gateway.sign_ins.spent.lock().contains_key(&ticket.mac))
-        .ok_or_else(|| caller.fail())?;
+        .ok_or_else(|| caller.record_failure())?;
     Ok((caller.authenticate(ticket.access_key, |key| ticket.grants(grant, key, now_ms())).await?, ticket))
 }
 
@@ -103,7 +103,7 @@ pub async fn sign_in_by_link(caller: &Caller, query: &Parameters) -> Result<Resp
             {
                 (with_cookie(caller, Some(&tenant)), "/")
             }
-            Err(failure) if failure.status != StatusCode::UNAUTHORIZED => return Err(failure),
+            Err(failure) if failure.status() != StatusCode::UNAUTHORIZED => return Err(failure),
             _ => (json_response(&Value::Null), "/#link-expired"),
         };
     *response.status_mut() = StatusCode::SEE_OTHER;

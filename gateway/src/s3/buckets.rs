@@ -4,7 +4,7 @@ use super::errors::{Result, refuse};
 use super::uploads::Staging;
 use super::{Store, key, time};
 use crate::files::found;
-use crate::sorted_dirs::{bare, children};
+use crate::sorted_dirs::{children, without_slash};
 use dfs_client::{ErrorCode, Inode};
 use s3s::dto;
 
@@ -29,18 +29,19 @@ impl Store<'_> {
         let after = input.continuation_token.unwrap_or_default();
         let is_wanted = |name: &[u8]| {
             name.ends_with(b"/")
-                && str::from_utf8(bare(name)).is_ok_and(|name| name.starts_with(prefix) && *name > *after)
+                && str::from_utf8(without_slash(name))
+                    .is_ok_and(|name| name.starts_with(prefix) && *name > *after)
         };
         let mut names: Vec<_> =
             self.tenant.dirs.names(&root).await?.iter().filter(|name| is_wanted(name)).cloned().collect();
-        names.sort_by(|a, b| bare(a).cmp(bare(b)));
+        names.sort_by(|a, b| without_slash(a).cmp(without_slash(b)));
 
         let is_truncated = names.len() > limit as usize;
         names.truncate(limit as usize);
         let continuation_token = names
             .last()
             .filter(|_| is_truncated)
-            .map(|name| String::from_utf8_lossy(bare(name)).into_owned());
+            .map(|name| String::from_utf8_lossy(without_slash(name)).into_owned());
         let bucket = |(name, dir): (_, Inode)| dto::Bucket {
             name: String::from_utf8(name).ok(),
             creation_date: Some(time(dir.attr().btime)),

@@ -19,8 +19,8 @@ mod write;
 
 pub use uploads::expire_uploads;
 
-use crate::http::{self, Failure, Request, Response};
-use crate::tenants::{Caller, Refusal, Tenant};
+use crate::http::{self, Failure, Refusal, Request, Response};
+use crate::tenants::{Caller, Tenant};
 use dfs_client::FileSystem;
 use hyper::{StatusCode, header};
 use s3s::auth::SimpleAuth;
@@ -78,7 +78,7 @@ async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
     let tenant = caller.authenticate(&access_key, |_| true).await.map_err(|refusal| match refusal {
         Refusal::Denied => s3_error!(InvalidAccessKeyId, "The access key is unknown, revoked or expired."),
         Refusal::Throttled => s3_error!(SlowDown, "Too many failed authentications."),
-        Refusal::Unavailable => s3_error!(ServiceUnavailable, "The cluster is unavailable."),
+        Refusal::Unavailable(_) => s3_error!(ServiceUnavailable, "The cluster is unavailable."),
     })?;
 
     let auth = SimpleAuth::from_single(access_key, tenant.delegation.access_key().secret_key);
@@ -97,7 +97,7 @@ async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
     let response =
         builder.build().call(chunked::bounded(request)).await.map_err(|_| s3_error!(InternalError))?;
     if response.status() == StatusCode::FORBIDDEN && !is_verified.load(Ordering::Relaxed) {
-        caller.fail();
+        caller.record_failure();
     }
     Ok(response)
 }

@@ -36,11 +36,11 @@ impl Store<'_> {
     pub async fn draft(&self, bucket: &str, key: &str) -> Result<Draft> {
         self.bucket(bucket).await?;
         let path = key::path(bucket, key)?;
-        let mut dir = files::split(path.as_bytes()).0;
+        let mut dir = files::parent(path.as_bytes());
         while dir != b"/" {
             match async { Draft::new(self.fs.inode(files::join(dir, b"")).await?).await }.await {
                 Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {
-                    dir = files::split(dir).0;
+                    dir = files::parent(dir);
                 }
                 draft => return Ok(draft?),
             }
@@ -256,10 +256,10 @@ impl Store<'_> {
 
     /// Removes the empty directories that S3 has created for their keys.
     async fn prune(&self, mut path: &[u8]) -> Option<()> {
-        while files::split(path).0 != b"/" {
+        while files::parent(path) != b"/" {
             Record::load(&self.fs.inode(path).await.ok()?).await.ok()?.implicit.then_some(())?;
             self.remove_if_plain(path).await?;
-            path = files::split(path).0;
+            path = files::parent(path);
         }
         Some(())
     }
@@ -267,7 +267,7 @@ impl Store<'_> {
     /// Removes an empty directory, unless it has settings that the next put would not restore.
     async fn remove_if_plain(&self, path: &[u8]) -> Option<()> {
         let dir = self.fs.inode(path).await.ok()?;
-        let parent = self.fs.stat(files::split(path).0).await.ok()?;
+        let parent = self.fs.stat(files::parent(path)).await.ok()?;
         let policy = |attr: &dfs_client::Attr| {
             (attr.replicas, attr.min_replicas, attr.erasure, attr.tier, attr.versions, attr.has_default_acl)
         };

@@ -3,7 +3,7 @@
 use super::file::{Download, Metadata};
 use super::{Share, bytes, dav_error, guard, properties};
 use crate::files::DIR_MODE;
-use crate::sorted_dirs::{PARALLEL, bare, child};
+use crate::sorted_dirs::{PARALLEL, child, without_slash};
 use dav_server::davpath::DavPath;
 use dav_server::fs::{
     DavDirEntry, DavFile, DavFileSystem, DavMetaData, DavProp, FsError, FsFuture, FsResult, FsStream,
@@ -64,7 +64,8 @@ impl DavFileSystem for Share {
                 async move {
                     let inode = child(&dir, &name).await.map_err(dav_error).transpose()?;
                     Some(inode.map(|inode| {
-                        Box::new(Entry(bare(&name).to_vec(), Metadata(*inode.attr()))) as Box<dyn DavDirEntry>
+                        Box::new(Entry(without_slash(&name).to_vec(), Metadata(*inode.attr())))
+                            as Box<dyn DavDirEntry>
                     }))
                 }
             });

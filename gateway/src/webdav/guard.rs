@@ -96,7 +96,7 @@ impl Share {
             _ => {}
         }
 
-        let body = http::small_body(request.body_mut()).await?;
+        let body = http::read_small_body(request.body_mut()).await?;
         if !is_tame(&body) {
             return Err(Failure::bad_request(format!(
                 "XML may have no document type, and at most {XML_DEPTH_MAX} levels."

@@ -138,7 +138,7 @@ impl Share {
         let applies = |lock: &DavLock| {
             covers(lock, path)
                 || (deep && is_within(bytes(&lock.path), path))
-                || (changes_parent && covers(lock, files::split(path).0))
+                || (changes_parent && covers(lock, files::parent(path)))
         };
         let (submitted, missing): (Vec<_>, Vec<_>) =
             self.tenant.locks.matching(applies).into_iter().partition(|lock| tokens.contains(&lock.token));

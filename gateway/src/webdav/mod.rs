@@ -130,7 +130,7 @@ impl Share {
     }
 
     async fn parent(&self, path: &[u8]) -> Result<Inode, Failure> {
-        found(self.fs.inode(files::join(files::split(path).0, b"")).await)?
+        found(self.fs.inode(files::join(files::parent(path), b"")).await)?
             .ok_or_else(|| Failure::new(StatusCode::CONFLICT, "The parent collection does not exist."))
     }
 }

@@ -3,7 +3,7 @@
 use super::{Share, bytes, guard, properties, stored};
 use crate::files::{self, DIR_MODE, Draft, Permissions, found};
 use crate::http::{self, Failure, Response, text_header};
-use crate::sorted_dirs::bare;
+use crate::sorted_dirs::without_slash;
 use dav_server::davpath::DavPath;
 use dav_server::ls::DavLockSystem;
 use dfs_client::v1::Kind;
@@ -20,7 +20,7 @@ enum Action {
 
 /// The name is visible: after a crash, it may be the only one of the old destination.
 fn temporary_sibling(path: &[u8]) -> Vec<u8> {
-    files::join(files::split(path).0, format!("dfs-transfer-{:016x}", rand::random::<u64>()).as_bytes())
+    files::join(files::parent(path), format!("dfs-transfer-{:016x}", rand::random::<u64>()).as_bytes())
 }
 
 impl Share {
@@ -112,7 +112,7 @@ impl Share {
     }
 
     async fn copy_file(&self, source: &Inode, to: &[u8], replace: bool) -> FsResult<()> {
-        let mut draft = Draft::new(self.fs.inode(files::split(to).0).await?).await?;
+        let mut draft = Draft::new(self.fs.inode(files::parent(to)).await?).await?;
         draft.append_range(&source.read().await?, 0..source.attr().size).await?;
         properties::copy(source, &draft.file).await?;
         Permissions::of(source).restrict(&draft.file.inode().await?).await?;
@@ -137,8 +137,8 @@ impl Share {
             }
 
             for name in self.tenant.dirs.names(&dir).await?.iter() {
-                let child = dir.child(bare(name)).await?;
-                let to = files::join(&to, bare(name));
+                let child = dir.child(without_slash(name)).await?;
+                let to = files::join(&to, without_slash(name));
                 if child.is_dir() {
                     pending.push((child, to));
                 } else {
@@ -157,7 +157,12 @@ impl Share {
             let inode = self.fs.inode(&path).await?;
             if inode.is_dir() {
                 pending.extend(
-                    self.tenant.dirs.names(&inode).await?.iter().map(|name| files::join(&path, bare(name))),
+                    self.tenant
+                        .dirs
+                        .names(&inode)
+                        .await?
+                        .iter()
+                        .map(|name| files::join(&path, without_slash(name))),
                 );
                 dirs.push(path);
             } else {
