@@ -72,7 +72,7 @@ async fn serve(config: Config) -> Result<(), StartError> {
     let gateway = Arc::new(Gateway {
         tenants: tenants::Tenants::new(&config)?,
         config,
-        sign_ins: console::SignIns::new(),
+        sign_ins: console::SignIns::new(now_ms()),
         metrics: metrics::Metrics::default(),
     });
     let server = server::Server::start(&gateway).await?;

@@ -1,88 +1,307 @@
-//! The cluster's state, its activity and its audit log, for admins.
+//! The cluster's state and activity, draining and alerts, for admins.
 
-use super::{Call, Result, text};
-use crate::files::is_within;
-use dfs_client::v1::{self, Alert, MasterStatus, NodeStatus, SessionStatus};
+use super::messages::{Form, Json, Reply, text};
+use super::user::User;
+use crate::http::{Failure, Field, Parameters};
+use dfs_client::v1;
+use dfs_client::v1::change_node_request::Change;
 use dfs_proto::monitor::health::{Health, problems};
-use serde_json::{Value, json};
-use std::collections::VecDeque;
+use serde::Serialize;
 
 const CLIENTS_SHOWN: usize = 200;
-const RECORDS_SHOWN: usize = 200;
 
-impl Call<'_> {
-    pub async fn cluster(&self) -> Result {
-        let status = self.admin()?.status().await?;
-        let alerts = self.admin()?.alerts().await.unwrap_or_default();
+/// Sizes are in bytes.
+#[derive(Default, Serialize)]
+pub struct Cluster {
+    health: &'static str,
+    /// The worst comes first.
+    problems: Vec<String>,
+    warnings: Vec<String>,
+    files: u64,
+    chunks: u64,
+    data: u64,
+    total: u64,
+    free: u64,
+    replicas: u32,
+    under_replicated: u64,
+    copying: u64,
+    repair_rate: u64,
+    masters: Vec<Master>,
+    nodes: Vec<Daemon>,
+    forms: Vec<StorageForm>,
+    conversions: [Conversion; 2],
+    /// Also counts those that `clients` leaves out.
+    client_count: usize,
+    clients: Vec<Client>,
+    alerts: Vec<Alert>,
+}
+
+impl Cluster {
+    fn new(status: v1::StatusReply, alerts: Vec<v1::Alert>) -> Self {
         let (verdicts, problems): (Vec<_>, Vec<_>) = problems(&status).into_iter().unzip();
-        let master = |master: &MasterStatus| json!({"id": master.id, "address": master.address, "leader": master.leader, "voter": master.voter, "silent": master.silent});
-        let node = |node: &NodeStatus| {
-            json!({"id": format!("{:016x}", node.node), "address": node.address, "host": node.host, "state": node.state, "draining": node.draining,
-                "chunks": node.chunks, "used": node.used_bytes, "free": node.free_bytes})
+        let health = match verdicts.first() {
+            None | Some(Health::Healthy) => "Healthy",
+            Some(Health::Degraded) => "Degraded",
+            Some(Health::Unavailable) => "Unavailable",
         };
-        let client = |client: &SessionStatus| json!({"name": client.client, "host": client.host, "identity": client.identity, "opens": client.opens, "requests": client.requests, "dormant": client.dormant});
-        let alert = |alert: &Alert| {
-            let actor = alert.actor.clone().unwrap_or_default();
-            json!({"id": alert.id, "rule": alert.rule().name(), "identity": actor.identity, "address": actor.address, "time": alert.raised_ms, "path": text(&alert.path)})
-        };
-
         let repair = status.repair.unwrap_or_default();
-        let storage = status.storage.clone().unwrap_or_default();
-        let form = |usage: &v1::FormUsage| json!({"name": usage.name(), "data": usage.logical_bytes, "local": usage.local_bytes, "tier": usage.tier_bytes});
-        let job = |(name, job): (&str, Option<v1::ConversionStatus>)| {
-            let job = job.unwrap_or_default();
-            json!({"name": name, "waiting": job.waiting_bytes, "converted": job.converted_bytes, "error": job.error})
-        };
-        let jobs = [("Erasure coding", storage.coding), ("Tiering", storage.tiering)].map(job);
+        let storage = status.storage.unwrap_or_default();
 
-        Ok(json!({
-            "health": format!("{:?}", verdicts.first().unwrap_or(&Health::Healthy)), "problems": problems, "warnings": status.warnings,
-            "files": status.files, "chunks": status.chunks, "data": status.live_bytes, "total": status.total_bytes, "free": status.free_bytes,
-            "replicas": status.replicas, "under_replicated": status.under_replicated, "copying": repair.copying, "repair_rate": repair.bytes_per_second,
-            "masters": status.masters.iter().map(master).collect::<Value>(), "nodes": status.nodes.iter().map(node).collect::<Value>(),
-            "forms": storage.forms.iter().map(form).collect::<Value>(), "conversions": jobs,
-            "client_count": status.sessions.len(), "clients": status.sessions.iter().take(CLIENTS_SHOWN).map(client).collect::<Value>(),
-            "alerts": alerts.iter().filter(|alert| alert.open).map(alert).collect::<Value>(),
-        }))
+        Self {
+            health,
+            problems,
+            warnings: status.warnings,
+            files: status.files,
+            chunks: status.chunks,
+            data: status.live_bytes,
+            total: status.total_bytes,
+            free: status.free_bytes,
+            replicas: status.replicas,
+            under_replicated: status.under_replicated,
+            copying: repair.copying,
+            repair_rate: repair.bytes_per_second,
+            masters: status.masters.into_iter().map(Master::from).collect(),
+            nodes: status.nodes.into_iter().map(Daemon::from).collect(),
+            forms: storage.forms.into_iter().map(StorageForm::from).collect(),
+            conversions: [
+                Conversion::new("Erasure coding", storage.coding),
+                Conversion::new("Tiering", storage.tiering),
+            ],
+            client_count: status.sessions.len(),
+            clients: status.sessions.into_iter().take(CLIENTS_SHOWN).map(Client::from).collect(),
+            alerts: alerts.into_iter().filter(|alert| alert.open).map(Alert::from).collect(),
+        }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct Master {
+    id: u64,
+    address: String,
+    leader: bool,
+    voter: bool,
+    silent: bool,
+}
+
+impl From<v1::MasterStatus> for Master {
+    fn from(v1::MasterStatus { id, address, leader, voter, silent, .. }: v1::MasterStatus) -> Self {
+        Self { id, address, leader, voter, silent }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct Daemon {
+    /// In hexadecimal. A JavaScript number would lose some of its 64 bits.
+    id: String,
+    address: String,
+    host: String,
+    state: String,
+    draining: bool,
+    chunks: u64,
+    used: u64,
+    free: u64,
+}
+
+impl From<v1::NodeStatus> for Daemon {
+    fn from(node: v1::NodeStatus) -> Self {
+        Self {
+            id: format!("{:016x}", node.node),
+            address: node.address,
+            host: node.host,
+            state: node.state,
+            draining: node.draining,
+            chunks: node.chunks,
+            used: node.used_bytes,
+            free: node.free_bytes,
+        }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct StorageForm {
+    name: String,
+    data: u64,
+    local: u64,
+    tier: u64,
+}
+
+impl From<v1::FormUsage> for StorageForm {
+    fn from(usage: v1::FormUsage) -> Self {
+        Self {
+            name: usage.name(),
+            data: usage.logical_bytes,
+            local: usage.local_bytes,
+            tier: usage.tier_bytes,
+        }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct Conversion {
+    name: &'static str,
+    waiting: u64,
+    converted: u64,
+    error: String,
+}
+
+impl Conversion {
+    fn new(name: &'static str, job: Option<v1::ConversionStatus>) -> Self {
+        let job = job.unwrap_or_default();
+        Self { name, waiting: job.waiting_bytes, converted: job.converted_bytes, error: job.error }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct Client {
+    name: String,
+    host: String,
+    identity: String,
+    opens: u64,
+    requests: u64,
+    dormant: bool,
+}
+
+impl From<v1::SessionStatus> for Client {
+    fn from(session: v1::SessionStatus) -> Self {
+        let v1::SessionStatus { client, host, identity, opens, requests, dormant, .. } = session;
+        Self { name: client, host, identity, opens, requests, dormant }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct Alert {
+    id: u64,
+    rule: &'static str,
+    identity: String,
+    address: String,
+    time: u64,
+    path: String,
+}
+
+impl From<v1::Alert> for Alert {
+    fn from(alert: v1::Alert) -> Self {
+        let rule = alert.rule().name();
+        let v1::Actor { identity, address, .. } = alert.actor.unwrap_or_default();
+        Self { id: alert.id, rule, identity, address, time: alert.raised_ms, path: text(&alert.path) }
+    }
+}
+
+pub async fn describe(user: User) -> Reply<Cluster> {
+    let admin = user.admin()?;
+    let status = admin.status().await?;
+    let alerts = admin.alerts().await.unwrap_or_default();
+    Ok(Json(Cluster::new(status, alerts)))
+}
+
+/// Rates per second, and the mean latency in microseconds.
+#[derive(Default, Serialize)]
+pub struct Activity {
+    read: u64,
+    written: u64,
+    operations: u64,
+    latency: u64,
+}
+
+impl From<v1::TopReply> for Activity {
+    fn from(sample: v1::TopReply) -> Self {
+        let total = sample.total.unwrap_or_default();
+        let rate = |count: u64| count.saturating_mul(1000) / sample.elapsed_ms.max(1);
+        Self {
+            read: rate(total.read_bytes),
+            written: rate(total.written_bytes),
+            operations: rate(total.operations),
+            latency: total.micros.checked_div(total.operations).unwrap_or(0),
+        }
+    }
+}
+
+/// Answers when the leader has measured for two seconds, which paces the page's charts.
+pub async fn measure_activity(user: User) -> Reply<Activity> {
+    Ok(Json(user.admin()?.activity().await?.into()))
+}
+
+pub struct DaemonRequest {
+    id: Option<u64>,
+}
+
+impl From<&Parameters> for DaemonRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { id: u64::from_str_radix(form.text("id"), 16).ok() }
+    }
+}
+
+pub async fn drain(user: User, Form(request): Form<DaemonRequest>) -> Reply {
+    change_daemon(&user, &request, Change::Drain).await
+}
+
+pub async fn undrain(user: User, Form(request): Form<DaemonRequest>) -> Reply {
+    change_daemon(&user, &request, Change::Undrain).await
+}
+
+async fn change_daemon(user: &User, request: &DaemonRequest, change: Change) -> Reply {
+    let id = request.id.ok_or_else(|| Failure::bad_request("id: expected a chunk daemon's number"))?;
+    user.admin()?.change_node(id, change).await?;
+    Ok(Json(()))
+}
+
+pub struct AlertRequest {
+    id: Field<u64>,
+}
+
+impl From<&Parameters> for AlertRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { id: form.number("id") }
+    }
+}
+
+pub async fn clear_alert(user: User, Form(request): Form<AlertRequest>) -> Reply {
+    user.admin()?.clear_alert(request.id?.unwrap_or(0)).await?;
+    Ok(Json(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::messages::assert_matches_typedef;
+
+    #[test]
+    fn responses_have_the_keys_that_the_page_expects() {
+        assert_matches_typedef::<Cluster>();
+        assert_matches_typedef::<Master>();
+        assert_matches_typedef::<Daemon>();
+        assert_matches_typedef::<StorageForm>();
+        assert_matches_typedef::<Conversion>();
+        assert_matches_typedef::<Client>();
+        assert_matches_typedef::<Alert>();
+        assert_matches_typedef::<Activity>();
     }
 
-    pub async fn activity(&self) -> Result {
-        let top = self.admin()?.activity().await?;
-        let total = top.total.unwrap_or_default();
-        let rate = |count: u64| count.saturating_mul(1000) / top.elapsed_ms.max(1);
-        Ok(
-            json!({"read": rate(total.read_bytes), "written": rate(total.written_bytes), "operations": rate(total.operations),
-            "latency": total.micros.checked_div(total.operations).unwrap_or(0)}),
-        )
+    #[test]
+    fn all_clients_are_counted_and_only_open_alerts_are_shown() {
+        let sessions = vec![v1::SessionStatus::default(); CLIENTS_SHOWN + 1];
+        let alerts = [(1, false), (2, true)].map(|(id, open)| v1::Alert { id, open, ..Default::default() });
+
+        let cluster = Cluster::new(v1::StatusReply { sessions, ..Default::default() }, alerts.into());
+        assert_eq!(cluster.client_count, CLIENTS_SHOWN + 1);
+        assert_eq!(cluster.clients.len(), CLIENTS_SHOWN);
+        assert!(matches!(cluster.alerts[..], [Alert { id: 2, .. }]));
     }
 
-    /// The newest records that match.
-    pub async fn audit(&self) -> Result {
-        let seconds = self.parameters.parsed("since", dfs_env::settings::seconds)?.unwrap_or(u64::MAX);
-        let [identity, op] = ["identity", "op"].map(|name| self.parameters.text(name));
-        let top = self.parameters.bytes("below");
-        let mut newest = VecDeque::new();
-        let mut total = 0_u64;
-        let since_ms = crate::now_ms().saturating_sub(seconds.saturating_mul(1000));
-        let search = self.admin()?.read_audit(since_ms, |block| {
-            for mut record in block.records {
-                let actor = record.actor.take().unwrap_or_default();
-                if (identity.is_empty() || identity == actor.identity)
-                    && record.op.contains(op)
-                    && (top.is_empty() || is_within(&record.path, top) || is_within(&record.new_path, top))
-                {
-                    newest.push_front((block.time_ms, actor, record));
-                    newest.truncate(RECORDS_SHOWN);
-                    total += 1;
-                }
-            }
-        });
-        search.await?;
+    #[test]
+    fn a_daemon_is_found_by_the_id_that_was_sent() {
+        let sent = Daemon::from(v1::NodeStatus { node: u64::MAX - 1, ..Default::default() });
+        assert_eq!(
+            DaemonRequest::from(&Parameters::parse(&format!("id={}", sent.id))).id,
+            Some(u64::MAX - 1)
+        );
+    }
 
-        let records = newest.iter().map(|(time, actor, record)| {
-            json!({"time": time, "identity": actor.identity, "uid": actor.uid, "op": record.op, "path": text(&record.path),
-                "new_path": text(&record.new_path), "detail": record.detail, "error": record.error})
-        });
-        Ok(json!({"total": total, "records": records.collect::<Value>()}))
+    #[test]
+    fn activity_is_per_second_and_may_be_zero() {
+        let total = Some(v1::Activity { operations: 10, micros: 70, ..Default::default() });
+        let activity = Activity::from(v1::TopReply { elapsed_ms: 2000, total, ..Default::default() });
+        assert_eq!(activity.operations, 5);
+        assert_eq!(activity.latency, 7);
+        assert_eq!(Activity::from(v1::TopReply::default()).latency, 0);
     }
 }

@@ -1,99 +1,188 @@
-//! The trash, versions and snapshots.
+//! The trash, and the earlier states of an inode: a file's versions, or a folder's snapshots.
 
-use super::{Call, Result, millis, text};
-use crate::http::{self, Failure};
+use super::messages::{Form, Json, PathRequest, Reply, millis, text};
+use super::user::User;
+use crate::http::{self, Failure, Field, Parameters};
 use dfs_client::Inode;
 use dfs_client::history::{Restored, Selection};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{CreateSnapshot, Kind, Snapshot, TrashEntry};
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 const TRASH_PAGE: usize = 100;
 
-/// A snapshot's name, or a version's number.
-fn id(snapshot: &Snapshot) -> Vec<u8> {
-    if snapshot.name.is_empty() { snapshot.number.to_string().into() } else { snapshot.name.to_vec() }
+pub struct TrashRequest {
+    path: Vec<u8>,
+    offset: Field<usize>,
 }
 
-fn completed(outcome: &Restored) -> Result<()> {
-    let Some((path, error)) = outcome.failures.first() else { return Ok(()) };
-    let line = format!(
-        "{} restored, {} not. {}: {error}",
-        outcome.restored,
-        outcome.failures.len(),
-        String::from_utf8_lossy(path)
-    );
+impl From<&Parameters> for TrashRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { path: form.bytes("path").into(), offset: form.number("offset") }
+    }
+}
+
+#[derive(Default, Serialize)]
+pub struct Trash {
+    entries: Vec<Removed>,
+    total: usize,
+    /// The number of entries on a full page.
+    page: usize,
+}
+
+#[derive(Default, Serialize)]
+struct Removed {
+    id: u64,
+    name: String,
+    path: String,
+    dir: bool,
+    size: u64,
+    deleted: Option<i64>,
+}
+
+impl From<&TrashEntry> for Removed {
+    fn from(entry: &TrashEntry) -> Self {
+        let attr = entry.attr.unwrap_or_default();
+        Self {
+            id: entry.key.unwrap_or_default().number,
+            name: text(&entry.path),
+            path: http::encode(&entry.path),
+            dir: attr.kind() == Kind::Dir,
+            size: attr.size,
+            deleted: millis(entry.deleted),
+        }
+    }
+}
+
+/// The newest entries come first.
+pub async fn list_trash(user: User, Form(request): Form<TrashRequest>) -> Reply<Trash> {
+    let all = user.fs.trash(&request.path).await?;
+    let offset = request.offset?.unwrap_or(0);
+
+    let entries = all.iter().rev().skip(offset).take(TRASH_PAGE).map(Removed::from).collect();
+    Ok(Json(Trash { entries, total: all.len(), page: TRASH_PAGE }))
+}
+
+pub struct RestoreTrashRequest {
+    path: Vec<u8>,
+    /// Of one entry. Without it, the last series of removals at or below the path is undone.
+    id: Field<u64>,
+}
+
+impl From<&Parameters> for RestoreTrashRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { path: form.bytes("path").into(), id: form.number("id") }
+    }
+}
+
+pub async fn restore_trash(user: User, Form(request): Form<RestoreTrashRequest>) -> Reply {
+    let selection = request.id?.map_or(Selection::Latest, Selection::One);
+    report(&user.fs.restore_trash(&request.path, selection).await?)
+}
+
+/// A restore continues after a path has failed, and then counts as a failure.
+fn report(outcome: &Restored) -> Reply {
+    let Restored { restored, failures, .. } = outcome;
+    let Some((path, error)) = failures.first() else { return Ok(Json(())) };
+
+    let line = format!("{restored} restored, {} not. {}: {error}", failures.len(), text(path));
     Err(Failure::new(StatusCode::CONFLICT, line))
 }
 
-impl Call<'_> {
-    pub async fn trash(&self) -> Result {
-        let all = self.fs.trash(self.path()).await?;
-        let row = |entry: &TrashEntry| {
-            let attr = entry.attr.unwrap_or_default();
-            json!({"id": entry.key.unwrap_or_default().number, "name": text(&entry.path), "path": http::encode(&entry.path),
-                "dir": attr.kind() == Kind::Dir, "size": attr.size, "deleted": millis(entry.deleted)})
-        };
+#[derive(Default, Serialize)]
+pub struct History {
+    dir: bool,
+    entries: Vec<Earlier>,
+}
 
-        let entries: Value = all
-            .iter()
-            .rev()
-            .skip(self.parameters.number("offset")?.unwrap_or(0))
-            .take(TRASH_PAGE)
-            .map(row)
-            .collect();
-        Ok(json!({"entries": entries, "total": all.len(), "page": TRASH_PAGE}))
+#[derive(Default, Serialize)]
+struct Earlier {
+    /// Percent-encoded.
+    id: String,
+    name: String,
+    created: Option<i64>,
+    locked_until: Option<i64>,
+    size: u64,
+}
+
+/// A snapshot's name, or a version's number.
+fn id_of(snapshot: &Snapshot) -> Vec<u8> {
+    if snapshot.name.is_empty() { snapshot.number.to_string().into() } else { snapshot.name.to_vec() }
+}
+
+/// The newest entries come first.
+pub async fn list(user: User, Form(request): Form<PathRequest>) -> Reply<History> {
+    let live = user.fs.inode(&request.path).await?;
+    let history = live.history().await?;
+
+    let entries = history.iter().rev().map(|(snapshot, inode)| Earlier {
+        id: http::encode(id_of(snapshot)),
+        name: text(&id_of(snapshot)),
+        created: millis(snapshot.created),
+        locked_until: millis(snapshot.locked_until),
+        size: inode.attr().size,
+    });
+    Ok(Json(History { dir: live.is_dir(), entries: entries.collect() }))
+}
+
+pub async fn find_earlier(live: &Inode, id: &[u8]) -> Result<Inode, Failure> {
+    match live.history().await?.into_iter().find(|(snapshot, _)| id_of(snapshot) == id) {
+        Some((_, inode)) => Ok(inode),
+        None => Err(Failure::new(StatusCode::NOT_FOUND, "This version or snapshot does not exist any more.")),
+    }
+}
+
+/// Names a snapshot or a version.
+pub struct SnapshotRequest {
+    path: Vec<u8>,
+    id: Vec<u8>,
+}
+
+impl From<&Parameters> for SnapshotRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { path: form.bytes("path").into(), id: form.bytes("id").into() }
+    }
+}
+
+pub async fn restore(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    let live = user.fs.inode(&request.path).await?;
+    let earlier = find_earlier(&live, &request.id).await?;
+    report(&live.restore(&earlier).await?)
+}
+
+pub async fn create_snapshot(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    let snapshot = CreateSnapshot { name: request.id.into(), ..CreateSnapshot::default() };
+    user.managed_inode(&request.path).await?.change_tree(Op::CreateSnapshot(snapshot)).await?;
+    Ok(Json(()))
+}
+
+pub async fn delete_snapshot(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    user.managed_inode(&request.path).await?.change_tree(Op::DeleteSnapshot(request.id.into())).await?;
+    Ok(Json(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::messages::assert_matches_typedef;
+    use dfs_client::ErrorCode;
+
+    #[test]
+    fn responses_have_the_keys_that_the_page_expects() {
+        assert_matches_typedef::<Trash>();
+        assert_matches_typedef::<Removed>();
+        assert_matches_typedef::<History>();
+        assert_matches_typedef::<Earlier>();
     }
 
-    pub async fn restore_trash(&self) -> Result<()> {
-        completed(
-            &self
-                .fs
-                .restore_trash(
-                    self.path(),
-                    self.parameters.number("id")?.map_or(Selection::Latest, Selection::One),
-                )
-                .await?,
-        )
-    }
+    #[test]
+    fn a_partial_restore_is_a_failure() {
+        let mut outcome = Restored::default();
+        outcome.restored = 2;
+        assert!(report(&outcome).is_ok());
 
-    pub async fn history(&self) -> Result {
-        let inode = self.inode().await?;
-        let row = |(snapshot, inode): &(Snapshot, Inode)| {
-            json!({"id": http::encode(id(snapshot)), "name": text(&id(snapshot)), "created": millis(snapshot.created),
-                "locked_until": millis(snapshot.locked_until), "size": inode.attr().size})
-        };
-        Ok(
-            json!({"dir": inode.is_dir(), "entries": inode.history().await?.iter().rev().map(row).collect::<Value>()}),
-        )
-    }
-
-    pub async fn earlier(&self, live: &Inode) -> Result<Inode> {
-        let found = live
-            .history()
-            .await?
-            .into_iter()
-            .find(|(snapshot, _)| id(snapshot) == self.parameters.bytes("id"));
-        Ok(found
-            .ok_or_else(|| {
-                Failure::new(StatusCode::NOT_FOUND, "This version or snapshot does not exist any more.")
-            })?
-            .1)
-    }
-
-    pub async fn restore(&self) -> Result<()> {
-        let live = self.inode().await?;
-        completed(&live.restore(&self.earlier(&live).await?).await?)
-    }
-
-    pub async fn change_snapshot(&self, creates: bool) -> Result<()> {
-        let name = self.parameters.bytes("id").to_vec().into();
-        let change = if creates {
-            Op::CreateSnapshot(CreateSnapshot { name, ..CreateSnapshot::default() })
-        } else {
-            Op::DeleteSnapshot(name)
-        };
-        Ok(self.managed().await?.change_tree(change).await?)
+        outcome.failures.push((b"/a".to_vec(), ErrorCode::ErrorExists.into()));
+        assert_eq!(report(&outcome).err().unwrap().to_string(), "2 restored, 1 not. /a: exists");
     }
 }

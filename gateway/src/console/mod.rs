@@ -1,186 +1,186 @@
 //! The web console: the static page in `gateway/assets`, and the JSON calls that it makes. Those calls are
 //! not a stable interface.
 //!
+//! A request passes these steps, and the first that refuses it answers:
+//!
+//! 1. Unless it is a GET or a HEAD, it must come from the console's own page ([`check_origin`]).
+//! 2. Its parameters are read: from the body of a POST, and otherwise from the query.
+//! 3. [`routes`] selects a handler. One that takes a [`User`] runs only with a valid session.
+//! 4. The handler acts as that user, so the masters decide what it may do.
+//!
 //! No user's text is ever put into HTML here. The page's scripts insert it only as text nodes.
 
-mod administration;
+mod assets;
+mod audit;
 mod browse;
 mod cluster;
 mod content;
 mod history;
+mod identities;
+mod messages;
 mod session;
+mod storage;
+mod user;
 
 pub use session::SignIns;
 
 use crate::http::{self, Failure, Parameters, Request, Response, text_header};
-use crate::tenants::{Caller, Tenant};
-use dfs_client::v1::{Role, Timestamp};
-use dfs_client::{Admin, FileSystem, Inode};
+use crate::tenants::Caller;
+use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::routing::{get, post};
+use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
-use serde_json::{Value, json};
+use std::sync::{Arc, LazyLock};
+use tower::Service;
+use user::User;
 
-type Result<T = Value> = std::result::Result<T, Failure>;
-
-const POLICY: &str = "default-src 'self'; object-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 /// A page of another origin cannot send it without a CORS preflight, which is never granted.
 const CSRF_HEADER: &str = "x-dfs-console";
 
-macro_rules! assets {
-    ($($name:literal),*) => {
-        &[$((concat!("/", $name), include_str!(concat!("../../assets/", $name)))),*]
-    };
-}
-const ASSETS: &[(&str, &str)] = assets!(
-    "index.html",
-    "style.css",
-    "icon.svg",
-    "app.js",
-    "api.js",
-    "ui.js",
-    "files.js",
-    "upload.js",
-    "history.js",
-    "cluster.js",
-    "admin.js"
-);
+static ROUTES: LazyLock<Router> = LazyLock::new(routes);
 
-/// A call of a signed-in user.
-struct Call<'c> {
-    tenant: &'c Tenant,
-    fs: &'c FileSystem,
-    parameters: Parameters,
-}
-
-impl Call<'_> {
-    fn path(&self) -> &[u8] {
-        self.parameters.bytes("path")
-    }
-
-    async fn inode(&self) -> Result<Inode> {
-        Ok(self.fs.inode(self.path()).await?)
-    }
-
-    /// The masters check the role too. Refusing here keeps a stray click from raising an intrusion alert.
-    fn admin(&self) -> Result<&Admin> {
-        let delegation = &self.tenant.delegation;
-        (delegation.identity.role() == Role::Admin)
-            .then_some(&delegation.admin)
-            .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "This needs the admin role."))
-    }
-}
-
-fn text(bytes: &[u8]) -> Value {
-    String::from_utf8_lossy(bytes).into()
-}
-
-fn millis(time: Option<Timestamp>) -> Value {
-    json!(time.map(|time| time.seconds.saturating_mul(1000)))
+/// Each GET route also answers HEAD, and changes no file.
+fn routes() -> Router {
+    Router::new()
+        // Without a session
+        .merge(assets::routes())
+        .route("/sign-in", get(session::sign_in_by_link))
+        .route("/api/sign-in", post(session::sign_in))
+        .route("/api/sign-out", post(session::sign_out))
+        .route("/share", get(content::download_shared))
+        // For every user
+        .route("/api/session", get(user::describe))
+        .route("/api/files", get(browse::list))
+        .route("/api/usage", get(browse::measure))
+        .route("/api/mkdir", post(browse::mkdir))
+        .route("/api/move", post(browse::rename))
+        .route("/api/delete", post(browse::delete))
+        .route("/api/content", get(content::download).put(content::upload))
+        .route("/api/share", post(content::share))
+        .route("/api/trash", get(history::list_trash))
+        .route("/api/restore-trash", post(history::restore_trash))
+        .route("/api/history", get(history::list))
+        .route("/api/restore", post(history::restore))
+        // For every user; an admin acts as root
+        .route("/api/create-snapshot", post(history::create_snapshot))
+        .route("/api/delete-snapshot", post(history::delete_snapshot))
+        .route("/api/storage", get(storage::describe))
+        .route("/api/quota", post(storage::set_quota))
+        .route("/api/policy", post(storage::set_policy))
+        // For admins
+        .route("/api/cluster", get(cluster::describe))
+        .route("/api/activity", get(cluster::measure_activity))
+        .route("/api/drain", post(cluster::drain))
+        .route("/api/undrain", post(cluster::undrain))
+        .route("/api/clear-alert", post(cluster::clear_alert))
+        .route("/api/audit", get(audit::search))
+        .route("/api/identities", get(identities::list))
+        .route("/api/create-identity", post(identities::create))
+        .route("/api/access-key", post(identities::show_keys))
+        .route("/api/revoke", post(identities::revoke))
+        .method_not_allowed_fallback(refuse_unknown)
+        .fallback(refuse_unknown)
+        // Builds each handler's service now, and not for each request.
+        .with_state(())
 }
 
-fn json_response(value: &Value) -> Response {
-    http::response("application/json", value.to_string())
-}
+pub async fn respond(caller: &Arc<Caller>, mut request: Request) -> Response {
+    request.extensions_mut().insert(Arc::clone(caller));
+    let mut response = serve(request).await.unwrap_or_else(Response::from);
 
-pub async fn respond(caller: &Caller, request: Request) -> Response {
-    let mut response = route(caller, request).await.unwrap_or_else(Response::from);
-    for (name, value) in [
-        ("cache-control", "no-store"),
-        ("referrer-policy", "no-referrer"),
-        ("cross-origin-resource-policy", "same-origin"),
-    ] {
-        http::set(response.headers_mut(), header::HeaderName::from_static(name), value);
-    }
+    // Responses hold private data, and the addresses of links hold tickets.
+    let headers = response.headers_mut();
+    http::set(headers, header::CACHE_CONTROL, "no-store");
+    http::set(headers, header::REFERRER_POLICY, "no-referrer");
+    http::set(headers, "cross-origin-resource-policy", "same-origin");
     response
 }
 
-async fn route(caller: &Caller, request: Request) -> Result<Response> {
-    let (head, mut body) = request.into_parts();
-    let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
-    let path = head.uri.path();
-    if let Some((name, asset)) = ASSETS
-        .iter()
-        .find(|(name, _)| method == "GET" && *name == if path == "/" { "/index.html" } else { path })
-    {
-        let mut response = http::response(
-            &format!("{}; charset=utf-8", mime_guess::from_path(name).first_or_text_plain()),
-            bytes::Bytes::from(*asset),
-        );
-        http::set(response.headers_mut(), header::CONTENT_SECURITY_POLICY, POLICY);
-        return Ok(response);
-    }
+async fn serve(mut request: Request) -> Result<Response, Failure> {
+    check_origin(&request)?;
 
-    let is_foreign = text_header(&head.headers, "sec-fetch-site").is_some_and(|site| site != "same-origin");
-    if method != "GET" && (is_foreign || !head.headers.contains_key(CSRF_HEADER)) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "This request did not come from the console."));
-    }
-
-    let parameters = match method {
-        "POST" => Parameters::parse(&String::from_utf8_lossy(&http::read_small_body(&mut body).await?)),
-        _ => Parameters::parse(head.uri.query().unwrap_or_default()),
+    let parameters = if request.method() == Method::POST {
+        let form = http::read_small_body(request.body_mut()).await?;
+        Parameters::parse(&String::from_utf8_lossy(&form))
+    } else {
+        Parameters::of_query(request.uri())
     };
-    match (method, path) {
-        ("GET", "/sign-in") => return session::sign_in_by_link(caller, &parameters).await,
-        ("POST", "/api/sign-in") => return session::sign_in(caller, &parameters).await,
-        ("POST", "/api/sign-out") => return Ok(session::sign_out(caller, &head.headers).await),
-        ("GET", "/share") => return content::shared(caller, &parameters, &head.headers).await,
-        _ => {}
-    }
+    request.extensions_mut().insert(parameters);
 
-    let name = path
-        .strip_prefix("/api/")
-        .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, "There is no such page."))?;
-    let tenant = session::tenant(caller, &head.headers).await?;
-    let call = Call { fs: tenant.fs().await?, tenant: &tenant, parameters };
-
-    let value = match (method, name) {
-        ("GET", "content") => return call.download(&head.headers).await,
-        ("PUT", "content") => call.upload(body).await,
-        ("GET", name) => Box::pin(call.query(name)).await,
-        ("POST", name) => Box::pin(call.command(name)).await,
-        _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET or POST.")),
-    };
-    Ok(json_response(&value?))
+    // A router is always ready, so it needs no `poll_ready`.
+    let Ok(mut response) = ROUTES.clone().call(request).await;
+    // The router adds this after a wrong method, which the console treats like an unknown path.
+    response.headers_mut().remove(header::ALLOW);
+    Ok(response.map(s3s::Body::http_body_unsync))
 }
 
-impl Call<'_> {
-    async fn query(&self, name: &str) -> Result {
-        let identity = &self.tenant.delegation.identity;
-        match name {
-            "session" => Ok(
-                json!({"name": identity.name, "admin": self.admin().is_ok(), "read_only": identity.read_only}),
-            ),
-            "files" => self.list().await,
-            "usage" => self.usage().await,
-            "trash" => self.trash().await,
-            "history" => self.history().await,
-            "cluster" => self.cluster().await,
-            "activity" => self.activity().await,
-            "audit" => self.audit().await,
-            "identities" => self.identities().await,
-            "storage" => self.storage().await,
-            _ => Err(Failure::new(StatusCode::NOT_FOUND, "There is no such call.")),
+/// Prevents cross-site request forgery. The cookie's `SameSite` does not suffice: other ports and other hosts
+/// of the domain count as the same site.
+fn check_origin(request: &Request) -> Result<(), Failure> {
+    let only_reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let headers = request.headers();
+    let is_foreign = text_header(headers, "sec-fetch-site").is_some_and(|site| site != "same-origin");
+    let is_from_console = headers.contains_key(CSRF_HEADER) && !is_foreign;
+
+    if only_reads || is_from_console {
+        Ok(())
+    } else {
+        Err(Failure::new(StatusCode::FORBIDDEN, "This request did not come from the console."))
+    }
+}
+
+/// Answers what no route matches. Below `/api/`, a missing session is reported first.
+async fn refuse_unknown(mut head: Parts) -> Failure {
+    if !head.uri.path().starts_with("/api/") {
+        return Failure::new(StatusCode::NOT_FOUND, "There is no such page.");
+    }
+    if let Err(failure) = User::from_request_parts(&mut head, &()).await {
+        return failure;
+    }
+
+    match head.method {
+        Method::GET | Method::HEAD | Method::POST => {
+            Failure::new(StatusCode::NOT_FOUND, "There is no such call.")
+        }
+        _ => Failure::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET or POST."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::request;
+
+    #[test]
+    fn only_the_console_may_change_anything() {
+        for (text, is_accepted) in [
+            ("GET /\nsec-fetch-site: cross-site", true),
+            ("HEAD /", true),
+            ("POST /\nx-dfs-console: 1", true),
+            ("PUT /\nx-dfs-console: 1\nsec-fetch-site: same-origin", true),
+            ("POST /\nx-dfs-console: 1\nsec-fetch-site: same-site", false),
+            ("POST /\nsec-fetch-site: same-origin", false),
+            ("PUT /", false),
+            ("OPTIONS /", false),
+        ] {
+            assert_eq!(check_origin(&request(text).unwrap()).is_ok(), is_accepted, "{text}");
         }
     }
 
-    async fn command(&self, name: &str) -> Result {
-        match name {
-            "share" => return self.share().await,
-            "create-identity" => return self.create_identity().await,
-            "access-key" => return self.access_key().await,
-            "mkdir" => self.mkdir().await?,
-            "move" => self.fs.rename_new(self.path(), self.new_path("to")?).await?,
-            "delete" => self.delete().await?,
-            "restore-trash" => self.restore_trash().await?,
-            "restore" => self.restore().await?,
-            "create-snapshot" | "delete-snapshot" => self.change_snapshot(name == "create-snapshot").await?,
-            "revoke" => self.admin()?.revoke_identity(self.parameters.text("name")).await?,
-            "quota" => self.set_quota().await?,
-            "policy" => self.set_policy().await?,
-            "drain" | "undrain" => self.drain(name == "drain").await?,
-            "clear-alert" => self.admin()?.clear_alert(self.parameters.number("id")?.unwrap_or(0)).await?,
-            _ => return Err(Failure::new(StatusCode::NOT_FOUND, "There is no such call.")),
+    #[tokio::test]
+    async fn pages_are_routed_by_their_exact_path_and_method() {
+        for (text, status) in [
+            ("GET /", 200),
+            ("HEAD /app.js?x", 200),
+            ("GET /app.js/", 404),
+            ("GET /api", 404),
+            ("POST /share\nx-dfs-console: 1", 404),
+            ("POST /api/delete", 403),
+        ] {
+            let response = serve(request(text).unwrap()).await.unwrap_or_else(Response::from);
+            assert_eq!(response.status(), status, "{text}");
+            assert!(!response.headers().contains_key(header::ALLOW), "{text}");
         }
-
-        Ok(Value::Null)
     }
 }

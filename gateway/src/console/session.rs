@@ -1,13 +1,20 @@
-//! Signing in and out. A session is a signed cookie, so every gateway accepts it.
+//! Signing in and out.
+//!
+//! Sessions, sign-in links and share links are all tickets: an access key, an expiry time, and a MAC under
+//! the secret key that also covers the ticket's purpose. Every gateway can verify one without any stored
+//! state, and revoking an identity ends all its tickets.
+//!
+//! A MAC cannot say that a ticket has been used up, so each gateway remembers that in [`SignIns`]. A sign-in
+//! link works only once because it is bound to one console address, and a restart makes it void.
 
-use super::{Result, json_response};
-use crate::http::{self, Failure, Parameters, Response};
+use super::messages::{Form, Json};
+use crate::http::{self, Failure, Parameters, Refusal, Response};
 use crate::now_ms;
 use crate::tenants::{Caller, Tenant};
+use axum::Extension;
 use dfs_proto::access::access_key::{Grant, SIGN_IN_LIFETIME_MS, Ticket};
 use hyper::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -16,104 +23,189 @@ const SPENT_MAX: usize = 65_536;
 
 /// The sign-in links that were used here, and the sessions that were ended here.
 pub struct SignIns {
-    /// An older link may have been used before a restart.
     started_ms: u64,
     /// The tickets' MACs and expiry times.
     spent: Mutex<HashMap<Vec<u8>, u64>>,
 }
 
 impl SignIns {
-    pub fn new() -> Self {
-        Self { started_ms: now_ms(), spent: Mutex::default() }
+    pub fn new(started_ms: u64) -> Self {
+        Self { started_ms, spent: Mutex::default() }
+    }
+
+    fn is_spent(&self, ticket: &Ticket<'_>) -> bool {
+        self.spent.lock().contains_key(&ticket.mac)
     }
 
     /// False: it was spent before, or cannot be recorded.
-    fn spend(&self, ticket: &Ticket<'_>) -> bool {
+    fn spend(&self, ticket: &Ticket<'_>, now_ms: u64) -> bool {
         let mut spent = self.spent.lock();
-        let now_ms = now_ms();
         spent.retain(|_, expires_ms| *expires_ms > now_ms);
-        spent.len() < SPENT_MAX
-            && ticket.expires_ms <= now_ms + 2 * SESSION_LIFETIME_MS
-            && spent.insert(ticket.mac.clone(), ticket.expires_ms).is_none()
+
+        // A user can sign tickets that never expire, and those would stay in the table.
+        let expires_soon = ticket.expires_ms <= now_ms + 2 * SESSION_LIFETIME_MS;
+        let has_room = spent.len() < SPENT_MAX;
+        has_room && expires_soon && spent.insert(ticket.mac.clone(), ticket.expires_ms).is_none()
+    }
+
+    /// Also refuses a link that is older than this process: it may have been used before a restart.
+    fn spend_link(&self, ticket: &Ticket<'_>, now_ms: u64) -> bool {
+        let is_issued_since_start = ticket.expires_ms >= self.started_ms + SIGN_IN_LIFETIME_MS;
+        is_issued_since_start && self.spend(ticket, now_ms)
     }
 }
 
-pub async fn redeem<'t>(
+/// The signer of a ticket that is valid for this purpose.
+pub async fn verify_ticket<'t>(
     caller: &Caller,
     text: &'t str,
     grant: Grant<'_>,
-) -> Result<(Arc<Tenant>, Ticket<'t>)> {
+) -> Result<(Arc<Tenant>, Ticket<'t>), Refusal> {
     let ticket = Ticket::parse(text)
-        .filter(|ticket| !caller.gateway.sign_ins.spent.lock().contains_key(&ticket.mac))
+        .filter(|ticket| !caller.gateway.sign_ins.is_spent(ticket))
         .ok_or_else(|| caller.record_failure())?;
-    Ok((caller.authenticate(ticket.access_key, |key| ticket.grants(grant, key, now_ms())).await?, ticket))
+    let tenant = caller.authenticate(ticket.access_key, |key| ticket.grants(grant, key, now_ms())).await?;
+    Ok((tenant, ticket))
+}
+
+/// Verifies the session cookie. A request without one does not count as a failed authentication.
+pub async fn authenticate<'h>(
+    caller: &Caller,
+    headers: &'h HeaderMap,
+) -> Result<(Arc<Tenant>, Ticket<'h>), Failure> {
+    let ticket = find_cookie(headers, &caller.gateway.config.cluster)
+        .ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, "Sign in first."))?;
+    Ok(verify_ticket(caller, ticket, Grant::Session).await?)
 }
 
 /// Cookies do not distinguish ports, and one host may have several clusters.
-fn cookie_name(caller: &Caller) -> String {
-    format!("dfs-{}=", caller.gateway.config.cluster)
+fn cookie_name(cluster: &str) -> String {
+    format!("dfs-{cluster}")
 }
 
-async fn session<'h>(caller: &Caller, headers: &'h HeaderMap) -> Result<(Arc<Tenant>, Ticket<'h>)> {
-    let cookies = headers
-        .get(header::COOKIE)
-        .and_then(|value| str::from_utf8(value.as_bytes()).ok())
-        .unwrap_or_default();
-    let ticket = cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&cookie_name(caller)));
-    redeem(
-        caller,
-        ticket.ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, "Sign in first."))?,
-        Grant::Session,
-    )
-    .await
+pub fn find_cookie<'h>(headers: &'h HeaderMap, cluster: &str) -> Option<&'h str> {
+    // The cookies of other programs on this host need not be ASCII.
+    let cookies = str::from_utf8(headers.get(header::COOKIE)?.as_bytes()).ok()?;
+    let name = cookie_name(cluster);
+    cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
 }
 
-pub async fn tenant(caller: &Caller, headers: &HeaderMap) -> Result<Arc<Tenant>> {
-    Ok(session(caller, headers).await?.0)
+/// The value of Set-Cookie. Without a ticket, it deletes the cookie.
+fn format_cookie(cluster: &str, ticket: Option<&str>, uses_tls: bool) -> String {
+    let value = ticket.unwrap_or("; Max-Age=0");
+    let secure = if uses_tls { "; Secure" } else { "" };
+    format!("{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(cluster))
 }
 
-fn with_cookie(caller: &Caller, tenant: Option<&Tenant>) -> Response {
-    let value = tenant.map_or_else(
-        || "; Max-Age=0".to_owned(),
-        |tenant| tenant.delegation.access_key().ticket(Grant::Session, now_ms() + SESSION_LIFETIME_MS),
-    );
-    let mut response = json_response(&Value::Null);
-    let secure = if caller.gateway.config.tls.is_some() { "; Secure" } else { "" };
-    http::set(
-        response.headers_mut(),
-        header::SET_COOKIE,
-        &format!("{}{value}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(caller)),
-    );
+fn send_cookie(caller: &Caller, ticket: Option<&str>) -> Response {
+    let config = &caller.gateway.config;
+    let cookie = format_cookie(&config.cluster, ticket, config.tls.is_some());
+
+    let mut response = Response::from(Json(()));
+    http::set(response.headers_mut(), header::SET_COOKIE, &cookie);
     response
 }
 
-pub async fn sign_in(caller: &Caller, form: &Parameters) -> Result<Response> {
-    let tenant =
-        caller.authenticate(form.text("access_key"), |key| key.has_secret(form.text("secret_key"))).await?;
-    Ok(with_cookie(caller, Some(&tenant)))
+fn begin_session(caller: &Caller, tenant: &Tenant) -> Response {
+    let ticket = tenant.delegation.access_key().ticket(Grant::Session, now_ms() + SESSION_LIFETIME_MS);
+    send_cookie(caller, Some(&ticket))
 }
 
-pub async fn sign_in_by_link(caller: &Caller, query: &Parameters) -> Result<Response> {
-    let sign_ins = &caller.gateway.sign_ins;
-    let (mut response, page) =
-        match redeem(caller, query.text("ticket"), Grant::SignIn(&caller.gateway.config.console)).await {
-            Ok((tenant, ticket))
-                if ticket.expires_ms >= sign_ins.started_ms + SIGN_IN_LIFETIME_MS
-                    && sign_ins.spend(&ticket) =>
-            {
-                (with_cookie(caller, Some(&tenant)), "/")
-            }
-            Err(failure) if failure.status() != StatusCode::UNAUTHORIZED => return Err(failure),
-            _ => (json_response(&Value::Null), "/#link-expired"),
-        };
+fn redirect(mut response: Response, page: &str) -> Response {
     *response.status_mut() = StatusCode::SEE_OTHER;
     http::set(response.headers_mut(), header::LOCATION, page);
-    Ok(response)
+    response
 }
 
-pub async fn sign_out(caller: &Caller, headers: &HeaderMap) -> Response {
-    if let Ok((_, ticket)) = session(caller, headers).await {
-        caller.gateway.sign_ins.spend(&ticket);
+pub struct SignInRequest {
+    access_key: String,
+    secret_key: String,
+}
+
+impl From<&Parameters> for SignInRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { access_key: form.text("access_key").into(), secret_key: form.text("secret_key").into() }
     }
-    with_cookie(caller, None)
+}
+
+pub async fn sign_in(
+    Extension(caller): Extension<Arc<Caller>>,
+    Form(request): Form<SignInRequest>,
+) -> Result<Response, Failure> {
+    let tenant = caller.authenticate(&request.access_key, |key| key.has_secret(&request.secret_key)).await?;
+    Ok(begin_session(&caller, &tenant))
+}
+
+pub struct LinkRequest {
+    ticket: String,
+}
+
+impl From<&Parameters> for LinkRequest {
+    fn from(form: &Parameters) -> Self {
+        Self { ticket: form.text("ticket").into() }
+    }
+}
+
+/// Redirects to the page, which takes the ticket out of the browser's address bar.
+pub async fn sign_in_by_link(
+    Extension(caller): Extension<Arc<Caller>>,
+    Form(request): Form<LinkRequest>,
+) -> Result<Response, Failure> {
+    let gateway = &caller.gateway;
+    match verify_ticket(&caller, &request.ticket, Grant::SignIn(&gateway.config.console)).await {
+        Ok((tenant, ticket)) if gateway.sign_ins.spend_link(&ticket, now_ms()) => {
+            Ok(redirect(begin_session(&caller, &tenant), "/"))
+        }
+        Ok(_) | Err(Refusal::Denied) => Ok(redirect(Json(()).into(), "/#link-expired")),
+        Err(refusal) => Err(refusal.into()),
+    }
+}
+
+pub async fn sign_out(Extension(caller): Extension<Arc<Caller>>, headers: HeaderMap) -> Response {
+    if let Ok((_, ticket)) = authenticate(&caller, &headers).await {
+        caller.gateway.sign_ins.spend(&ticket, now_ms());
+    }
+    send_cookie(&caller, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+
+    fn ticket(expires_ms: u64) -> Ticket<'static> {
+        Ticket { access_key: "key", expires_ms, mac: expires_ms.to_string().into() }
+    }
+
+    #[test]
+    fn a_link_works_once_and_not_after_a_restart() {
+        let link = ticket(100 + SIGN_IN_LIFETIME_MS);
+        let sign_ins = SignIns::new(100);
+        assert!(sign_ins.spend_link(&link, 200));
+        assert!(sign_ins.is_spent(&link));
+        assert!(!sign_ins.spend_link(&link, link.expires_ms - 1));
+        assert!(!SignIns::new(101).spend_link(&link, 200));
+    }
+
+    #[test]
+    fn spent_tickets_are_bounded_and_leave_only_by_expiry() {
+        let sign_ins = SignIns::new(0);
+        assert!(!sign_ins.spend(&ticket(u64::MAX), 0));
+
+        sign_ins.spent.lock().extend((0..SPENT_MAX).map(|number| (number.to_le_bytes().to_vec(), 10)));
+        assert!(!sign_ins.spend(&ticket(20), 9));
+        assert!(sign_ins.spend(&ticket(20), 10));
+    }
+
+    #[test]
+    fn each_cluster_finds_its_own_cookie() {
+        let sent = headers("cookie: name=é; xdfs-a=1; dfs-ab=2; dfs-a=3");
+        assert_eq!(["a", "ab", "b"].map(|cluster| find_cookie(&sent, cluster)), [Some("3"), Some("2"), None]);
+    }
+
+    #[test]
+    fn the_cookie_is_kept_from_scripts_and_other_sites() {
+        assert_eq!(format_cookie("a", Some("t"), true), "dfs-a=t; Path=/; HttpOnly; SameSite=Strict; Secure");
+        assert_eq!(format_cookie("a", None, false), "dfs-a=; Max-Age=0; Path=/; HttpOnly; SameSite=Strict");
+    }
 }

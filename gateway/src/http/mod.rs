@@ -6,7 +6,7 @@ mod parameters;
 pub mod testing;
 
 pub use failure::{Failure, Refusal, explain, status_of};
-pub use parameters::{InvalidParameter, Parameters};
+pub use parameters::{Field, InvalidParameter, Parameters};
 
 use bytes::Bytes;
 use chrono::NaiveDate;

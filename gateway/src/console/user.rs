@@ -1,0 +1,77 @@
+//! The signed-in user, through whom a handler reaches the cluster.
+
+use super::messages::Json;
+use super::session;
+use crate::http::Failure;
+use crate::tenants::{Caller, Tenant};
+use axum::extract::FromRequestParts;
+use dfs_client::v1::Role;
+use dfs_client::{Admin, Cred, FileSystem, FsResult, Inode};
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use serde::Serialize;
+use std::sync::Arc;
+
+/// Extracting it checks the session cookie.
+pub struct User {
+    pub tenant: Arc<Tenant>,
+    pub fs: FileSystem,
+}
+
+impl FromRequestParts<()> for User {
+    type Rejection = Failure;
+
+    async fn from_request_parts(head: &mut Parts, (): &()) -> Result<Self, Failure> {
+        let caller: &Arc<Caller> = head.extensions.get().expect("set before routing");
+        let (tenant, _) = session::authenticate(caller, &head.headers).await?;
+        Ok(Self { fs: tenant.fs().await?.clone(), tenant })
+    }
+}
+
+impl User {
+    fn is_admin(&self) -> bool {
+        self.tenant.delegation.identity.role() == Role::Admin
+    }
+
+    /// Administration under the user's own identity, which the audit log then names.
+    ///
+    /// The masters check the role too. Refusing here keeps a stray click from raising an intrusion alert.
+    pub fn admin(&self) -> Result<&Admin, Failure> {
+        if !self.is_admin() {
+            return Err(Failure::new(StatusCode::FORBIDDEN, "This needs the admin role."));
+        }
+        Ok(&self.tenant.delegation.admin)
+    }
+
+    /// An admin manages quotas, policy and snapshots as root, whichever user it writes files as.
+    pub async fn managed_inode(&self, path: &[u8]) -> FsResult<Inode> {
+        if self.is_admin() {
+            self.fs.as_user(Cred::default()).inode(path).await
+        } else {
+            self.fs.inode(path).await
+        }
+    }
+}
+
+#[derive(Default, Serialize)]
+pub struct Session {
+    name: String,
+    admin: bool,
+    read_only: bool,
+}
+
+pub async fn describe(user: User) -> Json<Session> {
+    let identity = &user.tenant.delegation.identity;
+    Json(Session { name: identity.name.clone(), admin: user.is_admin(), read_only: identity.read_only })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::messages::assert_matches_typedef;
+
+    #[test]
+    fn responses_have_the_keys_that_the_page_expects() {
+        assert_matches_typedef::<Session>();
+    }
+}
