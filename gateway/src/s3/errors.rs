@@ -1,12 +1,18 @@
-//! File system errors as S3 errors.
+//! File system errors as S3 errors. Clients decide by the code and the status whether to try again.
 
 use crate::http::{explain, status_of};
 use dfs_client::{ErrorCode, FsError};
 use hyper::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 
-/// Lets `?` take both kinds of error.
-pub struct Error(pub S3Error);
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Protocol(#[from] S3Error),
+    #[error(transparent)]
+    FileSystem(#[from] FsError),
+}
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Returns an S3 error, with an optional message.
@@ -18,42 +24,75 @@ macro_rules! refuse {
 pub(super) use refuse;
 
 /// An error whose code the library lacks.
-pub fn custom(status: StatusCode, code: &'static str, message: impl Into<String>) -> Error {
+pub fn custom(status: StatusCode, code: &'static str, message: impl Into<String>) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.into());
     error.set_status_code(status);
-    Error(error)
+    error
 }
 
-impl From<S3Error> for Error {
-    fn from(error: S3Error) -> Self {
-        Self(error)
+impl From<Error> for S3Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Protocol(error) => error,
+            Error::FileSystem(cause) => {
+                let mut error = translate(&cause);
+                error.set_source(Box::new(cause));
+                error
+            }
+        }
     }
 }
 
-impl From<FsError> for Error {
-    fn from(error: FsError) -> Self {
-        let code = match (error.code, status_of(&error)) {
-            (ErrorCode::ErrorNotDir | ErrorCode::ErrorIsDir | ErrorCode::ErrorExists, _) => {
-                return custom(
-                    StatusCode::CONFLICT,
-                    "KeyConflict",
-                    "A name cannot be both an object and the directory of other keys.",
-                );
-            }
-            (ErrorCode::ErrorQuota, _) => {
-                return custom(StatusCode::FORBIDDEN, "QuotaExceeded", explain(&error));
-            }
-            (ErrorCode::ErrorNoSpace, status) => {
-                return custom(status, "InsufficientStorage", explain(&error));
-            }
-            (_, StatusCode::NOT_FOUND) => S3ErrorCode::NoSuchKey,
-            (_, StatusCode::FORBIDDEN) => S3ErrorCode::AccessDenied,
-            (_, StatusCode::CONFLICT) => S3ErrorCode::OperationAborted,
-            (_, StatusCode::BAD_REQUEST) => S3ErrorCode::InvalidArgument,
-            (_, StatusCode::PAYLOAD_TOO_LARGE) => S3ErrorCode::EntityTooLarge,
-            (_, StatusCode::NOT_IMPLEMENTED) => S3ErrorCode::NotImplemented,
-            _ => S3ErrorCode::ServiceUnavailable,
-        };
-        Self(S3Error::with_message(code, explain(&error)))
+fn translate(error: &FsError) -> S3Error {
+    let status = status_of(error);
+    match error.code {
+        // Amazon can store both `a` and `a/b`, so it has no code for this.
+        ErrorCode::ErrorNotDir | ErrorCode::ErrorIsDir | ErrorCode::ErrorExists => {
+            let message = "A name cannot be both an object and the directory of other keys.";
+            custom(StatusCode::CONFLICT, "KeyConflict", message)
+        }
+        ErrorCode::ErrorQuota => custom(StatusCode::FORBIDDEN, "QuotaExceeded", explain(error)),
+        ErrorCode::ErrorNoSpace => custom(status, "InsufficientStorage", explain(error)),
+        _ => S3Error::with_message(standard_code(status), explain(error)),
+    }
+}
+
+fn standard_code(status: StatusCode) -> S3ErrorCode {
+    match status {
+        StatusCode::NOT_FOUND => S3ErrorCode::NoSuchKey,
+        StatusCode::FORBIDDEN => S3ErrorCode::AccessDenied,
+        StatusCode::CONFLICT => S3ErrorCode::OperationAborted,
+        StatusCode::BAD_REQUEST => S3ErrorCode::InvalidArgument,
+        StatusCode::PAYLOAD_TOO_LARGE => S3ErrorCode::EntityTooLarge,
+        StatusCode::NOT_IMPLEMENTED => S3ErrorCode::NotImplemented,
+        _ => S3ErrorCode::ServiceUnavailable,
+    }
+}
+
+/// The code that a client would get, or "OK".
+#[cfg(test)]
+pub fn outcome<T>(result: std::result::Result<T, impl Into<S3Error>>) -> String {
+    result.map_or_else(|error| error.into().code().as_str().to_owned(), |_| "OK".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_get_a_code_and_a_status_and_keep_their_source() {
+        for (cause, code, status) in [
+            (ErrorCode::ErrorNotFound, "NoSuchKey", 404),
+            (ErrorCode::ErrorNotDir, "KeyConflict", 409),
+            (ErrorCode::ErrorReadOnly, "AccessDenied", 403),
+            (ErrorCode::ErrorQuota, "QuotaExceeded", 403),
+            (ErrorCode::ErrorNoSpace, "InsufficientStorage", 507),
+            (ErrorCode::ErrorTimedOut, "ServiceUnavailable", 503),
+        ] {
+            let error = S3Error::from(Error::FileSystem(cause.into()));
+            assert_eq!(error.code().as_str(), code);
+            assert_eq!(error.status_code().unwrap(), status);
+            assert_eq!(error.source().unwrap().downcast_ref::<FsError>().unwrap().code, cause);
+        }
     }
 }

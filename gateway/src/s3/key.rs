@@ -1,4 +1,7 @@
 //! Bucket names and keys as paths.
+//!
+//! To S3 a key is any text, so `a//b` and `a/../b` are keys of their own. As paths they would name other
+//! objects, and so they are refused.
 
 use super::errors::{Result, refuse};
 use dfs_client::TEMPORARY_PREFIX;
@@ -17,7 +20,9 @@ pub fn check_name(name: &str) -> Result<()> {
     if name.len() > NAME_MAX {
         refuse!(KeyTooLongError, "Each part of a key between slashes may have at most {NAME_MAX} bytes.");
     }
-    if matches!(name, "" | "." | "..") || name.contains(['\0', '/']) || name.starts_with(TEMPORARY_PREFIX) {
+
+    let is_file_name = !matches!(name, "" | "." | "..") && !name.contains(['\0', '/']);
+    if !is_file_name || name.starts_with(TEMPORARY_PREFIX) {
         refuse!(
             InvalidArgument,
             "No part of a key may be empty, '.' or '..', contain NUL, or begin with '{TEMPORARY_PREFIX}'."
@@ -30,4 +35,26 @@ pub fn check_name(name: &str) -> Result<()> {
 pub fn path(bucket: &str, key: &str) -> Result<String> {
     key.strip_suffix('/').unwrap_or(key).split('/').chain([bucket]).try_for_each(check_name)?;
     Ok(format!("/{bucket}/{key}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::s3::errors::outcome;
+
+    #[test]
+    fn a_key_is_its_path_below_the_bucket() {
+        assert_eq!(path("Any Name", "a/.../%2F").unwrap(), "/Any Name/a/.../%2F");
+        assert_eq!(path("b", "a/").unwrap(), "/b/a/");
+        assert_eq!(outcome(path("b", &"a".repeat(NAME_MAX))), "OK");
+        assert_eq!(outcome(path("b", &"a".repeat(NAME_MAX + 1))), "KeyTooLongError");
+    }
+
+    #[test]
+    fn no_key_or_bucket_names_another_path() {
+        for name in ["", "/", "/a", "a//", "a//b", ".", "..", "a/../b", "a\0", ".dfs-uploads-0"] {
+            assert_eq!(outcome(path("b", name)), "InvalidArgument", "{name}");
+            assert_eq!(outcome(path(name, "k")), "InvalidArgument", "{name}");
+        }
+    }
 }

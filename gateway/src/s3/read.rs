@@ -1,79 +1,103 @@
 //! Reading objects: GET and HEAD with ranges and conditions, and tags.
+//!
+//! A put gives the key to a new inode. A read takes its record and its data from one inode, so it never mixes
+//! two objects. If that inode is removed before it is open, the key is looked up again: it was never missing.
 
 use super::errors::{Result, custom, refuse};
-use super::record::{Object, STORED_HEADERS};
+use super::multipart::PARTS_MAX;
+use super::object::Object;
+use super::record::{Record, STORED_HEADERS};
 use super::{Store, key, payload};
 use crate::files::{self, found};
-use crate::http::{self, Parameters, text_header};
+use crate::http::{self, Parameters};
 use dfs_client::{ErrorCode, File};
 use hyper::header::{self, HeaderName};
 use hyper::{HeaderMap, StatusCode};
-use s3s::dto::{self, Timestamp, TimestampFormat};
+use s3s::dto;
 use s3s::{S3Request, S3Response, s3_error};
 use std::ops::Range;
 
 /// How often a lookup is repeated because the object was replaced meanwhile.
 const ATTEMPTS: usize = 8;
 
-/// Whether an If-Match or If-None-Match header names the object.
-pub fn matches(list: &str, object: &Object) -> bool {
-    list.split(',')
-        .map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"'))
-        .any(|tag| tag == "*" || tag == object.etag().value())
+/// The bytes that a request asks for.
+#[derive(Debug, Default, PartialEq)]
+pub struct Portion {
+    /// None: the whole object.
+    pub range: Option<Range<u64>>,
+    /// How many parts the object has, if one of them was asked for.
+    parts: usize,
 }
 
-/// Evaluates the conditions in the order of RFC 9110, 13.2.2. False: not modified. `prefix`: of the headers'
-/// names.
-pub fn is_wanted(object: &Object, headers: &HeaderMap, prefix: &str) -> Result<bool> {
-    let tag = |name| text_header(headers, format!("{prefix}{name}")).map(|list| matches(list, object));
-    let is_older = |name| {
-        Some(
-            object.modified()
-                <= Timestamp::parse(
-                    TimestampFormat::HttpDate,
-                    text_header(headers, format!("{prefix}{name}"))?,
-                )
-                .ok()?,
-        )
-    };
-
-    if tag("if-match").or(is_older("if-unmodified-since")) == Some(false) {
-        refuse!(PreconditionFailed);
+impl Portion {
+    pub fn select(record: &Record, size: u64, range: Option<dto::Range>, part_number: &str) -> Result<Self> {
+        match (range, part_number) {
+            (None, "") => Ok(Self::default()),
+            (Some(range), "") => match range.check(size) {
+                Ok(range) if !range.is_empty() => Ok(Self { range: Some(range), parts: 0 }),
+                _ => refuse!(InvalidRange),
+            },
+            (None, number) => Self::of_part(record, size, number),
+            (Some(_), _) => refuse!(InvalidRequest, "A request cannot have both a range and a part number."),
+        }
     }
-    Ok(tag("if-none-match").or(is_older("if-modified-since")) != Some(true))
-}
 
-fn validators(object: &Object) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    let mut date = Vec::new();
-    headers.extend(object.etag().to_http_header().map(|etag| (header::ETAG, etag)));
-    if object.modified().format(TimestampFormat::HttpDate, &mut date).is_ok() {
-        http::set(&mut headers, header::LAST_MODIFIED, &String::from_utf8_lossy(&date));
+    /// A user may have written the record, so its sizes are cut to the file's.
+    fn of_part(record: &Record, size: u64, number: &str) -> Result<Self> {
+        let runs = record.content.iter().flat_map(|content| &content.parts);
+        let sizes = runs.flat_map(|(size, count)| std::iter::repeat_n(*size, usize::from(*count)));
+        let sizes: Vec<u64> = sizes.take(PARTS_MAX as usize).collect();
+        let end_of = |number: usize| sizes[..number].iter().copied().fold(0, u64::saturating_add).min(size);
+
+        let range = match number.parse() {
+            Ok(1) if sizes.is_empty() => 0..size,
+            Ok(number @ 1..) if number <= sizes.len() => end_of(number - 1)..end_of(number),
+            _ => {
+                let message = "The object has no such part.";
+                return Err(custom(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", message).into());
+            }
+        };
+        Ok(Self { range: Some(range), parts: sizes.len() })
     }
-    headers
+
+    fn describe(&self, headers: &mut HeaderMap, size: u64) {
+        let length = self.range.as_ref().map_or(size, |range| range.end - range.start);
+        http::set(headers, header::ACCEPT_RANGES, "bytes");
+        headers.insert(header::CONTENT_LENGTH, length.into());
+
+        if let Some(range) = self.range.as_ref().filter(|range| !range.is_empty()) {
+            http::set(headers, header::CONTENT_RANGE, &http::content_range(range, size));
+        }
+        if self.parts > 0 {
+            headers.insert("x-amz-mp-parts-count", self.parts.into());
+        }
+    }
 }
 
-/// The range of a part, and the number of parts.
-fn part(object: &Object, number: &str) -> Result<(Range<u64>, usize)> {
-    let runs = object.record.content.iter().flat_map(|content| &content.parts);
-    let sizes: Vec<u64> =
-        runs.flat_map(|(size, count)| std::iter::repeat_n(*size, usize::from(*count))).take(10_000).collect();
-    let end_of = |number: usize| {
-        sizes[..number].iter().fold(0, |sum: u64, size| sum.saturating_add(*size)).min(object.size())
-    };
+/// A stored header replaces the guessed type, and a parameter such as `response-content-type` replaces both.
+pub fn add_metadata(headers: &mut HeaderMap, key: &str, record: &Record, query: &Parameters) {
+    let guessed_type = mime_guess::from_path(key).first_raw().unwrap_or("binary/octet-stream");
+    http::set(headers, header::CONTENT_TYPE, guessed_type);
+    if !record.tags.is_empty() {
+        headers.insert("x-amz-tagging-count", record.tags.len().into());
+    }
 
-    match number.parse() {
-        Ok(1) if sizes.is_empty() => Ok((0..object.size(), 0)),
-        Ok(number @ 1..) if number <= sizes.len() => Ok((end_of(number - 1)..end_of(number), sizes.len())),
-        _ => Err(custom(
-            StatusCode::RANGE_NOT_SATISFIABLE,
-            "InvalidPartNumber",
-            "The object has no such part.",
-        )),
+    for (name, value) in &record.headers {
+        if let Ok(name) = name.parse::<HeaderName>() {
+            http::set(headers, name, value);
+        }
+    }
+
+    for name in STORED_HEADERS {
+        let value = query.text(&format!("response-{name}"));
+        if !value.is_empty() {
+            http::set(headers, name, value);
+        }
     }
 }
 
 impl Store<'_> {
+    /// None: the bucket has no such key. The key `a` never finds the directory `a/`.
     pub async fn find(&self, bucket: &str, key: &str) -> Result<Option<Object>> {
         self.bucket(bucket).await?;
         let Ok(path) = key::path(bucket, key) else { return Ok(None) };
@@ -81,7 +105,7 @@ impl Store<'_> {
             let inode =
                 found(self.fs.inode(&path).await)?.filter(|inode| key.ends_with('/') || inode.is_file());
             let Some(inode) = inode else { return Ok(None) };
-            match Object::of(inode).await? {
+            match Object::load(inode).await? {
                 None if !key.ends_with('/') => {}
                 object => return Ok(object),
             }
@@ -97,7 +121,7 @@ impl Store<'_> {
         let Some((_, inode)) = live.versions().await?.into_iter().find(|(id, _)| id == version) else {
             refuse!(NoSuchVersion)
         };
-        Ok(Object::of(inode).await?.ok_or_else(|| s3_error!(NoSuchVersion))?)
+        Ok(Object::load(inode).await?.ok_or_else(|| s3_error!(NoSuchVersion))?)
     }
 
     /// A directory has no file.
@@ -129,78 +153,43 @@ impl Store<'_> {
         request: &HeaderMap,
         range: Option<dto::Range>,
     ) -> Result<(HeaderMap, Option<s3s::Body>)> {
-        let query = Parameters::parse(uri.query().unwrap_or_default());
+        let query = Parameters::of_query(uri);
         let version = Some(query.text("versionId")).filter(|id| !id.is_empty());
         let (object, file) = self.open(bucket, key, version).await?;
-        let mut headers = validators(&object);
         let size = object.size();
-        if !is_wanted(&object, request, "")? {
+
+        let validators = object.validators();
+        let mut headers = validators.to_headers();
+        if !validators.is_wanted(request, "")? {
             let mut error = s3_error!(NotModified);
             error.set_headers(headers);
             return Err(error.into());
         }
 
+        // A client that resumes the download of other content gets the whole object.
         let is_current = request
             .get(header::IF_RANGE)
             .is_none_or(|validator| headers.values().any(|own| own == validator));
-        let (range, parts) = match (range.filter(|_| is_current), query.text("partNumber")) {
-            (None, "") => (None, 0),
-            (Some(range), "") => (
-                Some(
-                    range
-                        .check(size)
-                        .ok()
-                        .filter(|range| !range.is_empty())
-                        .ok_or_else(|| s3_error!(InvalidRange))?,
-                ),
-                0,
-            ),
-            (None, number) => part(&object, number).map(|(range, parts)| (Some(range), parts))?,
-            (Some(_), _) => refuse!(InvalidRequest, "A request cannot have both a range and a part number."),
-        };
+        let range = range.filter(|_| is_current);
+        let portion = Portion::select(&object.record, size, range, query.text("partNumber"))?;
+        portion.describe(&mut headers, size);
 
-        if range.is_none() && request.contains_key("x-amz-checksum-mode") {
+        // Clients compare the checksum with what they receive, so only the whole object has it.
+        if portion.range.is_none() && request.contains_key("x-amz-checksum-mode") {
             headers.extend(payload::confirmation(object.record.content.as_ref()));
         }
 
-        let version = if version.is_some() {
-            version.map(str::to_owned)
-        } else {
-            found(object.version_id().await)?.flatten()
+        let version = match version {
+            Some(requested) => Some(requested.to_owned()),
+            None => found(object.version_id().await)?.flatten(),
         };
-
-        let content_range = range
-            .as_ref()
-            .filter(|range| !range.is_empty())
-            .map(|range| format!("bytes {}-{}/{size}", range.start, range.end - 1));
-        let range = range.unwrap_or(0..size);
-        let count = |count: usize| (count > 0).then(|| count.to_string());
-
-        let own = [
-            ("accept-ranges", Some("bytes".to_owned())),
-            ("content-length", Some((range.end - range.start).to_string())),
-            ("content-range", content_range),
-            (
-                "content-type",
-                Some(mime_guess::from_path(key).first_raw().unwrap_or("binary/octet-stream").to_owned()),
-            ),
-            ("x-amz-version-id", version),
-            ("x-amz-mp-parts-count", count(parts)),
-            ("x-amz-tagging-count", count(object.record.tags.len())),
-        ];
-
-        let own = own.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?)));
-        let stored = object.record.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let overrides = STORED_HEADERS
-            .map(|name| (name, query.text(&format!("response-{name}"))))
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty());
-        for (name, value) in own.chain(stored).chain(overrides) {
-            if let Ok(name) = name.parse::<HeaderName>() {
-                http::set(&mut headers, name, value);
-            }
+        if let Some(version) = version {
+            http::set(&mut headers, "x-amz-version-id", &version);
         }
-        Ok((headers, file.map(|file| files::download(file, range))))
+        add_metadata(&mut headers, key, &object.record, &query);
+
+        let body = file.map(|file| files::download(file, portion.range.unwrap_or(0..size)));
+        Ok((headers, body))
     }
 
     pub async fn get_object(
@@ -218,10 +207,8 @@ impl Store<'_> {
         &self,
         S3Request { input, uri, headers, .. }: S3Request<dto::HeadObjectInput>,
     ) -> Result<S3Response<dto::HeadObjectOutput>> {
-        Ok(S3Response::with_headers(
-            dto::HeadObjectOutput::default(),
-            self.fetch((&input.bucket, &input.key), &uri, &headers, input.range).await?.0,
-        ))
+        let (headers, _) = self.fetch((&input.bucket, &input.key), &uri, &headers, input.range).await?;
+        Ok(S3Response::with_headers(dto::HeadObjectOutput::default(), headers))
     }
 
     pub async fn get_object_tagging(
@@ -236,5 +223,55 @@ impl Store<'_> {
                 .collect(),
             version_id: input.version_id,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+    use crate::s3::errors::outcome;
+    use crate::s3::record::Content;
+
+    fn select(runs: &[(u64, u16)], range: &str, part: &str) -> Result<Portion> {
+        let content = Some(Content { parts: runs.into(), ..Content::default() });
+        Portion::select(&Record { content, ..Record::default() }, 10, dto::Range::parse(range).ok(), part)
+    }
+
+    #[test]
+    fn a_part_is_found_from_the_runs_of_sizes() {
+        let runs = [(4, 2), (2, 1)];
+        for (number, range) in [("1", 0..4), ("2", 4..8), ("3", 8..10)] {
+            assert_eq!(select(&runs, "", number).unwrap(), Portion { range: Some(range), parts: 3 });
+        }
+        for number in ["0", "4", "x"] {
+            assert_eq!(outcome(select(&runs, "", number)), "InvalidPartNumber");
+        }
+        assert_eq!(select(&[], "", "1").unwrap().range, Some(0..10));
+        assert_eq!(select(&[(u64::MAX, 3)], "", "3").unwrap().range, Some(10..10));
+    }
+
+    #[test]
+    fn a_range_must_begin_within_the_object() {
+        let mut sent = HeaderMap::new();
+        select(&[], "bytes=8-99", "").unwrap().describe(&mut sent, 10);
+        assert_eq!(sent, headers("accept-ranges: bytes\ncontent-length: 2\ncontent-range: bytes 8-9/10"));
+
+        assert_eq!(outcome(select(&[], "bytes=10-", "")), "InvalidRange");
+        assert_eq!(outcome(select(&[], "bytes=0-", "1")), "InvalidRequest");
+    }
+
+    #[test]
+    fn the_type_comes_from_the_query_the_record_or_the_key() {
+        for (stored, query, expected) in [
+            ("", "response-set-cookie=a", "image/png"),
+            ("content-type: a/b", "", "a/b"),
+            ("content-type: a/b", "response-content-type=c/d", "c/d"),
+        ] {
+            let record = Record::from_request(&headers(stored)).unwrap();
+            let mut sent = HeaderMap::new();
+            add_metadata(&mut sent, "k.png", &record, &Parameters::parse(query));
+            assert_eq!(sent, headers(format!("content-type: {expected}")));
+        }
     }
 }

@@ -1,12 +1,16 @@
 //! The object record: what S3 stores beside a file's data, as JSON in an extended attribute
 //! (docs/formats/gateway.md).
+//!
+//! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
+//! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
 
 use super::errors::{Result, refuse};
 use crate::files;
 use crate::http::{Parameters, text_header};
+use dfs_client::v1::Kind;
 use dfs_client::{Attr, ErrorCode, FsResult, Inode};
 use hyper::HeaderMap;
-use s3s::dto::ETag;
+use hyper::header::HeaderName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,8 +27,10 @@ pub const STORED_HEADERS: [&str; 6] = [
 ];
 const HEADER_BYTES_MAX: usize = 8 << 10;
 const TAGS_MAX: usize = 10;
+/// An MD5 in hexadecimal, with room for a count of parts.
+const ETAG_BYTES_MAX: usize = 40;
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -42,7 +48,7 @@ pub struct Record {
 }
 
 /// What holds only until the file is changed by other means.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Content {
     pub state: (u64, i64, i64),
@@ -53,6 +59,7 @@ pub struct Content {
     /// Runs of parts with the same size, as that size and their count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<(u64, u16)>,
+    /// The id of the multipart upload that made it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upload: String,
     /// Of a copied part.
@@ -66,37 +73,45 @@ pub fn state(attr: &Attr) -> (u64, i64, i64) {
     (attr.size, modified.seconds, modified.nanos.into())
 }
 
+impl Content {
+    /// Its ETag and checksum become headers of responses, so they are checked too.
+    fn is_valid_for(&self, attr: &Attr) -> bool {
+        let is_current = attr.kind() == Kind::Dir || self.state == state(attr);
+        let is_etag = self.etag.len() <= ETAG_BYTES_MAX
+            && self.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        let is_checksum = self.checksum.as_ref().is_none_or(|(name, _)| name.starts_with("x-amz-checksum-"));
+        is_current && is_etag && is_checksum
+    }
+}
+
+fn is_stored(header: &str) -> bool {
+    header.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&header)
+}
+
+/// All values of a header as one. `aws-chunked` describes the upload and not the object, so it is left out.
+fn stored_value(headers: &HeaderMap, name: &str) -> String {
+    let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let value = values.collect::<Vec<_>>().join(",");
+
+    if name == "content-encoding" && value.contains("aws-chunked") {
+        let codings = value.split(',').map(str::trim).filter(|coding| *coding != "aws-chunked");
+        return codings.collect::<Vec<_>>().join(", ");
+    }
+    value
+}
+
 impl Record {
     pub fn from_request(headers: &HeaderMap) -> Result<Self> {
         let mut record = Self::default();
-        for name in headers
-            .keys()
-            .filter(|name| name.as_str().starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name.as_str()))
-        {
-            let mut value = headers
-                .get_all(name)
-                .iter()
-                .map(|value| String::from_utf8_lossy(value.as_bytes()))
-                .collect::<Vec<_>>()
-                .join(",");
-
-            if name == "content-encoding" && value.contains("aws-chunked") {
-                value = value
-                    .split(',')
-                    .map(str::trim)
-                    .filter(|coding| *coding != "aws-chunked")
-                    .collect::<Vec<_>>()
-                    .join(", ");
-            }
-
-            if !value.is_empty() || name.as_str().starts_with(USER_PREFIX) {
-                record.headers.insert(name.to_string(), value);
+        for name in headers.keys().map(HeaderName::as_str).filter(|name| is_stored(name)) {
+            let value = stored_value(headers, name);
+            if !value.is_empty() || name.starts_with(USER_PREFIX) {
+                record.headers.insert(name.to_owned(), value);
             }
         }
 
-        if record.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
-            > HEADER_BYTES_MAX
-        {
+        let header_bytes: usize = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if header_bytes > HEADER_BYTES_MAX {
             refuse!(MetadataTooLarge, "An object's metadata may have at most 8 KiB.");
         }
 
@@ -116,96 +131,145 @@ impl Record {
             if !fits || self.tags.insert(key, value).is_some() {
                 refuse!(
                     InvalidTag,
-                    "An object has at most {TAGS_MAX} tags, with different keys of 1 to 128 characters and values of up to 256."
+                    "An object has at most {TAGS_MAX} tags, with different keys of 1 to 128 characters \
+                     and values of up to 256."
                 );
             }
         }
         Ok(())
     }
 
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("only strings and numbers")
+    }
+
     /// Any user of a mount can write the attribute, so this keeps only what a request could have set.
+    pub fn decode(json: &[u8], attr: &Attr) -> Self {
+        let mut record: Self = serde_json::from_slice(json).unwrap_or_default();
+        record.headers.retain(|name, _| is_stored(name));
+        record.content = record.content.filter(|content| content.is_valid_for(attr));
+        record
+    }
+
     pub async fn load(inode: &Inode) -> FsResult<Self> {
         let stored = match inode.xattr(XATTR).await {
             // A listing includes files that its user may not read.
             Err(error) if error.code == ErrorCode::ErrorAccess => None,
             stored => stored?,
         };
-
-        let mut record: Self = stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-        record
-            .headers
-            .retain(|name, _| name.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&name.as_str()));
-        record.content = record.content.filter(|content| {
-            (inode.is_dir() || content.state == state(inode.attr()))
-                && content.etag.len() <= 40
-                && content.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
-                && content.checksum.as_ref().is_none_or(|(name, _)| name.starts_with("x-amz-checksum-"))
-        });
-        Ok(record)
+        Ok(stored.map(|json| Self::decode(&json, inode.attr())).unwrap_or_default())
     }
 
     pub async fn store(&self, inode: &Inode) -> FsResult<()> {
-        inode.set_xattr(XATTR, Some(serde_json::to_vec(self).expect("only strings and numbers").into())).await
+        inode.set_xattr(XATTR, Some(self.encode().into())).await
     }
 }
 
-/// A file, or a directory that was put as an object.
-pub struct Object {
-    pub inode: Inode,
-    pub record: Record,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+    use crate::s3::errors::outcome;
+    use dfs_client::v1::Timestamp;
+    use proptest::collection::btree_map;
+    use proptest::option;
+    use proptest::prelude::*;
 
-impl Object {
-    pub async fn of(inode: Inode) -> FsResult<Option<Self>> {
-        let record =
-            if inode.is_file() || inode.is_dir() { files::found(Record::load(&inode).await)? } else { None };
-        Ok(record
-            .filter(|record| inode.is_file() || record.content.is_some())
-            .map(|record| Self { inode, record }))
+    fn file(size: u64, seconds: i64, nanos: u32) -> Attr {
+        Attr { kind: Kind::File.into(), size, mtime: Some(Timestamp { seconds, nanos }), ..Attr::default() }
     }
 
-    pub fn size(&self) -> u64 {
-        if self.inode.is_file() { self.inode.attr().size } else { 0 }
+    prop_compose! {
+        fn any_content()(
+            etag in "[0-9a-f]{32}(-[0-9]{1,5})?",
+            checksum in option::of(("x-amz-checksum-[a-z0-9]+", ".*")),
+            parts in any::<Vec<(u64, u16)>>(),
+            upload in "([0-9a-f]{44})?",
+            source in option::of(r#"\{"mode":[1-9]{1,4},"gid":[1-9]{1,9},"has_acl":(true|false)\}"#),
+        ) -> Content {
+            let source = source.map(|json| serde_json::from_str(&json).unwrap());
+            Content { etag, checksum, parts, upload, source, ..Content::default() }
+        }
     }
 
-    pub fn etag(&self) -> ETag {
-        ETag::Strong(
-            self.record
-                .content
-                .as_ref()
-                .map_or_else(|| files::etag(self.inode.attr()), |content| content.etag.clone()),
-        )
+    proptest! {
+        #[test]
+        fn a_record_survives_a_round_trip(
+            headers in btree_map("x-amz-meta-[a-z]*|content-type|expires", ".*", 0..5),
+            tags in btree_map(".+", ".*", 0..=TAGS_MAX),
+            content in option::of(any_content()),
+            implicit: bool,
+            key in "(.*)?",
+            size: u64,
+            seconds: i64,
+            nanos in 0..1_000_000_000_u32,
+        ) {
+            let attr = file(size, seconds, nanos);
+            let content = content.map(|content| Content { state: state(&attr), ..content });
+            let record = Record { headers, tags, content, implicit, key };
+            prop_assert_eq!(&Record::decode(&record.encode(), &attr), &record);
+
+            // A change by other means voids the content, and nothing else.
+            let rest = Record { content: None, ..record.clone() };
+            let other_size = file(!size, seconds, nanos);
+            for changed in [other_size, file(size, !seconds, nanos), file(size, seconds, !nanos)] {
+                prop_assert_eq!(&Record::decode(&record.encode(), &changed), &rest);
+            }
+        }
     }
 
-    pub fn modified(&self) -> s3s::dto::Timestamp {
-        super::time(if self.inode.is_file() { self.inode.attr().mtime } else { self.inode.attr().btime })
-    }
-
-    /// Its versions with their ids, the current one first. Content that has not been kept as a version has
-    /// the id "null".
-    pub async fn versions(&self) -> FsResult<Vec<(String, Inode)>> {
-        let live = self.inode.attr();
-        let mut kept =
-            if live.versions > 0 && self.inode.is_file() { self.inode.history().await? } else { Vec::new() };
-        let current = kept
-            .pop_if(|(_, newest)| (newest.attr().btime, state(newest.attr())) == (live.btime, state(live)));
-
-        // Numbers start again when a file is deleted and put again.
-        let id = |number, inode: &Inode| {
-            let born = inode.attr().btime.unwrap_or_default();
-            format!("{number}-{:x}{:08x}", born.seconds, born.nanos)
-        };
-        let current = (
-            current.map_or_else(|| "null".to_owned(), |(version, inode)| id(version.number, &inode)),
-            self.inode.clone(),
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        let stored = concat!(
+            r#"{"headers":{"x-amz-meta-a":"b"},"tags":{"k":"v"},"content":{"state":[3,4,5],"etag":"a-2","#,
+            r#""checksum":["x-amz-checksum-crc32","NSRBwg=="],"parts":[[2,1],[1,1]],"upload":"0f","#,
+            r#""source":{"mode":384,"gid":7,"has_acl":true}},"implicit":true,"key":"k"}"#,
         );
-        Ok([current]
-            .into_iter()
-            .chain(kept.into_iter().rev().map(|(version, inode)| (id(version.number, &inode), inode)))
-            .collect())
+        assert_eq!(Record::decode(stored.as_bytes(), &file(3, 4, 5)).encode(), stored.as_bytes());
+        assert_eq!(Record::default().encode(), b"{}");
     }
 
-    pub async fn version_id(&self) -> FsResult<Option<String>> {
-        Ok(self.versions().await?.into_iter().next().map(|(id, _)| id).filter(|id| id != "null"))
+    #[test]
+    fn what_no_request_could_have_stored_is_ignored() {
+        for stored in [
+            "not JSON",
+            r#"{"headers":{"set-cookie":"a"}}"#,
+            r#"{"content":{"etag":"\"x"}}"#,
+            r#"{"content":{"checksum":["set-cookie","a"]}}"#,
+        ] {
+            assert_eq!(Record::decode(stored.as_bytes(), &file(0, 0, 0)), Record::default(), "{stored}");
+        }
+    }
+
+    #[test]
+    fn a_directory_stays_an_object_when_its_entries_change() {
+        let dir = Attr { kind: Kind::Dir.into(), ..file(1, 2, 3) };
+        assert!(Record::decode(br#"{"content":{}}"#, &dir).content.is_some());
+    }
+
+    #[test]
+    fn a_request_stores_only_what_describes_the_object() {
+        for (sent, stored) in [
+            ("authorization: a\ncontent-encoding: aws-chunked\nexpires:", "{}"),
+            ("content-encoding: aws-chunked, gzip", r#"{"headers":{"content-encoding":"gzip"}}"#),
+            ("x-amz-meta-a: 1\nx-amz-meta-a: 2", r#"{"headers":{"x-amz-meta-a":"1,2"}}"#),
+            ("x-amz-meta-a:", r#"{"headers":{"x-amz-meta-a":""}}"#),
+            ("x-amz-tagging: a=b+c&d", r#"{"tags":{"a":"b c","d":""}}"#),
+        ] {
+            assert_eq!(Record::from_request(&headers(sent)).unwrap().encode(), stored.as_bytes(), "{sent}");
+        }
+    }
+
+    #[test]
+    fn metadata_and_tags_are_limited() {
+        let send = |name, value: &str| outcome(Record::from_request(&headers(format!("{name}: {value}"))));
+        assert_eq!(send("x-amz-meta-a", &"v".repeat(HEADER_BYTES_MAX)), "MetadataTooLarge");
+        assert_eq!(send("x-amz-tagging", &"%C3%A9".repeat(128)), "OK");
+        assert_eq!(send("x-amz-tagging", "0&1&2&3&4&5&6&7&8&9"), "OK");
+
+        let long_value = format!("k={}", "v".repeat(257));
+        for tags in ["=v", "a&a", "0&1&2&3&4&5&6&7&8&9&10", &"k".repeat(129), &long_value] {
+            assert_eq!(send("x-amz-tagging", tags), "InvalidTag", "{tags}");
+        }
     }
 }

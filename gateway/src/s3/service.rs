@@ -14,7 +14,7 @@ pub struct Service {
 impl Service {
     async fn store(&self) -> S3Result<Store<'_>> {
         Ok(Store {
-            fs: self.tenant.fs().await.map_err(|error| Error::from(error).0)?,
+            fs: self.tenant.fs().await.map_err(Error::from)?,
             tenant: &self.tenant,
             upload_expiry_s: self.upload_expiry_s,
         })
@@ -23,14 +23,18 @@ impl Service {
 
 /// Passes each call to the method of [`Store`] with its name.
 macro_rules! calls {
-    (messages { $($plain:ident: $input:ident => $output:ident,)* } with_headers { $($full:ident: $request:ident => $response:ident,)* }) => {
+    (
+        messages { $($plain:ident: $input:ident => $output:ident,)* }
+        with_headers { $($full:ident: $request:ident => $response:ident,)* }
+    ) => {
         #[async_trait::async_trait]
         impl S3 for Service {
-            $(async fn $plain(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                self.store().await?.$plain(request.input).await.map(S3Response::new).map_err(|error| error.0)
+            $(async fn $plain(&self, call: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
+                Ok(S3Response::new(self.store().await?.$plain(call.input).await?))
             })*
-            $(async fn $full(&self, request: S3Request<dto::$request>) -> S3Result<S3Response<dto::$response>> {
-                self.store().await?.$full(request).await.map_err(|error| error.0)
+
+            $(async fn $full(&self, call: S3Request<dto::$request>) -> S3Result<S3Response<dto::$response>> {
+                Ok(self.store().await?.$full(call).await?)
             })*
         }
     };

@@ -2,7 +2,8 @@
 //! in advance.
 
 use crate::files::found;
-use crate::s3::record::{Content, Object, Record};
+use crate::s3::object::Object;
+use crate::s3::record::{Content, Record};
 use crate::sorted_dirs::{self, Names};
 use dfs_client::{FsResult, Inode};
 use futures::future::join_all;
@@ -16,6 +17,7 @@ use tokio::sync::{OnceCell, Semaphore};
 const ENTRIES: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
 const PREFETCHES_MAX: usize = 2;
 
+/// A page that overtakes the prefetch waits for the same query.
 type Entry = Arc<OnceCell<Option<String>>>;
 
 /// One tenant's cache.
@@ -36,18 +38,20 @@ impl ListedEtags {
 
     /// A file as a listing shows it: its record has only the ETag.
     pub(super) async fn object(&self, inode: Inode) -> FsResult<Object> {
-        let mut record = Record::default();
-        if !inode.attr().bare {
-            let entry = Arc::clone(
-                self.entries.lock().get_or_insert((inode.attr().ino, inode.attr().version), Entry::default),
-            );
-            let load =
-                async || Record::load(&inode).await.map(|record| record.content.map(|content| content.etag));
-            // A file that is being replaced loses its record, but its key must stay in the listing.
-            let etag = found(entry.get_or_try_init(load).await)?.cloned().flatten();
-            record.content = etag.map(|etag| Content { etag, ..Content::default() });
-        }
-        Ok(Object { inode, record })
+        // A bare file has no extended attributes, which saves the query.
+        let etag = if inode.attr().bare { None } else { self.stored_etag(&inode).await? };
+        let content = etag.map(|etag| Content { etag, ..Content::default() });
+        Ok(Object { inode, record: Record { content, ..Record::default() } })
+    }
+
+    async fn stored_etag(&self, inode: &Inode) -> FsResult<Option<String>> {
+        let key = (inode.attr().ino, inode.attr().version);
+        let entry = Arc::clone(self.entries.lock().get_or_insert(key, Entry::default));
+
+        let load =
+            async || Record::load(inode).await.map(|record| record.content.map(|content| content.etag));
+        // A file that is being replaced loses its record, but its key must stay in the listing.
+        Ok(found(entry.get_or_try_init(load).await)?.cloned().flatten())
     }
 
     /// Loads the entries for a range of a directory's names in the background. The page that needs one

@@ -1,10 +1,16 @@
 //! Walks a bucket's keys in byte order. A directory sorts as its name with a slash, so a depth-first walk has
-//! that order.
+//! that order: `a-b`, `a/`, `a/x`, `a0`.
+//!
+//! A listing has the keys that begin with its prefix. Those with the delimiter after that prefix are cut
+//! there, and appear once, as a common prefix. With the delimiter `/` the walk thus reads one directory.
+//!
+//! Nothing is kept between pages. The next one starts from the last key, by a binary search in each directory
+//! on its path. Names that no key can express, and directories that the user may not read, are left out.
 
 pub mod listed_etags;
 
 use super::errors::Result;
-use super::record::Object;
+use super::object::Object;
 use super::{Store, key};
 use crate::files::found;
 use crate::sorted_dirs::{Names, PARALLEL, child};
@@ -25,10 +31,23 @@ pub struct Selection<'s> {
 
 impl Selection<'_> {
     /// The common prefix that stands for a key, if any.
-    pub fn group<'k>(&self, key: &'k str) -> Option<&'k str> {
-        let at =
-            key.strip_prefix(self.prefix)?.find(self.delimiter).filter(|_| !self.delimiter.is_empty())?;
+    pub fn common_prefix<'k>(&self, key: &'k str) -> Option<&'k str> {
+        if self.delimiter.is_empty() {
+            return None;
+        }
+        let at = key.strip_prefix(self.prefix)?.find(self.delimiter)?;
         Some(&key[..self.prefix.len() + at + self.delimiter.len()])
+    }
+
+    /// The position of a directory's first name that can lead to a wanted key.
+    fn first_position(&self, dir_key: &str, names: &[Box<[u8]>]) -> usize {
+        let lowest = self.prefix.max(self.after);
+        let Some(rest) = lowest.strip_prefix(dir_key).map(str::as_bytes) else {
+            return if dir_key > lowest { 0 } else { names.len() };
+        };
+
+        let contains_lowest = |name: &[u8]| name.ends_with(b"/") && rest.starts_with(name);
+        names.partition_point(|name| **name < *rest && !contains_lowest(name))
     }
 }
 
@@ -56,7 +75,8 @@ struct Level {
 }
 
 impl Store<'_> {
-    pub async fn page(&self, bucket: &str, selection: &Selection<'_>) -> Result<Page> {
+    pub async fn list_page(&self, bucket: &str, selection: &Selection<'_>) -> Result<Page> {
+        // The walk starts in the deepest directory that the prefix names.
         let mut top = Some(self.bucket(bucket).await?);
         let top_key = &selection.prefix[..selection.prefix.rfind('/').map_or(0, |slash| slash + 1)];
         if !top_key.is_empty() {
@@ -77,6 +97,7 @@ impl Store<'_> {
             .try_collect::<Vec<_>>()
             .await?;
 
+        // If this page needed stored ETags, the next one probably does too.
         let has_records = entries
             .iter()
             .flatten()
@@ -100,6 +121,7 @@ impl Store<'_> {
         while keys.len() <= selection.limit
             && let Some(level) = levels.last_mut()
         {
+            // Names are sorted, so the first one without the prefix ends its directory.
             let unmatched = prefix.strip_prefix(&level.key).unwrap_or_default();
             let Some(name) =
                 level.names.get(level.next).filter(|name| name.starts_with(unmatched.as_bytes()))
@@ -109,20 +131,19 @@ impl Store<'_> {
             };
 
             level.next += 1;
-            let Some(key) = str::from_utf8(name)
-                .ok()
-                .map(|name| [&level.key, name].concat())
-                .filter(|key| key.len() <= KEY_BYTES_MAX)
-            else {
+            let Some(key) = key_of(&level.key, name) else {
                 continue;
             };
 
-            if let Some(group) = selection.group(&key) {
-                if group > after && keys.last().is_none_or(|(last, _)| last != group) {
+            if let Some(group) = selection.common_prefix(&key) {
+                let is_listed = keys.last().is_some_and(|(last, _)| last == group);
+                if group > after && !is_listed {
                     keys.push((group.to_owned(), Found::Prefix));
                 }
             } else if !key.ends_with('/') {
-                keys.extend((*key > *after).then(|| (key, Found::FileIn(Arc::clone(&level.dir)))));
+                if *key > *after {
+                    keys.push((key, Found::FileIn(Arc::clone(&level.dir))));
+                }
             } else if let Some(dir) = child(&level.dir, name).await? {
                 match self.enter(dir, key, selection, &mut keys).await {
                     Err(error) if error.code == ErrorCode::ErrorAccess => {}
@@ -143,25 +164,23 @@ impl Store<'_> {
         keys: &mut Vec<(String, Found)>,
     ) -> FsResult<Level> {
         let names = self.tenant.dirs.names(&dir).await?;
-        let lowest = selection.prefix.max(selection.after);
-        if *key > *selection.after && key.starts_with(selection.prefix) {
-            keys.extend(
-                Object::of(dir.clone())
-                    .await?
-                    .map(|object| (key.clone(), Found::Directory(Box::new(object)))),
-            );
+
+        let is_selected = *key > *selection.after && key.starts_with(selection.prefix);
+        if is_selected && let Some(object) = Object::load(dir.clone()).await? {
+            keys.push((key.clone(), Found::Directory(Box::new(object))));
         }
 
-        let next = match lowest.strip_prefix(&key).map(str::as_bytes) {
-            Some(rest) => names
-                .partition_point(|name| **name < *rest && !(name.ends_with(b"/") && rest.starts_with(name))),
-            None if *key > *lowest => 0,
-            None => names.len(),
-        };
+        let next = selection.first_position(&key, &names);
         Ok(Level { dir: Arc::new(dir), key, names, next })
     }
 }
 
+fn key_of(dir_key: &str, name: &[u8]) -> Option<String> {
+    let key = [dir_key, str::from_utf8(name).ok()?].concat();
+    (key.len() <= KEY_BYTES_MAX).then_some(key)
+}
+
+/// None: the file has been removed since its directory was read.
 async fn resolve(
     etags: &ListedEtags,
     (key, found): (String, Found),
@@ -175,4 +194,42 @@ async fn resolve(
         return Ok(None);
     };
     Ok(Some((key, Some(etags.object(inode).await?))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_common_prefix_ends_at_the_first_delimiter_after_the_prefix() {
+        for (prefix, delimiter, expected) in [
+            ("", "/", Some("a/")),
+            ("a/", "/", Some("a/b--c/")),
+            ("a", "--", Some("a/b--")),
+            ("a/b--c/", "/", None),
+            ("x", "/", None),
+            ("", "", None),
+        ] {
+            let selection = Selection { prefix, delimiter, after: "", limit: 1 };
+            assert_eq!(selection.common_prefix("a/b--c/d"), expected, "{prefix} {delimiter}");
+        }
+    }
+
+    #[test]
+    fn a_page_resumes_inside_the_directory_of_its_marker() {
+        let names = ["a-b", "a/", "a0", "b"].map(|name| Box::from(name.as_bytes()));
+        for (prefix, after, expected) in
+            [("", "c", 0), ("", "d/a/x", 1), ("", "d/a0x", 3), ("d/b", "d/a", 3), ("", "e", 4)]
+        {
+            let selection = Selection { prefix, delimiter: "", after, limit: 1 };
+            assert_eq!(selection.first_position("d/", &names), expected, "{prefix} {after}");
+        }
+    }
+
+    #[test]
+    fn a_key_is_utf8_and_limited() {
+        assert!(key_of("d/", &[b'a'; KEY_BYTES_MAX - 2]).is_some());
+        assert!(key_of("d/", &[b'a'; KEY_BYTES_MAX - 1]).is_none());
+        assert!(key_of("d/", b"\xff").is_none());
+    }
 }

@@ -1,0 +1,97 @@
+//! Conditional requests (RFC 9110, section 13). A client names the ETag or the time that it knows, and wants
+//! the request served only if the object is still the same, or only if it has changed.
+
+use super::errors::{Result, refuse};
+use crate::http::{self, text_header};
+use hyper::{HeaderMap, header};
+use s3s::dto::{ETag, Timestamp, TimestampFormat};
+
+/// Whether an If-Match or If-None-Match header names an ETag, with or without quotes.
+pub fn lists_etag(list: &str, etag: &ETag) -> bool {
+    list.split(',')
+        .map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"'))
+        .any(|tag| tag == "*" || tag == etag.value())
+}
+
+/// What identifies an object's content to a client.
+pub struct Validators {
+    pub etag: ETag,
+    pub modified: Timestamp,
+}
+
+impl Validators {
+    /// Evaluates the conditions of a read. False: not modified. `prefix`: of the headers' names.
+    ///
+    /// A date counts only without its ETag counterpart, and an invalid date does not count.
+    pub fn is_wanted(&self, request: &HeaderMap, prefix: &str) -> Result<bool> {
+        let header = |name| text_header(request, format!("{prefix}{name}"));
+        let is_listed = |name| Some(lists_etag(header(name)?, &self.etag));
+        let is_unmodified_since = |name| {
+            let date = Timestamp::parse(TimestampFormat::HttpDate, header(name)?).ok()?;
+            Some(self.modified <= date)
+        };
+
+        let is_as_expected = is_listed("if-match").or(is_unmodified_since("if-unmodified-since"));
+        if is_as_expected == Some(false) {
+            refuse!(PreconditionFailed);
+        }
+
+        let is_cached = is_listed("if-none-match").or(is_unmodified_since("if-modified-since"));
+        Ok(is_cached != Some(true))
+    }
+
+    pub fn to_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.extend(self.etag.to_http_header().map(|etag| (header::ETAG, etag)));
+
+        let mut date = Vec::new();
+        if self.modified.format(TimestampFormat::HttpDate, &mut date).is_ok() {
+            http::set(&mut headers, header::LAST_MODIFIED, &String::from_utf8_lossy(&date));
+        }
+        headers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+
+    const BEFORE: &str = "Thu, 01 Jan 1970 00:00:01 GMT";
+    const MODIFIED: &str = "Thu, 01 Jan 1970 00:00:02 GMT";
+
+    fn object() -> Validators {
+        let modified = Timestamp::parse(TimestampFormat::HttpDate, MODIFIED).unwrap();
+        Validators { etag: ETag::Strong("ab".into()), modified }
+    }
+
+    #[test]
+    fn etags_take_precedence_over_dates() {
+        for (text, status) in [
+            ("if-match: \"x\", W/\"ab\"", 200),
+            ("if-match: a", 412),
+            ("if-none-match: *", 304),
+            ("if-match: x\nif-none-match: ab", 412),
+            ("if-unmodified-since: yesterday", 200),
+            (&format!("if-unmodified-since: {BEFORE}"), 412),
+            (&format!("if-unmodified-since: {BEFORE}\nif-match: ab"), 200),
+            (&format!("if-modified-since: {BEFORE}"), 200),
+            (&format!("if-modified-since: {MODIFIED}"), 304),
+            (&format!("if-modified-since: {MODIFIED}\nif-none-match: x"), 200),
+        ] {
+            let verdict = object().is_wanted(&headers(text), "");
+            assert_eq!(verdict.map_or(412, |is_wanted| if is_wanted { 200 } else { 304 }), status, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_source_of_a_copy_has_its_own_conditions() {
+        let request = headers("if-match: x\nx-amz-copy-source-if-none-match: ab");
+        assert!(!object().is_wanted(&request, "x-amz-copy-source-").unwrap());
+    }
+
+    #[test]
+    fn validators_are_sent_in_the_forms_of_http() {
+        assert_eq!(object().to_headers(), headers(format!("etag: \"ab\"\nlast-modified: {MODIFIED}")));
+    }
+}
