@@ -56,10 +56,9 @@ impl DavFile for Download {
     /// The library would pad a short read with zeros.
     fn read_bytes(&mut self, len: usize) -> FsFuture<'_, Bytes> {
         Box::pin(async move {
-            files::read_exact(&self.file, self.offset, len)
-                .await
-                .inspect(|_| self.offset += len as u64)
-                .map_err(dav_error)
+            let data = files::read_exact(&self.file, self.offset, len).await.map_err(dav_error)?;
+            self.offset += len as u64;
+            Ok(data)
         })
     }
 

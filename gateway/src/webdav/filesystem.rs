@@ -1,7 +1,7 @@
 //! The library's file system interface. It shows only regular files and directories.
 
 use super::file::{Download, Metadata};
-use super::{Share, bytes, dav_error, guard, properties};
+use super::{Share, dav_error, fs_path, guard, properties};
 use crate::files::DIR_MODE;
 use crate::sorted_dirs::{PARALLEL, child, without_slash};
 use dav_server::davpath::DavPath;
@@ -14,27 +14,30 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
 use hyper::StatusCode;
 
-struct Entry(Vec<u8>, Metadata);
+struct Entry {
+    name: Vec<u8>,
+    metadata: Metadata,
+}
 
 impl DavDirEntry for Entry {
     fn name(&self) -> Vec<u8> {
-        self.0.clone()
+        self.name.clone()
     }
 
     fn metadata(&self) -> FsFuture<'_, Box<dyn DavMetaData>> {
-        ready(Ok(Box::new(self.1.clone()) as _)).boxed()
+        ready(Ok(Box::new(self.metadata.clone()) as _)).boxed()
     }
 }
 
-fn checked(path: &DavPath) -> FsResult<&[u8]> {
-    if guard::is_too_deep(bytes(path)) { Err(FsError::PathTooLong) } else { Ok(bytes(path)) }
+/// The library builds longer paths than the request's as it recurses.
+fn check_depth(path: &DavPath) -> FsResult<&[u8]> {
+    if guard::is_too_deep(fs_path(path)) { Err(FsError::PathTooLong) } else { Ok(fs_path(path)) }
 }
 
 impl Share {
     async fn inode(&self, path: &DavPath) -> FsResult<Inode> {
-        Some(self.fs.inode(checked(path)?).await.map_err(dav_error)?)
-            .filter(|inode| inode.is_file() || inode.is_dir())
-            .ok_or(FsError::NotFound)
+        let inode = self.fs.inode(check_depth(path)?).await.map_err(dav_error)?;
+        if inode.is_file() || inode.is_dir() { Ok(inode) } else { Err(FsError::NotFound) }
     }
 }
 
@@ -43,10 +46,8 @@ impl DavFileSystem for Share {
     fn open<'a>(&'a self, path: &'a DavPath, _: OpenOptions) -> FsFuture<'a, Box<dyn DavFile>> {
         Box::pin(async move {
             self.begin_change()?;
-            Ok(Box::new(Download {
-                file: self.inode(path).await?.read().await.map_err(dav_error)?,
-                offset: 0,
-            }) as _)
+            let file = self.inode(path).await?.read().await.map_err(dav_error)?;
+            Ok(Box::new(Download { file, offset: 0 }) as _)
         })
     }
 
@@ -64,8 +65,8 @@ impl DavFileSystem for Share {
                 async move {
                     let inode = child(&dir, &name).await.map_err(dav_error).transpose()?;
                     Some(inode.map(|inode| {
-                        Box::new(Entry(without_slash(&name).to_vec(), Metadata(*inode.attr())))
-                            as Box<dyn DavDirEntry>
+                        let name = without_slash(&name).to_vec();
+                        Box::new(Entry { name, metadata: Metadata(*inode.attr()) }) as Box<dyn DavDirEntry>
                     }))
                 }
             });
@@ -80,21 +81,21 @@ impl DavFileSystem for Share {
     fn create_dir<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         Box::pin(async move {
             self.begin_change()?;
-            self.fs.mkdir(checked(path)?, DIR_MODE).await.map(drop).map_err(dav_error)
+            self.fs.mkdir(check_depth(path)?, DIR_MODE).await.map(drop).map_err(dav_error)
         })
     }
 
     fn remove_dir<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         Box::pin(async move {
             self.begin_change()?;
-            self.remove_emptied(checked(path)?).await.map_err(dav_error)
+            self.remove_emptied(check_depth(path)?).await.map_err(dav_error)
         })
     }
 
     fn remove_file<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         Box::pin(async move {
             self.begin_change()?;
-            self.remove_unlocked(checked(path)?).await.map_err(dav_error)
+            self.remove_unlocked(check_depth(path)?).await.map_err(dav_error)
         })
     }
 

@@ -1,4 +1,16 @@
 //! WebDAV class 2 (RFC 4918) with Basic authentication, on the library `dav-server`.
+//!
+//! WebDAV calls a directory a collection. PROPFIND lists one, PROPPATCH stores a client's own properties, and
+//! LOCK returns a token that later changes must submit in their If header.
+//!
+//! ```text
+//! guard ──▶ PUT, COPY, MOVE ──▶ a dry run of the library ──▶ put, transfer
+//!       ──▶ any other method ──▶ the library ──▶ filesystem, locks
+//! ```
+//!
+//! The library would destroy the old content before the new one is complete, so the gateway performs the
+//! methods that replace. Their conditions and locks are still the library's to evaluate: it runs the request
+//! on a file system that fails the first change. If it gets that far, it has no objection.
 
 mod file;
 mod filesystem;
@@ -21,7 +33,7 @@ use dav_server::fs::FsError;
 use dfs_client::{FileSystem, Inode};
 use http_body_util::BodyExt;
 use hyper::http::request::Parts;
-use hyper::{StatusCode, header};
+use hyper::{HeaderMap, StatusCode, header};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -30,7 +42,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 struct Share {
     tenant: Arc<Tenant>,
     fs: FileSystem,
-    /// See [`Share::refusal`].
+    /// In a dry run: whether the library has reached its first change.
     dry_run: Option<Arc<AtomicBool>>,
 }
 
@@ -41,7 +53,7 @@ impl std::fmt::Debug for Share {
 }
 
 /// The path in the cluster, without a slash at its end.
-fn bytes(path: &DavPath) -> &[u8] {
+fn fs_path(path: &DavPath) -> &[u8] {
     path.as_bytes().strip_suffix(b"/").filter(|path| !path.is_empty()).unwrap_or(path.as_bytes())
 }
 
@@ -66,36 +78,37 @@ pub async fn respond(caller: &Caller, request: Request) -> Response {
     response
 }
 
-fn basic_credentials(request: &Request) -> Option<String> {
-    let (_, encoded) = text_header(request.headers(), header::AUTHORIZATION)?
-        .split_once(' ')
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()
+/// The user and the password of `Authorization: Basic` (RFC 7617).
+fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, encoded) = text_header(headers, header::AUTHORIZATION)?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let (user, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
 }
 
 async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failure> {
-    let credentials = basic_credentials(&request).unwrap_or_default();
-    let (access_key, secret) = credentials.split_once(':').ok_or_else(|| {
-        Failure::new(
-            StatusCode::UNAUTHORIZED,
-            "Give the access key as the user, and the secret key as the password.",
-        )
-    })?;
-
-    let tenant = caller.authenticate(access_key, |key| key.has_secret(secret)).await?;
+    let Some((access_key, secret)) = basic_credentials(request.headers()) else {
+        let line = "Give the access key as the user, and the secret key as the password.";
+        return Err(Failure::new(StatusCode::UNAUTHORIZED, line));
+    };
+    let tenant = caller.authenticate(&access_key, |key| key.has_secret(&secret)).await?;
     let share = Share { fs: tenant.fs().await?.clone(), tenant, dry_run: None };
     let path = guard::parse_path(request.uri())?;
     share.check_request(&path, &mut request).await?;
 
     match request.method().as_str() {
-        "PUT" => share.put(bytes(&path), request).await,
+        "PUT" => share.put(fs_path(&path), request).await,
         "COPY" | "MOVE" => share.transfer(path, request.into_parts().0).await,
         _ => Ok(share.call_library(request).await),
     }
 }
 
 /// The response to a request that has stored a resource.
-fn stored(existed: bool) -> Response {
+fn stored_response(existed: bool) -> Response {
     let mut response = Response::default();
     *response.status_mut() = if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
     response
@@ -115,7 +128,7 @@ impl Share {
 
     /// Has the library check a request's conditions and locks, and stops it at its first change. Returns its
     /// response if it refuses.
-    async fn refusal(&self, head: &Parts) -> Option<Response> {
+    async fn find_objection(&self, head: &Parts) -> Option<Response> {
         let passed = Arc::new(AtomicBool::new(false));
         let share = Self { dry_run: Some(Arc::clone(&passed)), ..self.clone() };
         let response = share.call_library(Request::from_parts(head.clone(), s3s::Body::empty())).await;
@@ -132,5 +145,35 @@ impl Share {
     async fn parent(&self, path: &[u8]) -> Result<Inode, Failure> {
         found(self.fs.inode(files::join(files::parent(path), b"")).await)?
             .ok_or_else(|| Failure::new(StatusCode::CONFLICT, "The parent collection does not exist."))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+    use dfs_client::ErrorCode;
+
+    #[test]
+    fn credentials_split_at_the_first_colon() {
+        let parse = |scheme, text: &[u8]| {
+            basic_credentials(&headers(format!("authorization: {scheme} {}", BASE64_STANDARD.encode(text))))
+        };
+        assert_eq!(parse("bASIC ", b"a:b:c"), Some(("a".into(), "b:c".into())));
+        assert_eq!(parse("Bearer", b"a:b"), None);
+        assert_eq!(parse("Basic", b"a"), None);
+        assert_eq!(parse("Basic", b"a:\xff"), None);
+    }
+
+    #[test]
+    fn an_outage_is_not_reported_as_a_missing_file() {
+        for (code, expected) in [
+            (ErrorCode::ErrorNotFound, FsError::NotFound),
+            (ErrorCode::ErrorTimedOut, FsError::GeneralFailure),
+            (ErrorCode::ErrorNameTooLong, FsError::PathTooLong),
+            (ErrorCode::ErrorQuota, FsError::InsufficientStorage),
+        ] {
+            assert_eq!(dav_error(code.into()), expected);
+        }
     }
 }

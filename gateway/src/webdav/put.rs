@@ -1,59 +1,39 @@
-//! PUT. Its conditions and locks are checked before the body is read, and again before the file is replaced.
+//! PUT. Its conditions and locks are checked before the body is read, which saves a useless transfer, and
+//! again before the file is replaced, because a transfer can take any time.
 
-use super::{Share, properties, stored};
+use super::{Share, properties, stored_response};
 use crate::files::{self, Draft, found};
 use crate::http::{self, Failure, Request, Response, text_header};
-use dfs_client::{Attr, ErrorCode, FsResult, Inode};
-use futures::StreamExt;
-use hyper::{StatusCode, header};
+use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode};
+use hyper::{HeaderMap, StatusCode, header};
 
 const CONDITIONS: [&str; 4] = ["if", "if-match", "if-none-match", "if-unmodified-since"];
 
 impl Share {
     pub(super) async fn put(&self, path: &[u8], request: Request) -> Result<Response, Failure> {
-        let (head, mut body) = request.into_parts();
-        if let Some(refusal) = self.refusal(&head).await {
+        let (head, body) = request.into_parts();
+        if let Some(refusal) = self.find_objection(&head).await {
             return Ok(refusal);
         }
 
         let mut draft = Draft::new(self.parent(path).await?).await?;
-        let interrupted = || Failure::bad_request("The upload was interrupted.");
-        while let Some(piece) = body.next().await {
-            draft.append(&piece.map_err(|_| interrupted())?).await?;
-        }
-
-        // macOS announces the length of a chunked body.
-        if text_header(&head.headers, "x-expected-entity-length")
-            .is_some_and(|size| size.parse() != Ok(draft.size))
-        {
-            return Err(interrupted());
-        }
-
+        draft.append_body(body).await?;
+        check_length(&head.headers, draft.size)?;
         draft.file.sync().await?;
+
+        // Looked up before the check, so that `commit` notices any change since.
         let old = found(self.fs.inode(path).await)?;
-        if let Some(refusal) = self.refusal(&head).await {
+        if let Some(refusal) = self.find_objection(&head).await {
             return Ok(refusal);
         }
 
         // The library takes a failed lookup for a missing file.
         let old = old.filter(|_| text_header(&head.headers, header::IF_NONE_MATCH) != Some("*"));
         let is_conditional = CONDITIONS.into_iter().any(|name| head.headers.contains_key(name));
-        let attr =
-            self.commit(path, &draft, old.as_ref(), is_conditional).await.map_err(|error| {
-                match error.code {
-                    ErrorCode::ErrorIsDir => {
-                        Failure::new(StatusCode::METHOD_NOT_ALLOWED, "This is a collection.")
-                    }
-                    ErrorCode::ErrorExists | ErrorCode::ErrorWouldBlock | ErrorCode::ErrorStale
-                        if is_conditional =>
-                    {
-                        Failure::new(StatusCode::PRECONDITION_FAILED, "Another request has changed the file.")
-                    }
-                    _ => error.into(),
-                }
-            })?;
+        let committed = self.commit(path, &draft, old.as_ref(), is_conditional).await;
+        let attr = committed.map_err(|error| translate_commit_error(error, is_conditional))?;
 
-        let mut response = stored(old.is_some());
+        let mut response = stored_response(old.is_some());
         http::set(response.headers_mut(), header::ETAG, &format!("\"{}\"", files::etag(&attr)));
         Ok(response)
     }
@@ -85,7 +65,52 @@ impl Share {
             found(properties::copy(old, &draft.file).await)?;
         }
 
-        draft.file.publish(path, !is_conditional || lock.is_some()).await?;
+        // Conditions that held for a missing file do not hold for one that has appeared since.
+        let may_replace = !is_conditional || lock.is_some();
+        draft.file.publish(path, may_replace).await?;
         draft.file.stat().await
+    }
+}
+
+/// macOS announces the length of a chunked body.
+fn check_length(headers: &HeaderMap, received: u64) -> Result<(), Failure> {
+    match text_header(headers, "x-expected-entity-length") {
+        Some(announced) if announced.parse() != Ok(received) => Err(Failure::UploadInterrupted(None)),
+        _ => Ok(()),
+    }
+}
+
+fn translate_commit_error(error: FsError, is_conditional: bool) -> Failure {
+    match error.code {
+        ErrorCode::ErrorIsDir => Failure::new(StatusCode::METHOD_NOT_ALLOWED, "This is a collection."),
+        ErrorCode::ErrorExists | ErrorCode::ErrorWouldBlock | ErrorCode::ErrorStale if is_conditional => {
+            Failure::new(StatusCode::PRECONDITION_FAILED, "Another request has changed the file.")
+        }
+        _ => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+
+    #[test]
+    fn an_announced_length_must_be_met() {
+        let announced = headers("x-expected-entity-length: 3");
+        assert_eq!([2, 3, 4].map(|size| check_length(&announced, size).is_ok()), [false, true, false]);
+        assert!(check_length(&HeaderMap::new(), 2).is_ok());
+    }
+
+    #[test]
+    fn only_a_lost_race_fails_the_condition() {
+        for (code, is_conditional, status) in [
+            (ErrorCode::ErrorExists, true, 412),
+            (ErrorCode::ErrorExists, false, 409),
+            (ErrorCode::ErrorIsDir, true, 405),
+            (ErrorCode::ErrorQuota, true, 507),
+        ] {
+            assert_eq!(translate_commit_error(code.into(), is_conditional).status(), status);
+        }
     }
 }

@@ -1,6 +1,13 @@
 //! COPY and MOVE. The library would delete the destination first, and so lose it if the transfer failed.
+//!
+//! A file replaces a file in one rename or link. With a collection on either side it takes several steps:
+//!
+//! 1. A copy is built under a temporary name beside the destination.
+//! 2. The old destination is renamed aside.
+//! 3. The source or the copy takes its name. If that fails, the old destination gets it back.
+//! 4. The old destination is removed.
 
-use super::{Share, bytes, guard, properties, stored};
+use super::{Share, fs_path, guard, properties, stored_response};
 use crate::files::{self, DIR_MODE, Draft, Permissions, found};
 use crate::http::{self, Failure, Response, text_header};
 use crate::sorted_dirs::without_slash;
@@ -8,14 +15,58 @@ use dav_server::davpath::DavPath;
 use dav_server::ls::DavLockSystem;
 use dfs_client::v1::Kind;
 use dfs_client::{ErrorCode, FsResult, Inode};
-use hyper::StatusCode;
-use hyper::header::HeaderName;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Action {
     Move,
     Copy { deep: bool },
+}
+
+/// How an action is performed.
+#[derive(Debug, PartialEq)]
+enum Plan {
+    /// Atomically, over a file.
+    Rename,
+    /// Steps 2 to 4.
+    Displace,
+    CopyFile,
+    /// A collection is copied without its members onto another collection.
+    Nothing,
+    /// All four steps.
+    StageCopy {
+        deep: bool,
+    },
+}
+
+impl Action {
+    /// `old_is_dir` is None if nothing is replaced.
+    fn plan(self, source_is_dir: bool, old_is_dir: Option<bool>) -> Plan {
+        match (self, source_is_dir, old_is_dir) {
+            (Self::Move, false, Some(false)) => Plan::Rename,
+            (Self::Move, ..) => Plan::Displace,
+            (Self::Copy { .. }, false, None | Some(false)) => Plan::CopyFile,
+            (Self::Copy { deep: false }, true, Some(true)) => Plan::Nothing,
+            (Self::Copy { deep }, ..) => Plan::StageCopy { deep },
+        }
+    }
+}
+
+/// Only the URL's path counts. A copy into the source would never end, and replacing a collection above the
+/// source would remove the source.
+pub fn parse_destination(headers: &HeaderMap, from: &DavPath) -> Result<DavPath, Failure> {
+    let Some(uri) = text_header(headers, "destination").and_then(|url| url.parse().ok()) else {
+        return Err(Failure::bad_request("The header Destination is missing or invalid."));
+    };
+    let to = guard::parse_path(&uri)?;
+
+    let is_above_source = files::is_within(fs_path(from), fs_path(&to));
+    let is_below_source = files::is_within(fs_path(&to), fs_path(from));
+    if is_above_source || is_below_source {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "The source and the destination overlap."));
+    }
+    Ok(to)
 }
 
 /// The name is visible: after a crash, it may be the only one of the old destination.
@@ -25,36 +76,31 @@ fn temporary_sibling(path: &[u8]) -> Vec<u8> {
 
 impl Share {
     pub(super) async fn transfer(self, from: DavPath, mut head: Parts) -> Result<Response, Failure> {
-        let uri = text_header(&head.headers, "destination").and_then(|url| url.parse().ok());
-        let to = guard::parse_path(
-            &uri.ok_or_else(|| Failure::bad_request("The header Destination is missing or invalid."))?,
-        )?;
-        if files::is_within(bytes(&from), bytes(&to)) || files::is_within(bytes(&to), bytes(&from)) {
-            return Err(Failure::new(StatusCode::FORBIDDEN, "The source and the destination overlap."));
-        }
-
-        http::set(&mut head.headers, HeaderName::from_static("destination"), &http::encode(to.as_bytes()));
-        if let Some(refusal) = self.refusal(&head).await {
+        let to = parse_destination(&head.headers, &from)?;
+        // The library must check the same path as is changed here.
+        http::set(&mut head.headers, "destination", &http::encode(to.as_bytes()));
+        if let Some(refusal) = self.find_objection(&head).await {
             return Ok(refusal);
         }
 
         let overwrites =
             text_header(&head.headers, "overwrite").is_none_or(|flag| flag.eq_ignore_ascii_case("T"));
-        let old = found(self.fs.inode(bytes(&to)).await)?.filter(|_| overwrites);
+        let old = found(self.fs.inode(fs_path(&to)).await)?.filter(|_| overwrites);
         let deep = text_header(&head.headers, "depth") != Some("0");
         let action = if head.method == "MOVE" { Action::Move } else { Action::Copy { deep } };
 
         // In a task, so that a disconnection does not stop it halfway.
         let task = tokio::spawn(async move {
-            self.replace(&head, action, bytes(&from), bytes(&to), old.as_ref()).await?;
-            let _released = self.delete(&to).await;
+            self.replace(&head, action, fs_path(&from), fs_path(&to), old.as_ref()).await?;
+
+            // Locks end with their resource, and do not move with it.
+            let _released = DavLockSystem::delete(&self, &to).await;
             if action == Action::Move {
-                let _released = self.delete(&from).await;
+                let _released = DavLockSystem::delete(&self, &from).await;
             }
-            Ok(stored(old.is_some()))
+            Ok(stored_response(old.is_some()))
         });
-        task.await
-            .map_err(|_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "The transfer was interrupted."))?
+        task.await.map_err(Failure::TransferInterrupted)?
     }
 
     async fn replace(
@@ -66,19 +112,17 @@ impl Share {
         old: Option<&Inode>,
     ) -> FsResult<()> {
         let source = self.fs.inode(from).await?;
-        match (action, source.is_dir(), old.map(Inode::is_dir)) {
-            (Action::Move, false, Some(false)) => self.fs.rename(from, to).await,
-            (Action::Move, ..) => self.displace(from, to, old.is_some()).await,
-            (Action::Copy { .. }, false, None | Some(false)) => {
-                self.copy_file(&source, to, old.is_some()).await
-            }
-            (Action::Copy { deep: false }, true, Some(true)) => Ok(()),
-            (Action::Copy { deep }, ..) => {
+        match action.plan(source.is_dir(), old.map(Inode::is_dir)) {
+            Plan::Rename => self.fs.rename(from, to).await,
+            Plan::Displace => self.displace(from, to, old.is_some()).await,
+            Plan::CopyFile => self.copy_file(&source, to, old.is_some()).await,
+            Plan::Nothing => Ok(()),
+            Plan::StageCopy { deep } => {
                 let staged = temporary_sibling(to);
                 let steps = async {
                     self.copy_tree(source, staged.clone(), deep).await?;
                     // The destination may have been locked during the copy.
-                    if self.refusal(head).await.is_some() {
+                    if self.find_objection(head).await.is_some() {
                         return Err(ErrorCode::ErrorConflict.into());
                     }
                     self.displace(&staged, to, old.is_some()).await
@@ -198,5 +242,36 @@ impl Share {
             cursor = page.next;
         }
         self.fs.remove(files::join(path, b"")).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::headers;
+
+    #[test]
+    fn the_destination_lies_apart_from_the_source() {
+        let from = DavPath::new("/a/b/").unwrap();
+        let parse = |url| parse_destination(&headers(format!("destination: {url}")), &from);
+        assert_eq!(fs_path(&parse("http://localhost/a/b%20c").unwrap()), b"/a/b c");
+
+        for (url, status) in [("", 400), ("/..", 400), ("/", 403), ("/a/%62", 403), ("/x/../a/b/c", 403)] {
+            assert_eq!(parse(url).unwrap_err().status(), status, "{url}");
+        }
+    }
+
+    #[test]
+    fn only_a_file_is_replaced_directly_and_only_by_a_file() {
+        let copy = Action::Copy { deep: true };
+        assert_eq!(Action::Move.plan(false, Some(false)), Plan::Rename);
+        assert_eq!(Action::Move.plan(false, None), Plan::Displace);
+        assert_eq!(copy.plan(false, Some(false)), Plan::CopyFile);
+        assert_eq!(Action::Copy { deep: false }.plan(true, Some(true)), Plan::Nothing);
+
+        for (source_is_dir, old_is_dir) in [(false, true), (true, false), (true, true)] {
+            assert_eq!(Action::Move.plan(source_is_dir, Some(old_is_dir)), Plan::Displace);
+            assert_eq!(copy.plan(source_is_dir, Some(old_is_dir)), Plan::StageCopy { deep: true });
+        }
     }
 }
