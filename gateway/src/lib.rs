@@ -14,6 +14,8 @@
 mod config;
 mod console;
 mod files;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod http;
 mod metrics;
 mod request_body;

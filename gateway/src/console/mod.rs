@@ -15,6 +15,8 @@ mod audit;
 mod browse;
 mod cluster;
 mod content;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod history;
 mod identities;
 mod messages;

@@ -14,6 +14,8 @@ mod buckets;
 mod chunked;
 mod conditions;
 mod errors;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod guard;
 mod key;
 pub mod key_walk;

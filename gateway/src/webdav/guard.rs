@@ -9,7 +9,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use xml::reader::XmlEvent;
 
 /// The library recurses into both.
-const XML_DEPTH_MAX: usize = 32;
+pub const XML_DEPTH_MAX: usize = 32;
 const PATH_DEPTH_MAX: usize = 128;
 
 pub fn is_too_deep(path: &[u8]) -> bool {

@@ -14,6 +14,8 @@
 
 mod file;
 mod filesystem;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod guard;
 mod locks;
 mod properties;
