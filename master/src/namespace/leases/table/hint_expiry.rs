@@ -61,7 +61,7 @@ impl LeaseHints {
 
 impl LeaseTable {
     /// Scans at most `most` more leases. Returns hints of one session that the log must now remove; no lease
-    /// is granted in their buckets until [`LeaseTable::noted`]. None: all sessions have been scanned, and the
+    /// is granted in their buckets until [`Self::record_hint`]. None: all sessions have been scanned, and the
     /// next call starts over.
     #[must_use]
     pub fn take_unused(&mut self, most: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
