@@ -3,6 +3,7 @@
 //! A caller that was killed or timed out receives nothing. If no waiter received the error, it is kept for
 //! the next call on the file. If one did, it is not reported again.
 
+use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, InodeNo};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -14,6 +15,16 @@ const TIMEOUT_SUFFIX: &str = "; the wait for write-back timed out";
 /// The error for a caller that stops waiting for write-back.
 pub(super) fn timed_out(cause: &FsError) -> FsError {
     FsError::new(cause.code, format!("{}{TIMEOUT_SUFFIX}", cause.message))
+}
+
+/// The error for data that could not be stored, derived from `cause` if there is one.
+pub(super) fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
+    let Some(cause) = cause else { return FsError::new(ErrorCode::ErrorIo, otherwise) };
+    let code = match cause.code {
+        ErrorCode::ErrorNoSpace | ErrorCode::ErrorNoNodes => ErrorCode::ErrorNoSpace,
+        _ => ErrorCode::ErrorIo,
+    };
+    if code == cause.code { cause.clone() } else { FsError::new(code, cause.to_string()) }
 }
 
 /// Errors that no waiter received. Its lock is taken after all others, and nothing is called under it.
@@ -83,7 +94,6 @@ impl WriteBackError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::error::ErrorCode;
 
     #[test]
     fn an_error_is_kept_if_no_caller_received_it() {

@@ -29,7 +29,6 @@ pub mod chunk_pool;
 mod close_policy;
 pub mod commit;
 pub mod core;
-mod dispatch;
 pub(crate) mod driver;
 pub mod errors;
 pub mod extents;

@@ -2,12 +2,17 @@
 
 pub(super) mod prepared;
 
-use super::core::KEEP_MAX;
 use super::inode::Record;
 use dfs_proto::ChunkId;
 use dfs_proto::encryption::{UNIT, stored_len};
+use dfs_proto::limits::COMMIT_SLICES_MAX;
 use dfs_proto::v1::{CommitSlice, Envelope};
 use std::collections::BTreeMap;
+
+/// Limit on records per commit. An overlap can split a record into two slices, so this many always fit.
+pub(super) const COMMIT_RECORDS: usize = COMMIT_SLICES_MAX / 2;
+/// Committed records up to this length go into the read cache, because small files are often read soon after.
+pub(super) const KEEP_MAX: usize = 128 << 10;
 
 /// A piece of a record that a commit will make visible.
 #[derive(Clone, Copy)]

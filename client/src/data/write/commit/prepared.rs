@@ -12,27 +12,17 @@
 //! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the
 //! lease is not returned.
 
-use crate::data::write::PoolKey;
-use crate::data::write::RunNo;
-use crate::data::write::Waiter;
+use super::COMMIT_RECORDS;
 use crate::data::write::chunk_pool::OpenChunk;
-use crate::data::write::core::{COMMIT_RECORDS, Core};
 use crate::data::write::inode::{Inode, Record};
+use crate::data::write::{PoolKey, RunNo, Waiter};
 use dfs_proto::v1::{self, CommitSlice};
-use dfs_proto::{ChunkId, FsResult, InodeNo, SessionId};
+use dfs_proto::{ChunkId, SessionId};
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// A prepared commit is confirmed at this age if no other commit follows it.
-const LONELY: Duration = Duration::from_millis(20);
-
-/// Confirmations that wait for another file's prepared commit, to share its log entry.
-#[derive(Debug, Default)]
-pub(in crate::data::write) struct Confirmations {
-    waiting: Vec<InodeNo>,
-    /// Until this time, a program is likely to sync again.
-    sync_expected_until: Duration,
-}
+pub(crate) const LONELY: Duration = Duration::from_millis(20);
 
 /// The state of a prepared commit's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,124 +153,6 @@ impl<P: PoolKey> Inode<P> {
                 std::mem::take(&mut prepared.records)
             }
             None => Vec::new(),
-        }
-    }
-}
-
-impl<P: PoolKey> Core<P> {
-    /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it
-    /// already is. `plain`: the file's size at the masters, if it has no holes and no other client can see it
-    /// until this one allows it. None: use no prepared commit.
-    ///
-    /// # Errors
-    /// An earlier error of the inode, once.
-    pub fn sync(&mut self, ino: InodeNo, plain: Option<u64>, now: Duration) -> FsResult<Option<Waiter>> {
-        if let Some(error) = self.take_error_to_sync(ino) {
-            return Err(error);
-        }
-        self.sync_with_others(ino, plain, now)
-    }
-
-    /// The same for a sync of all files. An error that a write has already returned is left for a sync or
-    /// close of the file itself.
-    ///
-    /// # Errors
-    /// An earlier unreported error of the inode, once.
-    pub fn sync_with_others(
-        &mut self,
-        ino: InodeNo,
-        plain: Option<u64>,
-        now: Duration,
-    ) -> FsResult<Option<Waiter>> {
-        let waiter = self.await_all(ino, Waiter::Sync, Inode::is_durable, now)?;
-        if waiter.is_none() {
-            return Ok(None);
-        }
-        let inode = self.inodes.get(&ino);
-        if plain.is_some_and(|size| inode.is_some_and(|inode| !inode.extents.has_gap_beyond(size))) {
-            self.hasty.push(ino);
-        }
-        self.dispatch(now);
-        Ok(waiter)
-    }
-
-    /// Whether the inode has a prepared commit whose outcome the masters have not received.
-    #[must_use]
-    pub fn is_undecided(&self, ino: InodeNo) -> bool {
-        self.inodes.get(&ino).is_some_and(Inode::is_undecided)
-    }
-
-    /// Whether all data written to an inode is durable and none was lost.
-    #[must_use]
-    pub fn is_durable(&self, ino: InodeNo) -> bool {
-        self.inodes.get(&ino).is_none_or(|inode| inode.is_durable() && inode.error.is_none())
-    }
-
-    /// Prepares the commits that callers wait for, if their data has been sent.
-    pub(in crate::data::write) fn prepare_commits(&mut self, now: Duration) {
-        for ino in std::mem::take(&mut self.hasty) {
-            if self.inodes.get(&ino).is_some_and(|inode| !inode.target_is_sent()) {
-                // The data still waits for a chunk.
-                self.hasty.push(ino);
-            } else {
-                self.commit(ino, true, now);
-                self.send_confirmations(now);
-                self.confirmations.sync_expected_until = now + LONELY;
-            }
-        }
-    }
-
-    /// Sends the confirmations that a tick has found due. While programs keep syncing, a log entry of their
-    /// own would delay the next sync. So they wait for that sync, or else for the next tick.
-    pub(in crate::data::write) fn confirm_soon(&mut self, due: Vec<InodeNo>, now: Duration) {
-        self.send_confirmations(now);
-
-        self.confirmations.waiting = due;
-        if now >= self.confirmations.sync_expected_until {
-            self.send_confirmations(now);
-        }
-    }
-
-    fn send_confirmations(&mut self, now: Duration) {
-        for ino in std::mem::take(&mut self.confirmations.waiting) {
-            self.try_commit(ino, now);
-        }
-    }
-
-    /// Records that the masters logged a prepared commit in this session.
-    pub(in crate::data::write) fn prepared(
-        &mut self,
-        ino: InodeNo,
-        records: Vec<Record>,
-        ahead: PreparedSlices,
-        session: SessionId,
-        now: Duration,
-    ) {
-        let Some(inode) = self.inodes.get_mut(&ino) else { return };
-        self.noted += 1;
-        let lost = ahead.fate == Fate::Lost;
-        let ended = session < self.session;
-        let (retained, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
-        if ended {
-            self.take_out(ino, retained);
-        } else {
-            inode.prepared = Some(Prepared { records: retained, ahead, since: now, session });
-        }
-        self.send_again(ino, again, now);
-    }
-
-    /// Handles a new session. Sealing decides the old session's prepared commits, and applies those whose
-    /// data is on every replica.
-    pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
-        self.session = session;
-        let old =
-            |inode: &Inode<P>| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
-        let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);
-        for ino in inos.collect::<Vec<_>>() {
-            let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.take());
-            self.take_out(ino, prepared.map_or_else(Vec::new, |prepared| prepared.records));
-            self.wake_satisfied(ino);
-            self.forget_if_done(ino);
         }
     }
 }

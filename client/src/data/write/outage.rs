@@ -1,42 +1,14 @@
 //! Buffered data during and after an outage (I19): callers time out, and the data stays.
 //!
-//! `timeouts.rs` and `rewrite.rs` extend the state machine. This file is the interface to the VFS layer,
-//! which decides what becomes of data whose lease was lost (`vfs/recovery/`).
+//! This file is the interface to the VFS layer, which decides what becomes of data whose lease was lost
+//! (`vfs/recovery/`). `core/timeouts.rs` and `core/rewrite.rs` have the transitions.
 
-mod rewrite;
-mod timeouts;
-
-pub(crate) use rewrite::{Buffered, Pieces, Rewrite};
+pub(crate) use super::core::rewrite::{Buffered, Pieces, PreparedOutcome, Rewrite};
+pub(crate) use super::driver::{OutageHooks, Wait};
 
 use crate::data::DataPlane;
-use dfs_proto::{FsError, FsResult, InodeNo, v1};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::Weak;
-use tokio::sync::oneshot;
-
-/// What the write path needs from the VFS layer in an outage. It is called without any lock.
-pub(crate) trait OutageHooks: Send + Sync {
-    /// Whether the masters have been silent for a whole operation time-out.
-    fn is_cut_off(&self) -> bool;
-
-    /// Starts saving a file's conflicting data, which the caller then sends.
-    fn begin_save(&self, ino: InodeNo, cause: &FsError) -> oneshot::Sender<Pieces>;
-}
-
-/// How long a caller waits for stalled data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
-    UntilTimeout,
-    Forever,
-}
-
-/// The state of an inode's prepared commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PreparedOutcome {
-    NotPrepared,
-    /// A daemon's or the master's response is outstanding.
-    Pending,
-    Known(v1::Confirmed),
-}
 
 impl DataPlane {
     pub(crate) fn set_outage_hooks(&self, hooks: Weak<dyn OutageHooks>) {

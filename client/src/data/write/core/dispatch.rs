@@ -1,14 +1,14 @@
 //! Record dispatch: assigns records to chunks, and allocates, seals and abandons chunks. This is the chunk
 //! half of [`Core`].
 
-use super::chunk_pool::{
+use super::Core;
+use crate::data::encrypt::{Encryption, stored_length};
+use crate::data::write::chunk_pool::{
     CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,
     WINDOW_BYTES, is_old,
 };
-use super::core::Core;
-use super::inode::Record;
-use super::{Action, PoolKey};
-use crate::data::encrypt::{Encryption, stored_length};
+use crate::data::write::inode::Record;
+use crate::data::write::{Action, PoolKey};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
@@ -38,7 +38,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Sends records while chunks can take them, then requests syncs and chunks.
-    pub(super) fn dispatch(&mut self, now: Duration) {
+    pub(crate) fn dispatch(&mut self, now: Duration) {
         let mut blocked = 0;
         let first = self.actions.len();
         while blocked < BLOCKED_MAX.min(self.line.len()) && self.unacked < WINDOW_ALL {
@@ -244,7 +244,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Closes a chunk to new records. It is sealed when all of its records are committed.
-    pub(super) fn retire(&mut self, id: ChunkId) {
+    pub(crate) fn retire(&mut self, id: ChunkId) {
         let Some(chunk) = self.chunks.get_mut(&id) else { return };
         chunk.retired = true;
         if !chunk.records.is_empty() && chunk.sync_sent < chunk.end {

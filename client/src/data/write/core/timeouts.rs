@@ -1,7 +1,7 @@
 //! Time-outs of callers that wait for write-back. No I/O.
 
-use crate::data::write::core::{Core, not_stored};
-use crate::data::write::errors::timed_out;
+use super::Core;
+use crate::data::write::errors::{not_stored, timed_out};
 use crate::data::write::inode::Inode;
 use crate::data::write::{PoolKey, Waiter};
 use dfs_env::defect::{self, Defect};
@@ -17,7 +17,7 @@ const WAIT_MIN: Duration = Duration::from_secs(10);
 impl<P: PoolKey> Core<P> {
     /// Ends a wait that began at `since` if it has timed out, and returns its error. The data stays.
     /// `is_cut_off`: the masters have been silent for a whole operation time-out.
-    pub(in crate::data::write) fn time_out(
+    pub(crate) fn time_out(
         &mut self,
         (ino, waiter): (InodeNo, Waiter),
         since: Duration,
@@ -59,13 +59,13 @@ impl<P: PoolKey> Core<P> {
         self.pools.get(&inode.policy)?.error.as_ref()
     }
 
-    pub(super) fn waits_for_space(&self, ino: InodeNo) -> bool {
+    pub(crate) fn waits_for_space(&self, ino: InodeNo) -> bool {
         let cause = self.inodes.get(&ino).and_then(|inode| self.pool_error(inode));
         self.lacks_room(ino) && not_stored(cause, "").code == ErrorCode::ErrorNoSpace
     }
 
     /// As [`Core::flush`], but an earlier error stays pending.
-    pub(in crate::data::write) fn drain(&mut self, ino: InodeNo, now: Duration) -> FsResult<Option<Waiter>> {
+    pub(crate) fn drain(&mut self, ino: InodeNo, now: Duration) -> FsResult<Option<Waiter>> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return Ok(None) };
         let told_sync = inode.told_sync;
         let earlier = inode.error.take();

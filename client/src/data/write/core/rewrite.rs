@@ -1,12 +1,11 @@
 //! Replaces an inode's buffered data after other clients have changed the file. No I/O.
 
-use super::PreparedOutcome;
+use super::Core;
 use crate::data::write::attrs::AttrSet;
-use crate::data::write::core::Core;
 use crate::data::write::extents::Extents;
 use crate::data::write::{CommitId, PoolKey};
 use bytes::Bytes;
-use dfs_proto::v1::{Cred, Timestamp};
+use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo};
 use std::time::Duration;
 
@@ -32,9 +31,18 @@ pub(crate) struct Rewrite {
     pub kill_priv: bool,
 }
 
+/// The state of an inode's prepared commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PreparedOutcome {
+    NotPrepared,
+    /// A daemon's or the master's response is outstanding.
+    Pending,
+    Known(v1::Confirmed),
+}
+
 impl<P: PoolKey> Core<P> {
     /// As [`Core::write`], with O_APPEND.
-    pub(in crate::data::write) fn append(
+    pub(crate) fn append(
         &mut self,
         ino: InodeNo,
         offset: u64,
@@ -51,14 +59,14 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// The data that is dropped if this commit is refused as a conflict.
-    pub(in crate::data::write) fn conflicting(&self, ino: InodeNo, id: CommitId) -> Pieces {
+    pub(crate) fn conflicting(&self, ino: InodeNo, id: CommitId) -> Pieces {
         let commit = self.inodes.get(&ino).and_then(|inode| inode.committing.as_ref());
         let drops_data = commit
             .is_some_and(|commit| commit.id == id && (!commit.records.is_empty() || commit.attrs.is_some()));
         if drops_data { self.read(ino, 0, usize::MAX) } else { Pieces::new() }
     }
 
-    pub(super) fn prepared_outcome(&self, ino: InodeNo) -> PreparedOutcome {
+    pub(crate) fn prepared_outcome(&self, ino: InodeNo) -> PreparedOutcome {
         let Some(inode) = self.inodes.get(&ino) else { return PreparedOutcome::NotPrepared };
         let is_preparing = inode.committing.as_ref().is_some_and(|commit| commit.ahead.is_some());
         match &inode.prepared {
@@ -68,7 +76,7 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    pub(in crate::data::write) fn buffered_after_decision(&mut self, ino: InodeNo) -> Buffered {
+    pub(crate) fn buffered_after_decision(&mut self, ino: InodeNo) -> Buffered {
         // A prepared commit that was dropped has no records: they were sent again.
         let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.as_mut());
         let applied = prepared.map(|prepared| std::mem::take(&mut prepared.records));
@@ -81,7 +89,7 @@ impl<P: PoolKey> Core<P> {
         })
     }
 
-    pub(in crate::data::write) fn rewrite(&mut self, ino: InodeNo, rewrite: &Rewrite, now: Duration) {
+    pub(crate) fn rewrite(&mut self, ino: InodeNo, rewrite: &Rewrite, now: Duration) {
         let Some(commit) = self.inodes.get_mut(&ino).and_then(|inode| inode.committing.take()) else {
             return;
         };
