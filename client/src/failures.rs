@@ -31,9 +31,9 @@ impl FailureLog {
 }
 
 /// The failures that a descriptor has seen. A new one has seen all so far. See
-/// [`crate::Client::unseen_failure`].
+/// [`crate::HandleErrors`].
 #[derive(Debug)]
-pub struct FailureCursor(AtomicU64);
+pub(crate) struct FailureCursor(AtomicU64);
 
 impl Default for FailureCursor {
     fn default() -> Self {

@@ -58,10 +58,12 @@ pub use facade::{
 
 pub use cache::Edition;
 pub use data::read::ShortCircuitReads;
-pub use failures::FailureCursor;
+pub use data::{DataError, DataResult};
 pub use master::{Defaults, Master};
 pub use session::Fence;
-pub use vfs::{Client, Closing, Entry, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};
+pub use vfs::{
+    Client, Closing, Entry, HandleErrors, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind,
+};
 
 #[doc(hidden)]
 pub use compat::{ReadsHere, read, write};

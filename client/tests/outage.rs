@@ -4,10 +4,11 @@
 
 mod support;
 
-use dfs_client::data::WriteBackError;
 use dfs_client::v1::Kind;
 use dfs_client::v1::lock::Type;
-use dfs_client::{Client, Cred, ErrorCode, FailureCursor, InodeNo, OpenFile, OpenFlags, Privileges, v1};
+use dfs_client::{
+    Client, Cred, DataError, ErrorCode, FsError, HandleErrors, InodeNo, OpenFile, OpenFlags, Privileges, v1,
+};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use support::cable::Passes;
@@ -126,17 +127,17 @@ impl Outage {
     }
 
     async fn times_out(&self, file: &OpenFile) {
-        let error = self.ours.fsync(file.ino).await.unwrap_err();
-        assert!(WriteBackError::is_timeout(&error), "{error}");
+        let error = self.ours.fsync_classified(file.ino).await.unwrap_err();
+        assert!(error.is_timeout(), "{error}");
     }
 
     /// The first result of fsync that is not a time-out.
     async fn fsync(&self, file: &OpenFile) -> Result<(), ErrorCode> {
-        eventually(async || match self.ours.fsync(file.ino).await {
-            Err(error) if WriteBackError::is_timeout(&error) || error.code == ErrorCode::ErrorTimedOut => {
-                None
-            }
-            synced => Some(synced.map_err(|error| error.code)),
+        eventually(async || match self.ours.fsync_classified(file.ino).await {
+            Err(
+                DataError::TimedOut(_) | DataError::Failed(FsError { code: ErrorCode::ErrorTimedOut, .. }),
+            ) => None,
+            synced => Some(synced.map_err(|error| FsError::from(error).code)),
         })
         .await
     }
@@ -322,7 +323,7 @@ async fn save_conflicts(squash: bool, place: &str) {
     let orphan = outage.file("orphan").await;
     outage.warm_up().await;
     outage.file("temporary").await;
-    let descriptors = [overwritten.ino, overwritten.ino, *dir].map(|ino| (ino, FailureCursor::default()));
+    let descriptors = [overwritten.ino, overwritten.ino, *dir].map(|ino| (ino, HandleErrors::default()));
     outage.master(Passes::Nothing);
     let created = outage.create(ours, "created").await;
     ours.rename(cred, *dir, b"temporary", *dir, b"renamed", false, false).await.unwrap();
@@ -342,9 +343,9 @@ async fn save_conflicts(squash: bool, place: &str) {
     assert_eq!(outage.fsync(&overwritten).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&created).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&orphan).await, Err(ErrorCode::ErrorIo));
-    for (ino, cursor) in &descriptors {
-        assert!(ours.unseen_failure(*ino, cursor).is_some() && ours.unseen_failure(*ino, cursor).is_none());
-        assert!(ours.unseen_failure(*ino, &FailureCursor::default()).is_none());
+    for (ino, errors) in &descriptors {
+        assert!(errors.catch_up(ours, *ino).take().is_some() && errors.catch_up(ours, *ino).take().is_none());
+        assert!(HandleErrors::default().catch_up(ours, *ino).take().is_none());
     }
     outage.expect(&overwritten, "theirs").await;
     for name in ["overwritten", "removed", "orphan", "created"] {

@@ -30,7 +30,7 @@ use write::{PoolPolicy, Settings};
 
 pub use write::attrs::AttrSet;
 pub use write::core::Dirty;
-pub use write::errors::WriteBackError;
+pub use write::errors::{DataError, DataResult, WriteBackError};
 
 /// The data plane's settings.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +80,8 @@ impl Hooks for ToReader {
 
 /// The read and write paths of one client.
 pub struct DataPlane {
-    writer: Arc<Writer>,
+    /// Its calls return a [`DataError`] where those of this type return an `FsError`.
+    pub(crate) writer: Arc<Writer>,
     reader: Arc<Reader>,
 }
 
@@ -121,7 +122,7 @@ impl DataPlane {
     /// # Errors
     /// As [`DataPlane::try_write`], and ErrorIo when no memory came free within the operation time-out.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<usize> {
-        self.writer.write(ino, offset, data, under).await
+        Ok(self.writer.write(ino, offset, data, under).await?)
     }
 
     /// Waits until there may be memory for writes.
@@ -129,17 +130,17 @@ impl DataPlane {
     /// # Errors
     /// ErrorIo when none came free within the operation time-out.
     pub async fn room(&self) -> FsResult<()> {
-        self.writer.room().await
+        Ok(self.writer.room().await?)
     }
 
     /// Waits until everything written to the inode so far is on disk on every replica and committed. Returns
     /// the attributes after the last commit, or None if there was nothing to commit.
     ///
     /// # Errors
-    /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered
-    /// ([`WriteBackError::is_timeout`]). Otherwise the error for which data was dropped, now or earlier.
+    /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered.
+    /// Otherwise the error for which data was dropped, now or earlier.
     pub async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
-        self.writer.flush(ino).await
+        Ok(self.writer.flush(ino).await?)
     }
 
     /// Waits until everything written to the inode so far is durable: on disk on every replica, and in the
@@ -159,7 +160,7 @@ impl DataPlane {
     /// # Errors
     /// As [`DataPlane::flush`].
     pub async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
-        self.writer.settle_write(ino, commits, plain).await
+        Ok(self.writer.settle_write(ino, commits, plain).await?)
     }
 
     /// Starts write-back of an inode. True: there is no sign that it might fail, so the caller need not wait.
@@ -176,7 +177,7 @@ impl DataPlane {
     /// # Errors
     /// The first one.
     pub async fn flush_all(&self) -> FsResult<()> {
-        self.writer.flush_all().await
+        Ok(self.writer.flush_all().await?)
     }
 
     /// The number of prepared commits, which go to the masters in parallel with their data.
@@ -190,7 +191,7 @@ impl DataPlane {
     /// # Errors
     /// The first one.
     pub async fn sync_all(&self) -> FsResult<()> {
-        self.writer.sync_all().await
+        Ok(self.writer.sync_all().await?)
     }
 
     /// Whether all data is committed and all errors are reported.
@@ -251,7 +252,7 @@ impl DataPlane {
 
     /// Keeps the unreported error of an earlier flush for the next write or flush of the inode.
     pub fn keep_error(&self, ino: InodeNo, error: dfs_proto::FsError) {
-        self.writer.keep_error(ino, error, false);
+        self.writer.keep_error(ino, error.into(), false);
     }
 
     /// The inode's next commit clears suid, sgid and capabilities.

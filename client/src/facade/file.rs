@@ -2,7 +2,7 @@
 
 use super::path::{self, READ, WRITE, at};
 use super::{FileSystem, READ_MAX, to_completion};
-use crate::{FailureCursor, OpenFile, OpenFlags, Privileges};
+use crate::{OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -164,20 +164,12 @@ pub struct File {
     path: Vec<u8>,
     /// Runs the release of a dropped handle, which may be dropped on any thread.
     runtime: Handle,
-    failures: FailureCursor,
     released: bool,
 }
 
 impl File {
     pub(super) fn new(fs: FileSystem, open: Arc<OpenFile>, path: Vec<u8>) -> Self {
-        Self {
-            fs,
-            open,
-            path,
-            runtime: Handle::current(),
-            failures: FailureCursor::default(),
-            released: false,
-        }
+        Self { fs, open, path, runtime: Handle::current(), released: false }
     }
 
     /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
@@ -231,7 +223,7 @@ impl File {
 
         // Another handle may have received the error for data that was written through this one.
         let writes = self.open.flags.write || self.open.flags.append;
-        let unseen = client.unseen_failure(self.open.ino, &self.failures).filter(|_| writes);
+        let unseen = self.open.errors().catch_up(client, self.open.ino).take().filter(|_| writes);
         unseen.map_or(synced, Err).map_err(at(&self.path))
     }
 

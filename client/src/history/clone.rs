@@ -82,7 +82,7 @@ impl History<'_> {
         let cloned = loop {
             match self.client.clone_range(self.cred, &from, at, to, at, u64::MAX).await {
                 Ok(length) if length > 0 && at + length < source.size => at += length,
-                last => break last.map(drop),
+                last => break last.map(drop).map_err(FsError::from),
             }
         };
         cloned.and(self.client.release(from).await)

@@ -10,6 +10,7 @@
 mod async_meta;
 mod atime;
 mod commit_observer;
+mod handle_errors;
 mod lease_recall;
 mod metrics;
 mod open_files;
@@ -22,6 +23,7 @@ mod sync_mutation;
 mod takeover;
 mod task_tracker;
 
+pub use handle_errors::HandleErrors;
 pub use lease_recall::Kernel;
 pub use open_files::{OpenFile, OpenFlags, Privileges};
 pub use ops::journals::Journal;
@@ -32,16 +34,15 @@ pub(crate) use ops::resolve::process_cred;
 
 use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
-use crate::data::{DataConfig, DataPlane, WriteBackError};
+use crate::data::{DataConfig, DataError, DataPlane, DataResult};
 use crate::session::{Fences, Session, SessionEvent};
 use crate::{ClientConfig, Master, settings};
 use async_meta::AsyncMeta;
 use atime::Atimes;
 use commit_observer::CommitObserver;
 use dfs_env::Env;
-use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
-use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
+use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
 use futures::future::BoxFuture;
 use open_files::OpenFiles;
 use ops::locks::Closings;
@@ -137,10 +138,10 @@ impl Client {
         let bound =
             self.inner.config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
         let all = async {
-            let flushed = self.inner.data.flush_all().await;
-            if flushed.as_ref().is_err_and(WriteBackError::is_timeout) {
-                return flushed;
-            }
+            let flushed = match self.inner.data.writer.flush_all().await {
+                Err(DataError::TimedOut(error)) => return Err(error),
+                flushed => flushed.map_err(FsError::from),
+            };
             self.inner.recovery.saves.tasks.idle().await;
             self.inner.background.idle().await;
             flushed.and(self.sync_to_end().await)
@@ -194,10 +195,10 @@ impl Client {
     }
 
     async fn sync_all(&self) -> FsResult<()> {
-        let flushed = self.inner.data.sync_all().await;
-        if flushed.as_ref().is_err_and(WriteBackError::is_timeout) {
-            return flushed;
-        }
+        let flushed = match self.inner.data.writer.sync_all().await {
+            Err(DataError::TimedOut(error)) => return Err(error),
+            flushed => flushed.map_err(FsError::from),
+        };
         let flushed = flushed.and(self.inner.session.caught_up().await);
         let flushed = flushed.and(self.inner.recovery.saves.check_finished().await);
         // Access times are best effort: they must not delay a sync while no master answers.
@@ -358,7 +359,7 @@ impl ClientState {
     }
 
     /// Commits an inode's buffered attribute changes, before the master bases a decision on its attributes.
-    pub async fn settle_attrs(&self, ino: InodeNo) -> FsResult<()> {
+    pub async fn settle_attrs(&self, ino: InodeNo) -> DataResult<()> {
         match self.data.dirty(ino) {
             Some(dirty) if dirty.set.is_some() => self.flush_for_another(ino).await,
             _ => Ok(()),
@@ -366,13 +367,13 @@ impl ClientState {
     }
 
     /// Flushes for a caller that is not the writer. The writer gets any error as well.
-    async fn flush_for_another(&self, ino: InodeNo) -> FsResult<()> {
-        let flushed = self.data.flush(ino).await;
-        flushed.map(drop).inspect_err(|error| self.data.keep_error(ino, error.clone()))
+    async fn flush_for_another(&self, ino: InodeNo) -> DataResult<()> {
+        let flushed = self.data.writer.flush(ino).await;
+        flushed.map(drop).inspect_err(|error| self.data.writer.keep_error(ino, error.clone(), false))
     }
 
     /// Flushes an inode's buffered writes. False: there were none.
-    pub async fn flush_if_dirty(&self, ino: InodeNo) -> FsResult<bool> {
+    pub async fn flush_if_dirty(&self, ino: InodeNo) -> DataResult<bool> {
         let dirty = self.data.dirty(ino).is_some();
         if dirty {
             self.flush_for_another(ino).await?;
@@ -389,8 +390,8 @@ impl ClientState {
         let lost = if self.files.is_written(ino) {
             self.flush_for_another(ino).await
         } else {
-            self.data.flush(ino).await.map(drop)
+            self.data.writer.flush(ino).await.map(drop)
         };
-        lost.map(|()| false)
+        lost.map(|()| false).map_err(FsError::from)
     }
 }

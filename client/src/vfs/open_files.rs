@@ -1,5 +1,6 @@
 //! Open file table: one [`OpenFile`] for each open, one [`FileState`] for each open inode.
 
+use super::HandleErrors;
 use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
 use dfs_proto::InodeNo;
@@ -56,6 +57,7 @@ pub struct OpenFile {
     /// Where the last reads were, for readahead.
     pub(super) read_state: ReadState,
     fence: Fence,
+    errors: HandleErrors,
 }
 
 impl OpenFile {
@@ -64,6 +66,7 @@ impl OpenFile {
         Arc::new(Self {
             ino: state.ino,
             fence: fences.watch(state.ino),
+            errors: HandleErrors::default(),
             flags,
             uid,
             dropped: AtomicBool::new(false),
@@ -78,6 +81,12 @@ impl OpenFile {
     #[must_use]
     pub fn fence(&self) -> &Fence {
         &self.fence
+    }
+
+    /// The errors that this handle has yet to report.
+    #[must_use]
+    pub fn errors(&self) -> &HandleErrors {
+        &self.errors
     }
 
     /// From now on reading through it does not update the access time (O_NOATIME).

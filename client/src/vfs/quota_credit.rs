@@ -2,8 +2,9 @@
 //! its write lease.
 
 use super::{ClientState, own_cred, unexpected};
+use crate::data::DataResult;
+use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, answer, hold};
-use dfs_proto::{FsResult, InodeNo};
 use std::sync::atomic::Ordering;
 
 impl ClientState {
@@ -15,7 +16,7 @@ impl ClientState {
     }
 
     /// Returns when a file may grow to `size`, or fails with `ErrorQuota`.
-    pub(super) async fn take_credit(&self, ino: InodeNo, size: u64) -> FsResult<()> {
+    pub(super) async fn take_credit(&self, ino: InodeNo, size: u64) -> DataResult<()> {
         while let Some(file) = self.files.state(ino).filter(|file| !file.has_credit(size)) {
             self.settle_lost(ino).await?;
             // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting
@@ -27,7 +28,7 @@ impl ClientState {
                 let take = hold::Op::TakeCredit(v1::TakeCredit { ino: ino.get(), size });
                 match self.master.hold(&own_cred(), take).await? {
                     answer::Body::Credit(credit) => file.credit.fetch_max(credit, Ordering::Relaxed),
-                    other => return Err(unexpected(&other)),
+                    other => return Err(unexpected(&other).into()),
                 };
             }
         }

@@ -506,7 +506,7 @@ impl Filesystem for Dfs {
         self.change(request, reply, move |fs, _| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let synced = if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await };
-            let unseen = fs.dirs.get(handle).and_then(|dir| dir.failures.catch_up(&fs.client, ino).take());
+            let unseen = fs.dirs.get(handle).and_then(|dir| dir.errors.catch_up(&fs.client, ino).take());
             unseen.map_or(synced, Err)
         });
     }

@@ -7,7 +7,6 @@ use crate::mishaps::Outcome;
 use crate::shared::DELEGATED_LOCKS;
 use crate::vm::Vm;
 use crate::world;
-use dfs_client::data::WriteBackError;
 use dfs_client::{Client, ClientConfig, InodeNo, OpenFile, OpenFlags, Privileges, v1};
 use dfs_proto::{FsError, FsResult, SessionId};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -69,8 +68,9 @@ pub fn whole_file(ino: InodeNo, kind: v1::lock::Type) -> v1::Lock {
     v1::Lock { owner: ino.get(), end: u64::MAX, r#type: kind.into(), wait: true, ..v1::Lock::default() }
 }
 
+/// Whether an error tells its reader that the call timed out.
 pub fn is_timeout(error: &FsError) -> bool {
-    error.code == v1::ErrorCode::ErrorTimedOut || WriteBackError::is_timeout(error)
+    error.code == v1::ErrorCode::ErrorTimedOut || error.message.ends_with("write-back timed out")
 }
 
 pub fn new_entry(parent: InodeNo, name: &str, kind: v1::Kind) -> v1::Create {

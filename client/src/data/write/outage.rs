@@ -6,6 +6,7 @@
 pub(crate) use super::core::rewrite::{Buffered, Pieces, PreparedOutcome, Rewrite};
 pub(crate) use super::driver::{OutageHooks, Wait};
 
+use super::errors::DataResult;
 use crate::data::DataPlane;
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::Weak;
@@ -22,7 +23,7 @@ impl DataPlane {
 
     /// Waits until the data written so far is committed or has failed. A write-back error stays pending for
     /// the writer, so the only error is a time-out.
-    pub(crate) async fn drain(&self, ino: InodeNo, wait: Wait) -> FsResult<()> {
+    pub(crate) async fn drain(&self, ino: InodeNo, wait: Wait) -> DataResult<()> {
         self.writer.drain(ino, wait).await
     }
 

@@ -130,11 +130,14 @@ impl Fence {
     ///
     /// # Errors
     /// As [`Fence::check`], and the call's.
-    pub async fn cancel<T>(&self, call: impl Future<Output = FsResult<T>>) -> FsResult<T> {
+    pub async fn cancel<T, E: From<FsError>>(
+        &self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let mut call = pin!(call);
         poll_fn(|cx| match self.check() {
             Ok(()) => call.as_mut().poll(cx),
-            Err(error) => Poll::Ready(Err(error)),
+            Err(error) => Poll::Ready(Err(error.into())),
         })
         .await
     }

@@ -2,7 +2,7 @@
 
 use super::attr::{check_end, is_dense};
 use crate::data::read::ANY_VERSION;
-use crate::data::{Under, WriteBackError};
+use crate::data::{DataError, DataResult, Under, WriteBackError};
 use crate::leases::LeaseTerm;
 use crate::vfs::lease_recall::surrender;
 use crate::vfs::open_files::{AfterClose, FileState};
@@ -63,6 +63,16 @@ impl Client {
     /// # Errors
     /// ErrorAccess, ErrorIsDir, ErrorStale, and the session's.
     pub async fn open(&self, cred: &Cred, ino: InodeNo, flags: OpenFlags) -> FsResult<Arc<OpenFile>> {
+        Ok(self.open_classified(cred, ino, flags).await?)
+    }
+
+    /// As [`Client::open`], but keeps a time-out of write-back apart, unless it is that of the truncation.
+    pub(in crate::vfs) async fn open_classified(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        flags: OpenFlags,
+    ) -> DataResult<Arc<OpenFile>> {
         let inner = &self.inner;
         let to_read = OpenFlags { read: true, ..OpenFlags::default() };
         if flags == to_read
@@ -92,7 +102,7 @@ impl Client {
             let response = inner.session.get(cred, hold::Op::Open(query)).await;
             match response.result? {
                 answer::Body::Opened(opened) => (opened, ticket.at(response.seen)),
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected(&other).into()),
             }
         };
 
@@ -101,7 +111,7 @@ impl Client {
             Ok(attr) => attr,
             Err(error) => {
                 self.release(file).await?;
-                return Err(error);
+                return Err(error.into());
             }
         };
 
@@ -122,7 +132,7 @@ impl Client {
         if flags.truncate {
             if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {
                 self.release(file).await?;
-                return Err(error);
+                return Err(error.into());
             }
         } else if let Some(layout) = &opened.layout {
             inner.data.learn_layout(ino, layout, layout_ticket);
@@ -146,10 +156,20 @@ impl Client {
     /// # Errors
     /// ErrorIo when no replica has the bytes, ErrorStale, ErrorTimedOut, and the session's.
     pub async fn read(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
+        Ok(self.read_classified(file, offset, len).await?)
+    }
+
+    /// As [`Client::read`], but keeps a time-out of write-back apart.
+    pub(in crate::vfs) async fn read_classified(
+        &self,
+        file: &OpenFile,
+        offset: u64,
+        len: usize,
+    ) -> DataResult<Bytes> {
         file.fence().cancel(pin!(self.read_current(file, offset, len))).await
     }
 
-    async fn read_current(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
+    async fn read_current(&self, file: &OpenFile, offset: u64, len: usize) -> DataResult<Bytes> {
         let inner = &self.inner;
         let leases = self.inner.session.leases();
         let transfer = inner.transfer(file.ino, file.uid);
@@ -180,7 +200,7 @@ impl Client {
                 // another client.
                 Ok(_) if tenure.is_some() && leases.tenure(file.ino) != tenure && attempt < READ_ATTEMPTS => {
                 }
-                result => return result.inspect(|bytes| transfer.read(bytes.len())),
+                result => return Ok(result.inspect(|bytes| transfer.read(bytes.len()))?),
             }
         }
 
@@ -227,6 +247,17 @@ impl Client {
         data: &[u8],
         privileges: &Privileges,
     ) -> FsResult<()> {
+        Ok(self.write_classified(file, offset, data, privileges).await?)
+    }
+
+    /// As [`Client::write`], but keeps a time-out of write-back apart.
+    pub(in crate::vfs) async fn write_classified(
+        &self,
+        file: &OpenFile,
+        offset: u64,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> DataResult<()> {
         let transfer = self.inner.transfer(file.ino, file.uid);
         let write = pin!(self.inner.write_at(file, offset, data, privileges));
         file.fence().cancel(write).await.map(|()| transfer.wrote(data.len()))
@@ -255,10 +286,9 @@ impl Client {
         let leases = self.inner.session.leases();
         self.inner.mark_modified(ino);
         let transfer = self.inner.transfer(ino, 0);
-        self.inner
-            .write_under(ino, offset, data, Under::AnyLease(leases))
-            .await
-            .map(|()| transfer.wrote(data.len()))
+        self.inner.write_under(ino, offset, data, Under::AnyLease(leases)).await?;
+        transfer.wrote(data.len());
+        Ok(())
     }
 
     /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease
@@ -370,6 +400,11 @@ impl Client {
 
     /// As [`Client::close`], for a program that may stop waiting for the result: see [`Client::fsync_for`].
     pub async fn close_for(&self, file: &OpenFile, report: impl FnOnce(FsResult<()>) -> bool) {
+        self.close_classified_for(file, |result| report(result.map_err(FsError::from))).await;
+    }
+
+    /// As [`Client::close_for`], but keeps a time-out of write-back apart.
+    pub async fn close_classified_for(&self, file: &OpenFile, report: impl FnOnce(DataResult<()>) -> bool) {
         if !file.flags.write && !file.flags.append {
             report(Ok(()));
             return;
@@ -404,7 +439,7 @@ impl Client {
             }
         }
 
-        self.fsync_for(file.ino, report).await;
+        self.fsync_classified_for(file.ino, report).await;
     }
 
     /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit
@@ -413,8 +448,13 @@ impl Client {
     /// # Errors
     /// As [`Client::write`].
     pub async fn fsync(&self, ino: InodeNo) -> FsResult<()> {
+        Ok(self.fsync_classified(ino).await?)
+    }
+
+    /// As [`Client::fsync`], but keeps a time-out of write-back apart.
+    pub async fn fsync_classified(&self, ino: InodeNo) -> DataResult<()> {
         let mut outcome = Ok(());
-        self.fsync_for(ino, |synced| store_result(&mut outcome, synced)).await;
+        self.fsync_classified_for(ino, |synced| store_result(&mut outcome, synced)).await;
         outcome
     }
 
@@ -422,10 +462,15 @@ impl Client {
     /// program received it. If it did not, and no other caller waited, the next write, sync or close of the
     /// file reports the lost data.
     pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(FsResult<()>) -> bool) {
+        self.fsync_classified_for(ino, |result| report(result.map_err(FsError::from))).await;
+    }
+
+    /// As [`Client::fsync_for`], but keeps a time-out of write-back apart.
+    pub async fn fsync_classified_for(&self, ino: InodeNo, report: impl FnOnce(DataResult<()>) -> bool) {
         let stored = match self.inner.sync(ino).await {
             // Operations that wait for the same data would add a second time-out.
             Err(failure) if failure.has_timed_out() => {
-                report(Err(failure.heard()));
+                report(Err(failure.into_reported()));
                 return;
             }
             stored => stored,
@@ -548,7 +593,7 @@ impl ClientState {
         offset: u64,
         data: &[u8],
         privileges: &Privileges,
-    ) -> FsResult<()> {
+    ) -> DataResult<()> {
         check_writable(file)?;
         self.check_mutable(file.ino, offset).await?;
         check_end(offset, data.len() as u64)?;
@@ -560,18 +605,23 @@ impl ClientState {
     }
 
     /// Waits for what was just written, where it must.
-    async fn settle_write(&self, file: &OpenFile, loses_privileges: bool) -> FsResult<()> {
+    async fn settle_write(&self, file: &OpenFile, loses_privileges: bool) -> DataResult<()> {
         if !loses_privileges && !file.flags.sync {
             return Ok(());
         }
         // The cleared bits must show at once, not when the bytes happen to be committed.
-        self.data.settle_write(file.ino, loses_privileges, self.plain(file.ino)).await
+        self.data.writer.settle_write(file.ino, loses_privileges, self.plain(file.ino)).await
     }
 
     /// Reports an inode's result to a program. Returns whether the program received it.
-    fn deliver(&self, ino: InodeNo, result: FsResult<()>, report: impl FnOnce(FsResult<()>) -> bool) -> bool {
+    fn deliver(
+        &self,
+        ino: InodeNo,
+        result: FsResult<()>,
+        report: impl FnOnce(DataResult<()>) -> bool,
+    ) -> bool {
         let failed = result.is_err();
-        let received = report(result);
+        let received = report(result.map_err(DataError::Failed));
         if failed && received {
             self.session.heard_of(ino);
         }
@@ -596,38 +646,34 @@ impl ClientState {
 
     /// Buffers data under write leases, so that it is not visible here before it could be visible to other
     /// clients.
-    async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<()> {
+    async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> DataResult<()> {
         let mut done = 0;
         loop {
             if matches!(under, Under::WriteLease(_)) {
                 self.take_credit(ino, offset + data.len() as u64).await?;
             }
-            done += self.data.write(ino, offset + done as u64, &data[done..], under).await?;
+            done += self.data.writer.write(ino, offset + done as u64, &data[done..], under).await?;
             if done == data.len() {
                 return Ok(());
             }
 
-            match self.lease_for_write(ino, under).await {
-                // The kernel drops a page whose write-back fails.
-                Err(error) if matches!(under, Under::AnyLease(_)) && self.may_retry(&error) => {
-                    tokio::time::sleep(LOOK).await;
-                }
-                leased => leased?,
-            }
-
             if matches!(under, Under::WriteLease(_)) {
+                self.lease_for_write(ino, under).await?;
                 // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;
+            } else {
+                // The kernel drops a page whose write-back fails.
+                self.retry(|| self.lease_for_write(ino, under)).await?;
             }
         }
     }
 
-    async fn lease_for_write(&self, ino: InodeNo, under: Under<'_>) -> FsResult<()> {
+    async fn lease_for_write(&self, ino: InodeNo, under: Under<'_>) -> DataResult<()> {
         self.settle_lost(ino).await?;
         match under {
             // Only the lost lease was in the way.
             Under::AnyLease(leases) if leases.tenure(ino).is_some() => Ok(()),
-            _ => self.take_write_lease(ino).await,
+            _ => Ok(self.take_write_lease(ino).await?),
         }
     }
 
@@ -681,7 +727,7 @@ impl ClientState {
 }
 
 /// The `report` callback of a caller that always waits for the result.
-fn store_result(outcome: &mut FsResult<()>, result: FsResult<()>) -> bool {
+fn store_result<T>(outcome: &mut T, result: T) -> bool {
     *outcome = result;
     true
 }

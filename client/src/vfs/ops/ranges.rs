@@ -2,6 +2,7 @@
 
 use super::attr::check_end;
 use crate::cache::Touched;
+use crate::data::DataResult;
 use crate::vfs::{Client, OpenFile, Privileges, entry, own_cred, unexpected};
 use dfs_proto::v1::{self, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -164,6 +165,19 @@ impl Client {
         to_offset: u64,
         length: u64,
     ) -> FsResult<u64> {
+        Ok(self.copy_range_classified(cred, from, from_offset, to, to_offset, length).await?)
+    }
+
+    /// As [`Client::copy_range`], but keeps a time-out of write-back apart.
+    pub(in crate::vfs) async fn copy_range_classified(
+        &self,
+        cred: &Cred,
+        from: &OpenFile,
+        from_offset: u64,
+        to: &OpenFile,
+        to_offset: u64,
+        length: u64,
+    ) -> DataResult<u64> {
         from.fence().check().and(to.fence().check())?;
         check_end(to_offset, length)?;
         let inner = &self.inner;
@@ -178,8 +192,8 @@ impl Client {
             && few <= COPIED_MAX
             && from.ino != to.ino
         {
-            let bytes = self.read(from, from_offset, few).await?;
-            self.write(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
+            let bytes = self.read_classified(from, from_offset, few).await?;
+            self.write_classified(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
             return Ok(bytes.len() as u64);
         }
 
@@ -196,7 +210,7 @@ impl Client {
         to: &OpenFile,
         to_offset: u64,
         length: u64,
-    ) -> FsResult<u64> {
+    ) -> DataResult<u64> {
         let inner = &self.inner;
         inner.flush_if_dirty(from.ino).await?;
         inner.flush_if_dirty(to.ino).await?;
@@ -222,10 +236,10 @@ impl Client {
                 }
                 Ok(copied.length)
             }
-            Ok(other) => Err(unexpected(&other)),
+            Ok(other) => Err(unexpected(&other).into()),
             Err(error) => {
                 inner.cache.forget_attr(to.ino);
-                Err(error)
+                Err(error.into())
             }
         }
     }

@@ -19,11 +19,11 @@ mod save;
 pub(super) use baselines::{Baselines, SentCommit};
 
 use super::{Client, ClientState, entry, own_cred, unexpected};
-use crate::FailureCursor;
-use crate::data::WriteBackError;
 use crate::data::read::layout::complete_to;
 use crate::data::write::outage::{Buffered, Rewrite, Wait};
+use crate::data::{DataError, DataResult};
 use crate::leases::LeaseTerm;
+use ErrorCode::{ErrorBusy, ErrorSessionExpired, ErrorTimedOut, ErrorUnavailable};
 use bytes::Bytes;
 use dfs_proto::limits::{FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::{self, Attr, ErrorCode, LeaseKind, Slice, answer, hold, query, request};
@@ -62,23 +62,14 @@ pub(super) enum Recovered {
 }
 
 impl Client {
-    /// A failure of an inode's acknowledged changes that is newer than `cursor`, which then advances. Call
-    /// this after [`Client::fsync`]: another caller may have received the error.
-    #[must_use]
-    pub fn unseen_failure(&self, ino: InodeNo, cursor: &FailureCursor) -> Option<FsError> {
-        cursor.advance(|| {
-            let last = [self.inner.data.last_failure(ino), self.inner.session.last_failure(ino)];
-            last.into_iter().flatten().max_by_key(|(number, _)| *number)
-        })
-    }
-
     /// Completes an append with O_SYNC or O_DSYNC that has buffered `data` at `offset`. After a time-out the
     /// data is withdrawn, unless its commit was already sent, so that the program can repeat the append.
     ///
     /// # Errors
     /// As [`Client::fsync`].
     pub async fn sync_append(&self, ino: InodeNo, offset: u64, data: &[u8]) -> FsResult<()> {
-        self.fsync(ino).await.inspect_err(|error| self.inner.withdraw_append(ino, offset, data, error))
+        let synced = self.fsync_classified(ino).await;
+        Ok(synced.inspect_err(|error| self.inner.withdraw_append(ino, offset, data, error))?)
     }
 }
 
@@ -104,8 +95,8 @@ impl ClientState {
 
     /// Has recovery remove an append whose call timed out. Only recovery can tell whether it is already in
     /// the file.
-    pub(super) fn withdraw_append(&self, ino: InodeNo, offset: u64, data: &[u8], error: &FsError) {
-        if WriteBackError::is_timeout(error) {
+    pub(super) fn withdraw_append(&self, ino: InodeNo, offset: u64, data: &[u8], error: &DataError) {
+        if error.is_timeout() {
             let append = (offset, Bytes::copy_from_slice(data));
             self.recovery.baselines.lock().entry(ino).or_default().withdrawn.push(append);
             self.session.leases().mark_lost(ino);
@@ -114,11 +105,11 @@ impl ClientState {
     }
 
     /// Waits for the recovery of a file, before a program reads or writes it.
-    pub(super) async fn settle_lost(&self, ino: InodeNo) -> FsResult<()> {
+    pub(super) async fn settle_lost(&self, ino: InodeNo) -> DataResult<()> {
         while !self.settle_if_clean(ino) {
             self.data.drain(ino, Wait::UntilTimeout).await?;
             if let Some(error) = self.session.fatal_error() {
-                return Err(error);
+                return Err(error.into());
             }
         }
         Ok(())
@@ -326,20 +317,19 @@ impl ClientState {
         Ok(())
     }
 
-    /// Whether a step has failed only because the cluster is unavailable.
-    pub(super) fn may_retry(&self, error: &FsError) -> bool {
-        is_transient(error) && self.session.fatal_error().is_none()
-    }
-
     /// Repeats a step for as long as it fails only because the cluster is unavailable.
-    async fn retry<T, F: Future<Output = FsResult<T>>>(&self, step: impl Fn() -> F) -> FsResult<T> {
+    pub(super) async fn retry<T, E, F>(&self, step: impl Fn() -> F) -> FsResult<T>
+    where
+        E: Into<DataError>,
+        F: Future<Output = Result<T, E>>,
+    {
         loop {
-            match step().await {
-                Err(error) if self.may_retry(&error) => {
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                result => return result,
+            let result = step().await.map_err(E::into);
+            let may_retry = result.as_ref().is_err_and(is_transient) && self.session.fatal_error().is_none();
+            if !may_retry {
+                return Ok(result?);
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -363,8 +353,11 @@ impl ClientState {
     }
 }
 
-fn is_transient(error: &FsError) -> bool {
-    use ErrorCode::{ErrorBusy, ErrorSessionExpired, ErrorTimedOut, ErrorUnavailable};
-    matches!(error.code, ErrorTimedOut | ErrorUnavailable | ErrorSessionExpired | ErrorBusy)
-        || WriteBackError::is_timeout(error)
+fn is_transient(error: &DataError) -> bool {
+    match error {
+        DataError::TimedOut(_) => true,
+        DataError::Failed(error) => {
+            matches!(error.code, ErrorTimedOut | ErrorUnavailable | ErrorSessionExpired | ErrorBusy)
+        }
+    }
 }

@@ -246,7 +246,7 @@ impl Client {
         }
 
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
-        let file = inner.retry(|| self.open(&origin.owner, ino, flags)).await?;
+        let file = inner.retry(|| self.open_classified(&origin.owner, ino, flags)).await?;
         self.save(origin, &Content::Committed(Arc::clone(&file), attr.size)).await;
         self.release(file).await
     }
@@ -363,13 +363,16 @@ impl Client {
         match content {
             Content::Buffered(pieces) => {
                 for (offset, bytes) in pieces {
-                    inner.retry(|| self.write(copy, *offset, bytes, &Privileges::Keep)).await?;
+                    inner.retry(|| self.write_classified(copy, *offset, bytes, &Privileges::Keep)).await?;
                 }
             }
             Content::Committed(file, size) => {
                 let mut done = 0;
                 while done < *size {
-                    match inner.retry(|| self.copy_range(owner, file, done, copy, done, size - done)).await? {
+                    match inner
+                        .retry(|| self.copy_range_classified(owner, file, done, copy, done, size - done))
+                        .await?
+                    {
                         0 => break,
                         copied => done += copied,
                     }
@@ -377,7 +380,7 @@ impl Client {
             }
         }
 
-        inner.retry(|| self.fsync(copy.ino)).await
+        inner.retry(|| self.fsync_classified(copy.ino)).await
     }
 }
 

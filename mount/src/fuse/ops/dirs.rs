@@ -8,7 +8,6 @@
 //! cached, and drops its cached ACLs for those that it receives. If it already has most of them, the first
 //! reply holds only `.` and `..`. The kernel then continues without requesting attributes.
 
-use super::close_state::CloseError;
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
 use crate::fuse::invalidation::{LISTING, LeasedName};
@@ -16,7 +15,7 @@ use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::{DirCache, DirReader};
 use crate::kernel_cache::names::NameReply;
-use dfs_client::Edition;
+use dfs_client::{Edition, HandleErrors};
 use dfs_proto::v1::{Attr, Cred, DirEntry, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use fuser::{Errno, FileAttr, FileType, Generation, ReplyDirectory, ReplyDirectoryPlus};
@@ -41,7 +40,7 @@ pub struct Dir {
     listed: parking_lot::Mutex<Option<Instant>>,
     /// The opener's credentials. They decide access for every reader of the handle.
     pub cred: Cred,
-    pub failures: CloseError,
+    pub errors: HandleErrors,
     page: Mutex<Page>,
     reader: parking_lot::Mutex<DirReader>,
 }
@@ -87,7 +86,7 @@ impl Dir {
     pub fn new(ino: InodeNo, cred: Cred, reader: DirReader) -> Self {
         let nowhere = Page { position: u64::MAX, after: u64::MAX, ..Page::default() };
         Self {
-            failures: CloseError::default(),
+            errors: HandleErrors::default(),
             ino,
             listed: parking_lot::Mutex::default(),
             cred,

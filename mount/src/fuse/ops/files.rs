@@ -1,8 +1,8 @@
 //! File operations: open, create, read, write, flush, release, and the other requests that take a file
 //! handle.
 
-use super::close_state::{CloseError, LockOwners};
 use super::direct_io::{FailedDirectWrite, WriteReply};
+use super::lock_owners::LockOwners;
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
 use crate::fuse::file_growth::GrowthGuard;
@@ -13,7 +13,7 @@ use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
 use bytes::Bytes;
 use dfs_client::leases::Term;
-use dfs_client::{Closing, OpenFile, Privileges, SeekKind};
+use dfs_client::{Closing, DataError, DataResult, OpenFile, Privileges, SeekKind};
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -46,7 +46,6 @@ pub struct File {
     pub lockers: LockOwners,
     /// Of the last direct write through it.
     pub refusal: FailedDirectWrite,
-    pub closed_with: CloseError,
 }
 
 /// Keeps a request registered as in flight until this is dropped, however the request ends.
@@ -210,12 +209,8 @@ impl MountState {
 
         let lockers = LockOwners::default();
         let refusal = FailedDirectWrite::default();
-        let closed_with = CloseError::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
-        (
-            self.files.insert(File { open, opener, append, writes_directly, lockers, refusal, closed_with }),
-            how,
-        )
+        (self.files.insert(File { open, opener, append, writes_directly, lockers, refusal }), how)
     }
 
     /// Closes a file whose handle never reached the kernel.
@@ -509,25 +504,26 @@ impl MountState {
             unlocked = unlocked.and(Box::pin(self.close_fenced(thread, ino, &file.lockers.save())).await);
         }
         if file.open.flags.write {
-            let respond = |flushed: FsResult<()>| {
+            let respond = |flushed: DataResult<()>| {
                 if let Err(error) = &flushed {
                     self.has_closed_with(ino, error);
                 }
-                file.closed_with
+                file.open
+                    .errors()
                     .catch_up(&self.client, ino)
-                    .close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
+                    .report_close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
             };
-            self.client.close_for(&file.open, respond).await;
+            self.client.close_classified_for(&file.open, respond).await;
         } else {
             answer.empty(unlocked);
         }
     }
 
     /// Records the error on every handle that has the file open for writing, for its next close or fsync.
-    fn has_closed_with(&self, ino: InodeNo, error: &FsError) {
+    fn has_closed_with(&self, ino: InodeNo, error: &DataError) {
         self.files.each(|file| {
             if file.open.ino == ino && file.open.flags.write {
-                file.closed_with.note(error);
+                file.open.errors().record(error);
             }
         });
     }
@@ -542,14 +538,15 @@ impl MountState {
         let file = self.files.get(handle);
         // A former holder may have opened the file once more, as sync(1) does.
         let check_fences = |file: &File| file.open.fence().check().and(self.fence_for(caller, ino).check());
-        let respond = |synced: FsResult<()>| match &file {
+        let respond = |synced: DataResult<()>| match &file {
             Some(file) => file
-                .closed_with
+                .open
+                .errors()
                 .catch_up(&self.client, ino)
-                .fsync(synced, |synced| answer.deliver(self, ino, synced.and(check_fences(file)))),
-            None => answer.deliver(self, ino, synced),
+                .report_fsync(synced, |synced| answer.deliver(self, ino, synced.and(check_fences(file)))),
+            None => answer.deliver(self, ino, synced.map_err(FsError::from)),
         };
-        self.client.fsync_for(ino, respond).await;
+        self.client.fsync_classified_for(ino, respond).await;
     }
 
     /// The last close of an open file; `locks`: those to be given up with it.

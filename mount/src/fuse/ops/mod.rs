@@ -1,11 +1,11 @@
 //! Request handlers, one module for each family of FUSE operations.
 
-pub mod close_state;
 pub mod direct_io;
 pub mod dirs;
 pub mod files;
 pub mod getattr;
 pub mod ioctl;
+pub mod lock_owners;
 pub mod locks;
 pub mod lookup;
 pub mod names;

@@ -1,10 +1,10 @@
 //! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new
 //! one.
 
-use crate::fuse::ops::close_state::{CloseError, LockOwners};
 use crate::fuse::ops::direct_io::FailedDirectWrite;
 use crate::fuse::ops::dirs::Dir;
 use crate::fuse::ops::files::File;
+use crate::fuse::ops::lock_owners::LockOwners;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::DirReader;
 use crate::kernel_cache::inodes::{SavedInode, SavedName};
@@ -72,7 +72,7 @@ impl MountState {
     }
 
     fn save_file(&self, handle: u64, file: &File) -> takeover::FileHandle {
-        let [close_error, fsync_error] = file.closed_with.catch_up(&self.client, file.open.ino).save();
+        let [close_error, fsync_error] = file.open.errors().catch_up(&self.client, file.open.ino).save();
         takeover::FileHandle {
             handle,
             open: Some(self.client.save_open(&file.open)),
@@ -86,7 +86,7 @@ impl MountState {
     }
 
     fn save_dir(&self, handle: u64, dir: &Dir) -> takeover::DirHandle {
-        let [_, fsync_error] = dir.failures.catch_up(&self.client, dir.ino).save();
+        let [_, fsync_error] = dir.errors.catch_up(&self.client, dir.ino).save();
         takeover::DirHandle {
             handle,
             ino: dir.ino.get(),
@@ -106,14 +106,16 @@ impl MountState {
     }
 
     fn restore_file(&self, saved: takeover::FileHandle) -> File {
+        let open = self.client.restore_open(&saved.open.unwrap_or_default());
+        open.errors().restore([saved.close_error, saved.fsync_error]);
+
         File {
-            open: self.client.restore_open(&saved.open.unwrap_or_default()),
+            open,
             opener: 0,
             append: saved.append,
             writes_directly: saved.writes_directly,
             lockers: LockOwners::restore(saved.lock_owners),
             refusal: FailedDirectWrite::restore(saved.failed_write),
-            closed_with: CloseError::restore([saved.close_error, saved.fsync_error]),
         }
     }
 
@@ -125,8 +127,8 @@ impl MountState {
         self.atime
             .dir_opened(fuser::FileHandle(saved.handle), if saved.noatime { libc::O_NOATIME } else { 0 });
 
-        let mut dir = Dir::new(ino, saved.cred.unwrap_or_default(), reader);
-        dir.failures = CloseError::restore([None, saved.fsync_error]);
+        let dir = Dir::new(ino, saved.cred.unwrap_or_default(), reader);
+        dir.errors.restore([None, saved.fsync_error]);
         dir
     }
 }

@@ -1,7 +1,7 @@
 //! Pending errors: keeps the error for dropped data until a write, a sync or a close has reported it.
 
 use super::Core;
-use crate::data::write::errors::{WriteBackError, not_stored, timed_out};
+use crate::data::write::errors::{not_stored, timed_out};
 use crate::data::write::{PoolKey, Waiter};
 use dfs_proto::{FsError, InodeNo};
 use std::time::Duration;
@@ -34,9 +34,6 @@ impl<P: PoolKey> Core<P> {
     /// Keeps an unreported error for the next write or flush. `told_sync`: a sync of all files has already
     /// reported it.
     pub fn keep_error(&mut self, ino: InodeNo, error: FsError, told_sync: bool, now: Duration) {
-        if WriteBackError::is_timeout(&error) {
-            return;
-        }
         let inode = self.inode(ino, now);
         inode.error.get_or_insert(error);
         inode.told_sync |= told_sync;
@@ -45,9 +42,7 @@ impl<P: PoolKey> Core<P> {
     /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may
     /// have been lost with it.
     pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
-        if !WriteBackError::is_timeout(error) {
-            self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
-        }
+        self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
     }
 
     pub(super) fn take_error(&mut self, ino: InodeNo) -> Option<FsError> {

@@ -5,6 +5,7 @@ use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::write::PoolPolicy;
 use crate::data::write::attrs::AttrSet;
 use crate::data::write::core::{Core, Dirty};
+use crate::data::write::errors::DataError;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsError, InodeNo};
@@ -46,8 +47,13 @@ impl Writer {
         self.lock().core.set_policy(ino, policy);
     }
 
-    pub(crate) fn keep_error(&self, ino: InodeNo, error: FsError, told_sync: bool) {
-        self.with(|core, now| core.keep_error(ino, error, told_sync, now));
+    /// Keeps an error for the inode's next write or flush, unless it is a time-out.
+    pub(crate) fn keep_error(&self, ino: InodeNo, error: DataError, told_sync: bool) {
+        self.with(|core, now| {
+            if let DataError::Failed(error) = error {
+                core.keep_error(ino, error, told_sync, now);
+            }
+        });
     }
 
     pub(crate) fn fail(&self, ino: InodeNo, error: &FsError) {

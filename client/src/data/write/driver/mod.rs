@@ -214,7 +214,7 @@ impl Writer {
     }
 
     fn write_back_error(&self, ino: InodeNo, error: FsError) -> WriteBackError {
-        WriteBackError::new(ino, error, &self.unreported)
+        WriteBackError::new(ino, error.into(), &self.unreported)
     }
 
     fn outage_hooks(&self) -> Option<Arc<dyn OutageHooks>> {

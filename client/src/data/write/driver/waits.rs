@@ -3,7 +3,7 @@
 use super::{Flush, Purpose, Wait, Writer};
 use crate::data::write::Waiter;
 use crate::data::write::core::Core;
-use crate::data::write::errors::WriteBackError;
+use crate::data::write::errors::{DataError, DataResult, WriteBackError};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -20,8 +20,8 @@ const FLUSHES_AT_ONCE: usize = 256;
 impl Writer {
     /// Syncs and commits all of an inode's data. Returns the attributes after the last commit, if there was
     /// one.
-    pub(crate) async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
-        self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::heard)
+    pub(crate) async fn flush(&self, ino: InodeNo) -> DataResult<Option<Attr>> {
+        self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::into_reported)
     }
 
     /// Returns when everything of an inode is durable. `plain`: see [`Core::sync`].
@@ -31,17 +31,28 @@ impl Writer {
 
     /// Waits until a write's data is durable, or committed with `commits`. Errors that earlier writes
     /// returned do not fail it.
-    pub(crate) async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
+    pub(crate) async fn settle_write(
+        &self,
+        ino: InodeNo,
+        commits: bool,
+        plain: Option<u64>,
+    ) -> DataResult<()> {
         let register = |core: &mut Core, now: Duration| {
             if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }
         };
-        let settled = self.wait_for(ino, register).await.map(drop).map_err(WriteBackError::heard);
-        settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
+        let settled = self.wait_for(ino, register).await.map(drop).map_err(WriteBackError::into_reported);
+        settled.inspect_err(|error| {
+            self.with(|core, now| {
+                if let DataError::Failed(error) = error {
+                    core.write_was_told(ino, error, now);
+                }
+            });
+        })
     }
 
-    pub(crate) async fn drain(&self, ino: InodeNo, wait: Wait) -> FsResult<()> {
+    pub(crate) async fn drain(&self, ino: InodeNo, wait: Wait) -> DataResult<()> {
         let drained = self.wait(ino, Purpose::Drain(wait), |core, now| core.drain(ino, now)).await;
-        drained.map(drop).map_err(WriteBackError::heard)
+        drained.map(drop).map_err(WriteBackError::into_reported)
     }
 
     /// Applies the close policy. True: write-back starts soon, and the caller need not wait.
@@ -55,7 +66,7 @@ impl Writer {
     }
 
     /// Syncs and commits everything. Returns the first error.
-    pub(crate) async fn flush_all(&self) -> FsResult<()> {
+    pub(crate) async fn flush_all(&self) -> DataResult<()> {
         self.of_all(|ino| async move {
             // If a prepared commit cannot be confirmed, sealing applies it.
             let durable = self.is_durable(ino);
@@ -66,15 +77,18 @@ impl Writer {
     }
 
     /// Waits until everything is durable. Returns the first error.
-    pub(crate) async fn sync_all(&self) -> FsResult<()> {
+    pub(crate) async fn sync_all(&self) -> DataResult<()> {
         self.of_all(|ino| async move {
             let synced = self.wait_for(ino, |core, now| core.sync_with_others(ino, None, now)).await;
-            synced.map(drop).map_err(WriteBackError::heard)
+            synced.map(drop).map_err(WriteBackError::into_reported)
         })
         .await
     }
 
-    async fn of_all<F: Future<Output = FsResult<()>>>(&self, flush: impl Fn(InodeNo) -> F) -> FsResult<()> {
+    async fn of_all<F: Future<Output = DataResult<()>>>(
+        &self,
+        flush: impl Fn(InodeNo) -> F,
+    ) -> DataResult<()> {
         use futures::StreamExt;
 
         let dirty = self.enter().0.core.dirty_inodes();
@@ -86,7 +100,7 @@ impl Writer {
 
         while let Some((ino, flushed)) = flushes.next().await {
             if let Err(error) = flushed {
-                if WriteBackError::is_timeout(&error) {
+                if error.is_timeout() {
                     // Each further group of files would wait as long again.
                     return first.and(Err(error));
                 }
@@ -145,7 +159,7 @@ impl Writer {
             }
             if let Some(error) = self.time_out(ino, waiter, since) {
                 tracing::warn!(%ino, %error, "a call timed out waiting for write-back");
-                return Err(self.write_back_error(ino, error));
+                return Err(WriteBackError::new(ino, DataError::TimedOut(error), &self.unreported));
             }
         };
 

@@ -2,6 +2,7 @@
 
 use super::Writer;
 use crate::data::write::Under;
+use crate::data::write::errors::{DataError, DataResult};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace;
 use std::time::Duration;
@@ -29,7 +30,7 @@ impl Writer {
         offset: u64,
         data: &[u8],
         under: Under<'_>,
-    ) -> FsResult<usize> {
+    ) -> DataResult<usize> {
         let mut done = 0;
         loop {
             // In pieces, so that a large write waits for as little as possible at a time.
@@ -46,7 +47,13 @@ impl Writer {
     }
 
     /// Returns false if the client does not hold the lease.
-    async fn write_piece(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<bool> {
+    async fn write_piece(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        data: &[u8],
+        under: Under<'_>,
+    ) -> DataResult<bool> {
         let began = self.time();
         loop {
             // Registered before the attempt: memory that comes free right after it wakes us.
@@ -60,7 +67,7 @@ impl Writer {
 
             match attempt {
                 None => return Ok(false),
-                Some(Some(result)) => return result.map(|()| true),
+                Some(Some(result)) => return result.map(|()| true).map_err(DataError::Failed),
                 Some(None) => {}
             }
 
@@ -80,7 +87,7 @@ impl Writer {
     }
 
     /// Waits until memory has come free.
-    pub(crate) async fn room(&self) -> FsResult<()> {
+    pub(crate) async fn room(&self) -> DataResult<()> {
         let began = self.time();
         loop {
             let freed = self.freed.notified();
@@ -93,10 +100,10 @@ impl Writer {
 
     /// Waits briefly for memory. False: none was freed. Fails if the wait since `began` exceeds the operation
     /// time-out.
-    async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> FsResult<bool> {
+    async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> DataResult<bool> {
         let waited = self.time().saturating_sub(began);
         if !self.operation_timeout.is_zero() && waited > self.operation_timeout {
-            return Err(self.lock().core.full_error());
+            return Err(DataError::TimedOut(self.lock().core.full_error()));
         }
         let _phase = trace::phase("write_buffer");
         Ok(tokio::time::timeout(LOOK, freed).await.is_ok())
