@@ -66,6 +66,8 @@ impl SlowDials {
 enum End {
     /// The client closed the session.
     Closed,
+    /// The dial failed. The error names the address.
+    Unreachable(std::io::Error),
     /// The attempt failed, or the stream broke.
     Failed(String),
     /// The master refused the session. `leader`: the address that it redirects to.
@@ -76,6 +78,7 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("closed"),
+            Self::Unreachable(cause) => cause.fmt(f),
             Self::Failed(cause) => f.write_str(cause),
             Self::Refused { error, .. } => error.fmt(f),
         }
@@ -124,6 +127,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
         match end {
             End::Closed => return shared.finish(),
+            End::Unreachable(cause) => {
+                tracing::debug!(%address, %cause, "no session with this master");
+                route.dial_failed(&address, &cause);
+            }
             End::Failed(cause) => {
                 tracing::debug!(%address, %cause, "no session with this master");
                 route.failed(&address, cause);
@@ -186,13 +193,13 @@ async fn dial(
             Some((address, Err(cause))) if dials.is_empty() && others.len() == 0 => {
                 let end = match untrusted(&address, &cause) {
                     Some(error) => End::Refused { error, leader: None },
-                    None => End::Failed(cause.to_string()),
+                    None => End::Unreachable(cause),
                 };
                 return Err((address, end));
             }
             Some((address, Err(cause))) => match untrusted(&address, &cause) {
                 Some(error) => route.refused(&address, error, None),
-                None => route.failed(&address, cause.to_string()),
+                None => route.dial_failed(&address, &cause),
             },
             None => {}
         }
@@ -232,13 +239,13 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
 
-    if let Err(cause) = shared.of_this_history(&first) {
+    if let Err(cause) = shared.check_history(&first) {
         // Everything that this master says is stale, including that the session is unknown. Log that once,
         // not every second.
         if route.is_news(address) {
             tracing::warn!(%address, %cause, "ignoring this master");
         }
-        return End::Failed(cause);
+        return End::Failed(cause.to_string());
     }
 
     if first.welcome.is_some() {
@@ -300,7 +307,6 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut silent_ticks = 0;
-    let lost = |cause: String| End::Failed(cause);
     loop {
         tokio::select! {
             frame = stream.message() => match frame {
@@ -314,17 +320,17 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                         return refused;
                     }
                     if shared.received(frame) {
-                        return lost("the master lost leadership".to_owned());
+                        return End::Failed("the master lost leadership".to_owned());
                     }
                 }
                 Ok(None) | Err(_) if shared.goodbye_sent() => return End::Closed,
-                Ok(None) => return lost("the master closed the stream".to_owned()),
-                Err(status) => return lost(rpc::root_cause(&status)),
+                Ok(None) => return End::Failed("the master closed the stream".to_owned()),
+                Err(status) => return End::Failed(rpc::root_cause(&status)),
             },
             _ = tick.tick() => {
                 silent_ticks += 1;
                 if TICK * silent_ticks > SILENCE {
-                    return lost(format!("the master was silent for {:?}", last_frame_at.elapsed()));
+                    return End::Failed(format!("the master was silent for {:?}", last_frame_at.elapsed()));
                 }
                 if last_request_at.elapsed() >= shared.keep_alive_interval() || shared.monitoring.has_report() {
                     last_request_at = Instant::now();

@@ -15,6 +15,8 @@ const REDIRECTS_MAX: u32 = 3;
 /// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Tried {
+    /// The dial failed. The cause names the address.
+    Unreachable(String),
     /// The address gave no answer, or an invalid one.
     Failed(String),
     /// A master answered that it does not lead.
@@ -136,6 +138,11 @@ impl LeaderDiscovery {
         self.had_session
     }
 
+    pub fn dial_failed(&mut self, address: &str, cause: &std::io::Error) {
+        self.failures = self.failures.saturating_add(1);
+        self.tried.insert(address.to_owned(), Tried::Unreachable(cause.to_string()));
+    }
+
     pub fn failed(&mut self, address: &str, cause: String) {
         self.failures = self.failures.saturating_add(1);
         self.tried.insert(address.to_owned(), Tried::Failed(cause));
@@ -177,7 +184,7 @@ impl LeaderDiscovery {
         let open = |tried: &&Tried| match tried {
             Tried::Refused(_) => false,
             Tried::NotLeader(_) => true,
-            Tried::Failed(_) => self.had_session,
+            Tried::Unreachable(_) | Tried::Failed(_) => self.had_session,
         };
         if tried.len() < self.masters.len() || tried.iter().any(open) || !tried.iter().any(refused) {
             return None;
@@ -193,8 +200,7 @@ impl LeaderDiscovery {
     /// The addresses tried since the last success and the result of each, in one line.
     pub fn causes(&self) -> String {
         let cause = |(address, tried): (&String, &Tried)| match tried {
-            // Most causes name the address themselves.
-            Tried::Failed(cause) if cause.starts_with(address.as_str()) => cause.clone(),
+            Tried::Unreachable(cause) => cause.clone(),
             Tried::Failed(cause) | Tried::NotLeader(cause) => format!("{address}: {cause}"),
             Tried::Refused(error) => format!("{address}: {error}"),
         };
@@ -264,7 +270,7 @@ mod tests {
             let (address, _) = route.next(64);
             route.refused(&address, not_leader(), Some("z:9".into()));
             assert_eq!(route.next(64), ("z:9".into(), Duration::ZERO));
-            route.failed("z:9", "z:9: gone".into());
+            route.dial_failed("z:9", &std::io::Error::other("z:9: gone"));
         }
         route.refused("a:1", not_leader(), Some("z:9".into()));
         let (address, pause) = route.next(64);

@@ -82,13 +82,12 @@ impl Session {
         let waiting = async {
             tokio::select! {
                 _ = connected.wait_for(|session| session.get() != 0) => Ok(()),
-                _ = finished.wait_for(|finished| *finished) => Err(()),
+                _ = finished.wait_for(|finished| *finished) => Err(shared.gone()),
             }
         };
 
         match timeout(config.connect_timeout, waiting).await {
-            Ok(Ok(())) => Ok((session, wants)),
-            Ok(Err(())) => Err(shared.gone()),
+            Ok(welcomed) => welcomed.map(|()| (session, wants)),
             Err(_) => Err(FsError::new(
                 ErrorCode::ErrorTimedOut,
                 format!(

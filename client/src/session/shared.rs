@@ -31,6 +31,18 @@ const BATCH_MAX: usize = 64;
 /// programs that queue in the kernel on one directory would add up their time-outs.
 const HOPELESS: Duration = Duration::from_millis(200);
 
+/// Why the client ignores a leader.
+#[derive(Debug, thiserror::Error)]
+pub enum ForeignLeader {
+    #[error(
+        "{}; if the cluster is new on purpose, restart or remount this client",
+        history::mismatch("client", ours, theirs)
+    )]
+    OtherHistory { ours: String, theirs: String },
+    #[error("it leads in term {term}, but this client has seen term {newest}: its data is stale")]
+    OlderTerm { term: u64, newest: u64 },
+}
+
 /// What callers, the connection task and the sweeper share.
 pub struct Shared {
     pub env: Env,
@@ -339,21 +351,18 @@ impl Shared {
     /// Also refuses a leader whose term is lower than that of a leader that welcomed this client: its cluster
     /// has since been restored or has another leader. Terms rise across restores too
     /// (`docs/operations/recover.md`), so no legitimate leader is refused.
-    pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
+    pub fn check_history(&self, first: &MasterFrame) -> Result<(), ForeignLeader> {
         let ours = self.state().identity.history.clone();
         let theirs = history_of(first);
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
-            let text = history::mismatch("client", &ours, &theirs);
-            return Err(format!("{text}; if the cluster is new on purpose, restart or remount this client"));
+            return Err(ForeignLeader::OtherHistory { ours, theirs });
         }
 
         let term = first.welcome.as_ref().map_or(first.term, |welcome| welcome.term);
         let newest = self.newest_term.load(Ordering::Relaxed);
         // A master that does not lead reports no term.
         if term != 0 && term < newest {
-            return Err(format!(
-                "it leads in term {term}, but this client has seen term {newest}: its data is stale"
-            ));
+            return Err(ForeignLeader::OlderTerm { term, newest });
         }
         Ok(())
     }

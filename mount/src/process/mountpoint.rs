@@ -250,6 +250,7 @@ pub fn unmount(place: &Path, how: UnmountMode) -> io::Result<()> {
         return Ok(());
     }
 
+    // fusermount3 exits with 1 whatever the cause, so only its output shows a busy mount.
     let stderr_text = String::from_utf8_lossy(&output.stderr);
     if stderr_text.contains("busy") {
         Err(io::Error::from_raw_os_error(libc::EBUSY))

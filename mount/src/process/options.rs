@@ -1,10 +1,35 @@
 //! Mount options: the parser for `-o`, as fstab and mount(8) pass it.
 
-use dfs_proto::units::parse_bytes;
+use dfs_proto::units::{SizeError, parse_bytes};
 use dfs_telemetry::settings::MetricsAddress;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// Why a mount option or the SOURCE is refused. Each message is one line.
+#[derive(Debug, thiserror::Error)]
+pub enum OptionError {
+    #[error("unknown option '{0}'")]
+    Unknown(String),
+    #[error("option '{0}' needs a value ({0}=…)")]
+    MissingValue(String),
+    #[error("option 'strictatime' is not supported: access times are kept as relatime does")]
+    StrictAtime,
+    #[error("option 'subdir': '{0}' is not an absolute path")]
+    RelativeSubdir(String),
+    #[error("option 'metrics': {0}")]
+    Metrics(&'static str),
+    #[error("option '{key}': {source}")]
+    Size { key: String, source: SizeError },
+    #[error("option 'write_memory' must be at least 1MiB")]
+    WriteMemoryTooSmall,
+    #[error("option '{key}': '{value}' is not a number of seconds, or a duration such as 5m")]
+    Timeout { key: String, value: String },
+    #[error("option '{key}': {value:?} is not an SELinux label, or lacks a closing quote")]
+    Label { key: String, value: String },
+    #[error("'{0}' is not a source like HOST:PORT,HOST:PORT:/SUBDIR")]
+    Source(String),
+}
 
 /// The parsed mount options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,7 +130,7 @@ impl Options {
     ///
     /// # Errors
     /// One line about the first option that is unknown or invalid.
-    pub fn add(&mut self, mut list: &str) -> Result<(), String> {
+    pub fn add(&mut self, mut list: &str) -> Result<(), OptionError> {
         while !list.is_empty() {
             let (option, rest) = split_first(list);
             if !option.is_empty() {
@@ -121,7 +146,7 @@ impl Options {
         self.contexts.iter().map(|(name, label)| format!("{name}=\"{label}\"")).collect()
     }
 
-    fn reject_unless_sloppy(&mut self, name: &str, error: String) -> Result<(), String> {
+    fn reject_unless_sloppy(&mut self, name: &str, error: OptionError) -> Result<(), OptionError> {
         if !self.sloppy {
             return Err(error);
         }
@@ -129,7 +154,7 @@ impl Options {
         Ok(())
     }
 
-    fn set(&mut self, option: &str) -> Result<(), String> {
+    fn set(&mut self, option: &str) -> Result<(), OptionError> {
         if option.starts_with("x-") || option.starts_with("X-") {
             return Ok(());
         }
@@ -139,7 +164,7 @@ impl Options {
         }
     }
 
-    fn set_flag(&mut self, option: &str) -> Result<(), String> {
+    fn set_flag(&mut self, option: &str) -> Result<(), OptionError> {
         match option {
             "ro" => self.read_only = true,
             "rw" => self.read_only = false,
@@ -173,27 +198,27 @@ impl Options {
                 self.soft = true;
             }
             "strictatime" => {
-                let error = "option 'strictatime' is not supported: access times are kept as relatime does";
-                self.reject_unless_sloppy(option, error.to_owned())?;
+                self.reject_unless_sloppy(option, OptionError::StrictAtime)?;
             }
             "remount" => self.remount = true,
             "subdir" | "masters" | "config" | "credential" | "write_memory" | "read_cache" | "timeout"
             | "metrics" | "operation_timeout" | "context" | "fscontext" | "defcontext" | "rootcontext" => {
-                return Err(format!("option '{option}' needs a value ({option}=…)"));
+                return Err(OptionError::MissingValue(option.to_owned()));
             }
             ignored if IGNORED.contains(&ignored) => {}
-            unknown => self.reject_unless_sloppy(unknown, format!("unknown option '{unknown}'"))?,
+            unknown => self.reject_unless_sloppy(unknown, OptionError::Unknown(unknown.to_owned()))?,
         }
 
         Ok(())
     }
 
-    fn set_value(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let bytes = || parse_bytes(value).map_err(|error| format!("option '{key}': {error}"));
+    fn set_value(&mut self, key: &str, value: &str) -> Result<(), OptionError> {
+        let bytes =
+            || parse_bytes(value).map_err(|error| OptionError::Size { key: key.to_owned(), source: error });
         match key {
             "subdir" => {
                 if !value.starts_with('/') {
-                    return Err(format!("option 'subdir': '{value}' is not an absolute path"));
+                    return Err(OptionError::RelativeSubdir(value.to_owned()));
                 }
                 let path = value.trim_end_matches('/');
                 self.subdir = (!path.is_empty()).then(|| path.to_owned());
@@ -203,36 +228,32 @@ impl Options {
             "config" => self.config = Some(PathBuf::from(value)),
             "credential" => self.credential = Some(PathBuf::from(value)),
             "metrics" => {
-                self.metrics =
-                    Some(value.to_owned().try_into().map_err(|cause| format!("option 'metrics': {cause}"))?);
+                self.metrics = Some(value.to_owned().try_into().map_err(OptionError::Metrics)?);
             }
             "write_memory" => {
                 let bytes = bytes()?;
                 if bytes < 1 << 20 {
-                    return Err("option 'write_memory' must be at least 1MiB".to_owned());
+                    return Err(OptionError::WriteMemoryTooSmall);
                 }
                 self.write_memory = Some(bytes);
             }
             "read_cache" => self.read_cache = Some(bytes()?),
             "timeout" | "operation_timeout" => {
-                let seconds = dfs_env::settings::seconds(value).map_err(|_| {
-                    format!("option '{key}': '{value}' is not a number of seconds, or a duration such as 5m")
-                })?;
+                let seconds = dfs_env::settings::seconds(value)
+                    .map_err(|_| OptionError::Timeout { key: key.to_owned(), value: value.to_owned() })?;
                 self.operation_timeout = Some((seconds != 0).then(|| Duration::from_secs(seconds)));
                 self.soft &= seconds != 0;
             }
             "context" | "fscontext" | "defcontext" | "rootcontext" => {
                 // A quote would end the label early, and the kernel would parse the rest as further options.
                 if value.is_empty() || value.contains(|c: char| c == '"' || c.is_control()) {
-                    return Err(format!(
-                        "option '{key}': {value:?} is not an SELinux label, or lacks a closing quote"
-                    ));
+                    return Err(OptionError::Label { key: key.to_owned(), value: value.to_owned() });
                 }
                 self.contexts.insert(key.to_owned(), value.to_owned());
             }
             // All but the first appear in the mount table, so mount(8) repeats them on a remount.
             "comment" | "user_id" | "group_id" | "max_read" | "blksize" => {}
-            _ => self.reject_unless_sloppy(key, format!("unknown option '{key}'"))?,
+            _ => self.reject_unless_sloppy(key, OptionError::Unknown(key.to_owned()))?,
         }
 
         Ok(())
@@ -243,7 +264,7 @@ impl Options {
     ///
     /// # Errors
     /// One line about an invalid source or directory.
-    pub fn add_source(&mut self, source: &str) -> Result<(), String> {
+    pub fn add_source(&mut self, source: &str) -> Result<(), OptionError> {
         self.source = Some(source.to_owned());
         let place = source.strip_prefix("dfs#").unwrap_or(source);
         if !place.contains(':') {
@@ -255,7 +276,7 @@ impl Options {
             None => (place, None),
         };
         if masters.is_empty() {
-            return Err(format!("'{source}' is not a source like HOST:PORT,HOST:PORT:/SUBDIR"));
+            return Err(OptionError::Source(source.to_owned()));
         }
 
         if self.masters.is_none() {
@@ -274,7 +295,7 @@ mod tests {
 
     fn parsed(list: &str) -> Result<Options, String> {
         let mut options = Options::default();
-        options.add(list).map(|()| options)
+        options.add(list).map(|()| options).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -379,7 +400,7 @@ mod tests {
     fn a_source_names_masters_and_a_directory_and_options_win_over_it() {
         let read = |source: &str, options: &str| {
             let mut read = parsed(options).expect("good options");
-            read.add_source(source).map(|()| (read.masters, read.subdir))
+            read.add_source(source).map_err(|error| error.to_string()).map(|()| (read.masters, read.subdir))
         };
         let text = |text: &str| Some(text.to_owned());
         assert_eq!(read("dfs", ""), Ok((None, None)));
