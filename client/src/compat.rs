@@ -1,6 +1,7 @@
-//! Compatibility re-exports: the earlier paths and names of public items, hidden from the documentation.
+//! Compatibility aliases: the earlier paths and names of public items, hidden from the documentation.
 //!
-//! `read` and `write` are re-exported from the crate root. Each other module here is glob-imported by the
+//! `read` and `write` are re-exported from the crate root. `methods` has the earlier names of methods.
+//! Each other module here is glob-imported by the
 //! module of the same name. Code in this crate uses none of them. `tests/compat/` checks that every path
 //! resolves.
 
@@ -158,5 +159,187 @@ pub mod write {
     pub mod unheard {
         #[doc(hidden)]
         pub use crate::data::write::errors::WriteBackError as Loss;
+    }
+}
+
+mod methods {
+    use crate::cache::Cache;
+    use crate::data::DataPlane;
+    use crate::data::write::{PoolKey, core::Core};
+    use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
+    use crate::session::Session;
+    use crate::{Attr, Client, Cred, FsError, FsResult, InodeNo, v1};
+    use bytes::Bytes;
+    use std::time::Duration;
+
+    #[doc(hidden)]
+    impl Cache {
+        pub fn did(&self, attr: &Attr) {
+            self.apply_local(attr);
+        }
+
+        pub fn did_beside_bytes(
+            &self,
+            before: &Attr,
+            after_bytes: bool,
+            change: impl FnOnce(&mut Attr),
+        ) -> Attr {
+            self.apply_local_after_data(before, after_bytes, change)
+        }
+
+        pub fn did_names(
+            &self,
+            dir: InodeNo,
+            version: u64,
+            removed: Option<&[u8]>,
+            made: Option<(&Bytes, &Attr)>,
+        ) {
+            self.apply_local_names(dir, version, removed, made);
+        }
+
+        pub fn did_make_dir(&self, dir: &Attr) {
+            self.apply_local_mkdir(dir);
+        }
+    }
+
+    #[doc(hidden)]
+    impl DataPlane {
+        pub fn noted(&self) -> u64 {
+            self.prepared_commit_count()
+        }
+
+        pub fn hurry(&self) {
+            self.start_batch();
+        }
+
+        pub fn reads_here(&self) -> crate::ShortCircuitReads {
+            self.short_circuit_reads()
+        }
+
+        pub fn reads_asked(&self) -> u64 {
+            self.daemon_read_count()
+        }
+    }
+
+    #[doc(hidden)]
+    impl<P: PoolKey> Core<P> {
+        pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
+            self.keep_write_error(ino, error, now);
+        }
+
+        pub fn is_told(&self, ino: InodeNo) -> bool {
+            self.is_reported_to_write(ino)
+        }
+
+        pub fn hurry(&mut self, now: Duration) {
+            self.start_batch(now);
+        }
+
+        pub fn noted(&self) -> u64 {
+            self.prepared_commit_count()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Leases {
+        pub fn was_brought_to(&self, ino: InodeNo, version: u64) {
+            self.advance_version(ino, version);
+        }
+
+        pub fn made_unseen(&self, ino: InodeNo) {
+            self.mark_unshared(ino);
+        }
+
+        pub fn is_ours_alone(&self, ino: InodeNo) -> bool {
+            self.is_unshared(ino)
+        }
+
+        pub fn left_behind(
+            &self,
+            ino: InodeNo,
+            term: Option<LeaseTerm>,
+            keep: Option<Kind>,
+            clean: impl FnOnce() -> bool,
+        ) -> Result<Option<u64>, Unclean> {
+            self.finish_return(ino, term, keep, clean)
+        }
+
+        pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
+            self.downgrade_if_clean(ino, clean)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Session {
+        pub fn lock_alone(&self, lock: &v1::Lock) -> Option<FsResult<()>> {
+            self.lock_locally(lock)
+        }
+
+        pub fn locked_alone(&self) -> u64 {
+            self.local_lock_count()
+        }
+
+        pub fn conflict_alone(&self, lock: &v1::Lock) -> Option<v1::LockState> {
+            self.local_conflict(lock)
+        }
+
+        pub fn release_alone(&self, ino: InodeNo, owner: u64) -> bool {
+            self.release_locally(ino, owner)
+        }
+
+        pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
+            self.downgrade_if_clean(ino, clean);
+        }
+
+        pub fn sent_again(&self) -> u64 {
+            self.replayed_op_count()
+        }
+
+        pub fn open_quietly(&self, cred: &Cred, ino: InodeNo) -> bool {
+            self.open_delegated(cred, ino)
+        }
+
+        pub fn tell_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
+            self.report_to_sync(ino)
+        }
+
+        pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
+            self.defer_error(ino, error);
+        }
+
+        pub fn heard_of(&self, ino: InodeNo) {
+            self.mark_reported(ino);
+        }
+
+        pub fn tell_end(&self) -> FsResult<()> {
+            self.report_at_shutdown()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Client {
+        pub fn told_early(&self) -> u64 {
+            self.async_op_count()
+        }
+
+        pub fn sent_again(&self) -> u64 {
+            self.replayed_op_count()
+        }
+
+        pub fn reads_here(&self) -> crate::ShortCircuitReads {
+            self.short_circuit_reads()
+        }
+
+        pub fn reads_asked(&self) -> u64 {
+            self.daemon_read_count()
+        }
+
+        pub fn noted(&self) -> u64 {
+            self.prepared_commit_count()
+        }
+
+        pub fn locked_alone(&self) -> u64 {
+            self.local_lock_count()
+        }
     }
 }

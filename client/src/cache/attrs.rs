@@ -44,7 +44,7 @@ impl Cache {
     }
 
     /// Caches the result of a local change to an inode for which this client holds the write lease.
-    pub fn did(&self, attr: &Attr) {
+    pub fn apply_local(&self, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         let term = self.leases.term(ino);
@@ -55,7 +55,12 @@ impl Cache {
     /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`:
     /// its earlier attributes. `after_bytes`: the change waits for the inode's data to be committed, which
     /// [`Cache::names_follow`] reports. Returns the new attributes.
-    pub fn did_beside_bytes(&self, before: &Attr, after_bytes: bool, change: impl FnOnce(&mut Attr)) -> Attr {
+    pub fn apply_local_after_data(
+        &self,
+        before: &Attr,
+        after_bytes: bool,
+        change: impl FnOnce(&mut Attr),
+    ) -> Attr {
         let ino = InodeNo(before.ino);
         self.changed(ino);
         let term = self.leases.term(ino);
@@ -92,7 +97,7 @@ impl Cache {
         self.changed(ino);
         let term = self.term_of(ticket, ino);
 
-        // Name changes take this lock too ([`Cache::did_beside_bytes`]).
+        // Name changes take this lock too ([`Cache::apply_local_after_data`]).
         let mut shard = self.attr_shard(ino);
         let known = match (self.ahead.of(ino), shard.peek(&attr.ino).copied()) {
             (0, Some(later)) if later.attr.version > attr.version => later,

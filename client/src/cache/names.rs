@@ -13,7 +13,7 @@ const RECENT_NAMES: usize = 512;
 impl Cache {
     /// Records a local removal or creation of a name, or both, in a directory under this client's write
     /// lease. `version`: the directory's new version.
-    pub fn did_names(
+    pub fn apply_local_names(
         &self,
         dir: InodeNo,
         version: u64,
@@ -31,7 +31,7 @@ impl Cache {
     }
 
     /// Records the local creation of a directory under this client's write lease.
-    pub fn did_make_dir(&self, dir: &Attr) {
+    pub fn apply_local_mkdir(&self, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.leases.term(ino) {
             self.entries().made(ino, dir.version, term);

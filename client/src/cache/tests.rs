@@ -58,7 +58,7 @@ fn a_response_is_valid_under_its_lease_and_never_replaces_a_later_version() {
     let changing = fresh(&cache);
     assert_eq!(leases.recalled(ino, 1, None), Ok(Kind::Read));
     assert!(cache.attr(ino).is_none());
-    assert_eq!(leases.left_behind(ino, leases.tenure(ino), None, || true), Ok(Some(1)));
+    assert_eq!(leases.finish_return(ino, leases.tenure(ino), None, || true), Ok(Some(1)));
 
     let later = Seen { clock: SEEN.clock + 1, ..SEEN };
     leases.granted(ino, Kind::Read, 2, later);
@@ -213,8 +213,8 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     let before = Attr { nlink: 1, ..attr(7, 5) };
     cache.learn(&fresh(&cache), &before);
 
-    let linked = cache.did_beside_bytes(&before, true, gains_name);
-    cache.did_beside_bytes(&linked, true, gains_name);
+    let linked = cache.apply_local_after_data(&before, true, gains_name);
+    cache.apply_local_after_data(&linked, true, gains_name);
     assert_eq!(cached(), Some((0, 3, 7)));
 
     // The data may take more than one commit.
@@ -239,7 +239,7 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     // A commit response arrives during the name change.
     let before = cache.last_attr(ino).expect("known");
     answer(500, 3, 12);
-    cache.did_beside_bytes(&before, true, gains_name);
+    cache.apply_local_after_data(&before, true, gains_name);
     assert_eq!(cached(), Some((500, 4, 13)));
 
     // The prediction was wrong, so the link count must be queried again.
@@ -273,7 +273,7 @@ fn an_own_change_that_ends_after_the_leases_have_timed_out_is_not_taken_for_a_co
     }
     clock.pass(Duration::from_secs(60));
     cache.learn(&fresh(&cache), &attr(7, 6));
-    cache.did(&attr(8, 6));
+    cache.apply_local(&attr(8, 6));
     cache.learn(&cache.ticket().at(Some(Seen { stream: 2, ..SEEN })), &attr(9, 6));
     assert_eq!(cache.attr(InodeNo(7)), None);
     leases.end();

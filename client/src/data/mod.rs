@@ -182,8 +182,8 @@ impl DataPlane {
 
     /// The number of prepared commits, which go to the masters in parallel with their data.
     #[must_use]
-    pub fn noted(&self) -> u64 {
-        self.writer.noted()
+    pub fn prepared_commit_count(&self) -> u64 {
+        self.writer.prepared_commit_count()
     }
 
     /// [`DataPlane::sync`] of every inode.
@@ -246,8 +246,8 @@ impl DataPlane {
     }
 
     /// Starts write-back of the current batch now.
-    pub fn hurry(&self) {
-        self.writer.hurry();
+    pub fn start_batch(&self) {
+        self.writer.start_batch();
     }
 
     /// Keeps the unreported error of an earlier flush for the next write or flush of the inode.
@@ -416,13 +416,13 @@ impl DataPlane {
 
     /// Counts of short-circuit reads.
     #[must_use]
-    pub fn reads_here(&self) -> crate::ShortCircuitReads {
-        self.reader.reads_here()
+    pub fn short_circuit_reads(&self) -> crate::ShortCircuitReads {
+        self.reader.short_circuit_reads()
     }
 
     /// How many reads were sent to chunk daemons.
     #[must_use]
-    pub fn reads_asked(&self) -> u64 {
-        self.reader.reads_asked()
+    pub fn daemon_read_count(&self) -> u64 {
+        self.reader.daemon_read_count()
     }
 }

@@ -120,8 +120,8 @@ mod tests {
         leases.revoke(INO);
         leases.mark_lost(INO);
         assert!(leases.is_revoked(INO, old) && !leases.regain(INO, old, 1, false, || unreachable!()));
-        assert_eq!(leases.left_behind(INO, Some(old), Some(Kind::Read), || true), Ok(None));
-        assert_eq!(leases.left_behind(INO, Some(old), None, || true), Ok(Some(1)));
+        assert_eq!(leases.finish_return(INO, Some(old), Some(Kind::Read), || true), Ok(None));
+        assert_eq!(leases.finish_return(INO, Some(old), None, || true), Ok(Some(1)));
 
         leases.granted(INO, Kind::Write, 2, SEEN);
         assert!(!leases.may_write(INO) && !leases.regain(INO, old, 1, false, || unreachable!()));

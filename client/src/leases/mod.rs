@@ -300,7 +300,7 @@ impl Leases {
     }
 
     /// Records that this client itself advanced the inode to this version, under its current or lost lease.
-    pub fn was_brought_to(&self, ino: InodeNo, version: u64) {
+    pub fn advance_version(&self, ino: InodeNo, version: u64) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.version = version.max(held.version);
         }
@@ -366,12 +366,12 @@ impl Leases {
     /// stream. No other client knows of the inode. Returns the same as [`Leases::granted`].
     pub fn born(&self, ino: InodeNo, stream: u64) -> Option<(InodeNo, Kind)> {
         let surplus = self.granted(ino, Kind::Write, 0, Seen { stream, clock: 0 });
-        self.made_unseen(ino);
+        self.mark_unshared(ino);
         surplus
     }
 
     /// This client has created an inode that no other client can know of yet.
-    pub fn made_unseen(&self, ino: InodeNo) {
+    pub fn mark_unshared(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.is_unshared = held.kind == Kind::Write;
         }
@@ -379,7 +379,7 @@ impl Leases {
 
     /// Whether no other client can have an inode open.
     #[must_use]
-    pub fn is_ours_alone(&self, ino: InodeNo) -> bool {
+    pub fn is_unshared(&self, ino: InodeNo) -> bool {
         let held = self.shard(ino).peek(&ino).copied();
         held.is_some_and(|held| held.is_unshared && held.returning_to.is_none()) && !self.left().is_zero()
     }
@@ -387,7 +387,7 @@ impl Leases {
     /// Whether an inode is [ours alone](Self::is_ours_alone), and still has the name under which it was
     /// created.
     pub(crate) fn is_unpublished(&self, ino: InodeNo) -> bool {
-        self.is_ours_alone(ino) && self.shard(ino).peek(&ino).is_some_and(|held| !held.was_renamed)
+        self.is_unshared(ino) && self.shard(ino).peek(&ino).is_some_and(|held| !held.was_renamed)
     }
 
     pub(crate) fn renamed(&self, ino: InodeNo) {
@@ -592,7 +592,7 @@ impl Leases {
     ///
     /// # Errors
     /// It is not clean.
-    pub fn left_behind(
+    pub fn finish_return(
         &self,
         ino: InodeNo,
         term: Option<LeaseTerm>,
@@ -619,7 +619,7 @@ impl Leases {
 
     /// Downgrades a write lease that no caller waits for to a read lease, if it is `clean`. `clean` must not
     /// access the lease table. Returns the grant number for the master.
-    pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
+    pub fn downgrade_if_clean(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
         if held.kind != Kind::Write || held.returning_to.is_some() || held.reserved || !clean() {

@@ -44,7 +44,7 @@ mod tests {
         let new = leases().0;
         let ino = InodeNo(7);
         old.granted(ino, Kind::Write, 1, SEEN);
-        old.was_brought_to(ino, 5);
+        old.advance_version(ino, 5);
         let saved = old.snapshot().expect("nothing is being returned");
         new.restore(&saved);
         assert_eq!(new.kind(ino), Some(Kind::Read));

@@ -25,16 +25,16 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     assert_eq!(leases.recalled(INO, 2, Some(Kind::Read)), Err(None));
     assert_eq!(leases.recalled(INO, 2, None), Ok(Kind::Write));
     assert!(!leases.is_current(INO, term));
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(None));
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(2)));
-    assert_eq!((leases.left_behind(INO, leases.tenure(INO), None, || true), leases.count()), (Ok(None), 0));
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(None));
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(2)));
+    assert_eq!((leases.finish_return(INO, leases.tenure(INO), None, || true), leases.count()), (Ok(None), 0));
 
     leases.granted(INO, Kind::Read, 5, SEEN);
     assert_eq!(leases.recalled(INO, 5, None), Ok(Kind::Read));
     leases.forget(INO);
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || false), Err(Unclean));
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || false), Err(Unclean));
     assert_eq!(
-        leases.left_behind(INO, leases.tenure(INO), None, || true),
+        leases.finish_return(INO, leases.tenure(INO), None, || true),
         Ok(Some(5)),
         "the master waits for it"
     );
@@ -56,7 +56,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     assert_eq!(leases.lost_at(INO), Some(9));
 
     leases.granted(INO, Kind::Write, 4, SEEN);
-    leases.was_brought_to(INO, 12);
+    leases.advance_version(INO, 12);
     leases.end();
     assert_eq!(leases.lost_at(INO), Some(12), "this client's own change");
 
@@ -76,8 +76,8 @@ fn returning_a_lost_lease_does_not_return_its_successor() {
     leases.settle_lost(INO, 0);
     leases.granted(INO, Kind::Read, 1, SEEN);
     assert_eq!(leases.recalled(INO, 1, None), Ok(Kind::Read));
-    assert_eq!(leases.left_behind(INO, lost, None, || true), Ok(None), "the kernel may have pages of it");
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
+    assert_eq!(leases.finish_return(INO, lost, None, || true), Ok(None), "the kernel may have pages of it");
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
 }
 
 #[test]
@@ -85,52 +85,52 @@ fn a_clean_write_lease_becomes_a_read_lease_and_goes_on() {
     let (leases, _) = leases();
     leases.granted(INO, Kind::Write, 1, SEEN);
     let term = leases.term(INO).expect("held");
-    assert_eq!(leases.write_no_more(INO, || false), None);
+    assert_eq!(leases.downgrade_if_clean(INO, || false), None);
 
     leases.reserve(INO);
-    assert_eq!(leases.write_no_more(INO, || true), None, "somebody is about to write");
+    assert_eq!(leases.downgrade_if_clean(INO, || true), None, "somebody is about to write");
     leases.used(INO);
-    assert_eq!(leases.write_no_more(INO, || true), Some(1));
+    assert_eq!(leases.downgrade_if_clean(INO, || true), Some(1));
     assert_eq!((leases.kind(INO), leases.is_current(INO, term)), (Some(Kind::Read), true));
     assert_eq!(leases.writing(INO, None, || ()), None);
-    assert_eq!(leases.write_no_more(INO, || true), None, "it is one already");
+    assert_eq!(leases.downgrade_if_clean(INO, || true), None, "it is one already");
     assert_eq!(
         leases.recalled(INO, 1, Some(Kind::Read)),
         Ok(Kind::Read),
         "the master's question was on its way"
     );
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(Some(1)));
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), Some(Kind::Read), || true), Ok(Some(1)));
 
     leases.granted(INO, Kind::Write, 2, SEEN);
     assert_eq!(leases.recalled(INO, 2, None), Ok(Kind::Write));
-    assert_eq!(leases.write_no_more(INO, || true), None, "it is being given up");
+    assert_eq!(leases.downgrade_if_clean(INO, || true), None, "it is being given up");
 }
 
 #[test]
 fn a_new_inode_is_unshared_until_another_client_accesses_it() {
     let (leases, clock) = leases();
     leases.granted(INO, Kind::Write, 1, SEEN);
-    assert!(!leases.is_ours_alone(INO), "others may have opened it before");
+    assert!(!leases.is_unshared(INO), "others may have opened it before");
     leases.forget(INO);
     leases.born(INO, 1);
-    assert!(leases.is_ours_alone(INO));
+    assert!(leases.is_unshared(INO));
 
     leases.reserve(INO);
     assert_eq!(leases.recalled(INO, 0, Some(Kind::Read)), Ok(Kind::Write));
-    assert!(!leases.is_ours_alone(INO), "somebody waits for it");
+    assert!(!leases.is_unshared(INO), "somebody waits for it");
     leases.end();
     leases.confirmed(clock.boot(), Duration::from_secs(20));
     leases.born(INO, 1);
-    assert!(leases.write_no_more(INO, || true).is_some());
+    assert!(leases.downgrade_if_clean(INO, || true).is_some());
 
     leases.granted(INO, Kind::Write, 2, SEEN);
-    assert!(!leases.is_ours_alone(INO), "others could look at it without asking");
+    assert!(!leases.is_unshared(INO), "others could look at it without asking");
     leases.forget(INO);
     leases.born(INO, 1);
-    assert!(leases.is_ours_alone(INO));
+    assert!(leases.is_unshared(INO));
 
     clock.pass(Duration::from_secs(18));
-    assert!(!leases.is_ours_alone(INO), "the master may have given it to others");
+    assert!(!leases.is_unshared(INO), "the master may have given it to others");
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,7 +144,7 @@ async fn a_lease_that_was_waited_for_is_used_before_it_is_given_up() {
     let (held, written) = tokio::join!(leases.depart(INO), async { leases.writing(INO, None, || 7) });
     assert_eq!((held, written), (Some(Kind::Write), Some(7)));
     assert_eq!(leases.writing(INO, None, || ()), None);
-    assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
+    assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
 
     // No caller uses the lease.
     leases.granted(INO, Kind::Write, 2, SEEN);
@@ -168,7 +168,7 @@ fn what_is_held_is_asserted_and_the_least_used_is_given_back() {
     assert!(leases.term(ino(1)).is_some());
     assert_eq!(leases.granted(ino(3), Kind::Read, 1, SEEN), Some((ino(2), Kind::Write)));
     assert_eq!(leases.kind(ino(2)), None);
-    assert_eq!(leases.left_behind(ino(2), leases.tenure(ino(2)), None, || true), Ok(Some(1)));
+    assert_eq!(leases.finish_return(ino(2), leases.tenure(ino(2)), None, || true), Ok(Some(1)));
 
     let mut asserted = leases.assert(SEEN);
     asserted.read.sort_unstable();

@@ -192,25 +192,25 @@ impl Session {
 
     /// Acquires or releases a lock locally. None: ask the master.
     #[must_use]
-    pub fn lock_alone(&self, lock: &v1::Lock) -> Option<FsResult<()>> {
+    pub fn lock_locally(&self, lock: &v1::Lock) -> Option<FsResult<()>> {
         self.shared.state().lock_locally(lock)
     }
 
     /// How many locks were acquired or released locally.
     #[must_use]
-    pub fn locked_alone(&self) -> u64 {
+    pub fn local_lock_count(&self) -> u64 {
         self.shared.state().handles.delegated_locks.decided
     }
 
     /// The lock that conflicts with this one, determined locally. None: ask the master.
     #[must_use]
-    pub fn conflict_alone(&self, lock: &v1::Lock) -> Option<v1::LockState> {
+    pub fn local_conflict(&self, lock: &v1::Lock) -> Option<v1::LockState> {
         self.shared.state().local_conflict(lock)
     }
 
     /// Releases all of an owner's locks on an inode locally. False: ask the master.
     #[must_use]
-    pub fn release_alone(&self, ino: InodeNo, owner: u64) -> bool {
+    pub fn release_locally(&self, ino: InodeNo, owner: u64) -> bool {
         self.shared.state().release_locally(ino.get(), owner)
     }
 
@@ -253,8 +253,8 @@ impl Session {
 
     /// Downgrades the write lease of a file that is not open here to a read lease, if it is `clean`. The next
     /// frame informs the master.
-    pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
-        self.shared.state().write_no_more(ino, clean);
+    pub fn downgrade_if_clean(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
+        self.shared.state().downgrade_if_clean(ino, clean);
     }
 
     /// Replies to a getattr callback.
@@ -264,8 +264,8 @@ impl Session {
     }
 
     /// How many operations were replayed because the data before them was not committed with them.
-    pub fn sent_again(&self) -> u64 {
-        self.shared.state().async_meta.replay.sent_again
+    pub fn replayed_op_count(&self) -> u64 {
+        self.shared.state().async_meta.replay.replayed_op_count
     }
 
     /// How many requests this client has submitted.
@@ -275,7 +275,7 @@ impl Session {
 
     /// Opens a file for reading as a delegated open, if a lease keeps its inode alive. False: ask the master.
     #[must_use]
-    pub fn open_quietly(&self, cred: &Cred, ino: InodeNo) -> bool {
+    pub fn open_delegated(&self, cred: &Cred, ino: InodeNo) -> bool {
         !self.has_report_backlog() && self.shared.state().open_delegated(cred, ino)
     }
 
@@ -445,17 +445,17 @@ impl Session {
     ///
     /// # Errors
     /// Why it was not made.
-    pub fn tell_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
+    pub fn report_to_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
         self.shared.state().async_meta.tracker.deferred_errors.report_to_sync(ino.map(InodeNo::get))
     }
 
-    /// Defers the error again, because the program that [`Session::tell_sync`] was for is no longer waiting.
-    pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
+    /// Defers the error again, because the program that [`Session::report_to_sync`] was for is no longer waiting.
+    pub fn defer_error(&self, ino: InodeNo, error: &FsError) {
         self.shared.state().async_meta.tracker.deferred_errors.defer(&[ino.get()], error);
     }
 
     /// Records that a program received an error for an inode, whichever error it was.
-    pub fn heard_of(&self, ino: InodeNo) {
+    pub fn mark_reported(&self, ino: InodeNo) {
         self.shared.state().async_meta.tracker.deferred_errors.mark_reported(ino.get());
     }
 
@@ -463,7 +463,7 @@ impl Session {
     ///
     /// # Errors
     /// Why it was not made.
-    pub fn tell_end(&self) -> FsResult<()> {
+    pub fn report_at_shutdown(&self) -> FsResult<()> {
         self.shared.state().async_meta.tracker.deferred_errors.report_at_shutdown()
     }
 

@@ -391,7 +391,7 @@ impl SessionState {
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
-        if let Some(grant) = self.leasing.leases.left_behind(ino, term, keep, clean)? {
+        if let Some(grant) = self.leasing.leases.finish_return(ino, term, keep, clean)? {
             tracing::trace!(%ino, grant, ?keep, "returning a lease");
             self.forget_released_after_flush(ino);
             self.end_lock_delegation(ino.get());
@@ -406,11 +406,11 @@ impl SessionState {
     }
 
     /// Voluntarily downgrades a write lease to a read lease, if the inode is clean.
-    pub fn write_no_more(&mut self, ino: InodeNo, clean: impl FnOnce() -> bool) {
+    pub fn downgrade_if_clean(&mut self, ino: InodeNo, clean: impl FnOnce() -> bool) {
         if !self.async_meta.tracker.is_over(self.async_meta.tracker.of(ino.get())) {
             return;
         }
-        if let Some(grant) = self.leasing.leases.write_no_more(ino, clean) {
+        if let Some(grant) = self.leasing.leases.downgrade_if_clean(ino, clean) {
             self.end_lock_delegation(ino.get());
             let keep = LeaseKind::LeaseRead.into();
             self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });

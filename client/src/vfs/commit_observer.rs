@@ -96,7 +96,7 @@ impl Master for CommitObserver {
                 if is_leased {
                     // The cache records no version from a response that arrives after the leases have timed
                     // out.
-                    self.session.leases().was_brought_to(ino, attr.version);
+                    self.session.leases().advance_version(ino, attr.version);
                 }
                 self.cache.committed(&ticket.at(response.seen), attr);
                 self.baselines.succeeded(sent, attr, is_lost());

@@ -98,7 +98,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
             match next {
                 SessionEvent::Leave(recall) => inner.leave(recall).await,
                 SessionEvent::Undo(failed_op) => inner.undo(&failed_op).await,
-                SessionEvent::Store => inner.data.hurry(),
+                SessionEvent::Store => inner.data.start_batch(),
                 SessionEvent::Doubt(ino) => {
                     // Data of the inode was committed at the same moment, or this machine's clock is ahead.
                     tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
@@ -137,7 +137,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                     // The other client will probably open the file next, and would then wait for the whole
                     // write-back.
                     if !inner.files.is_open(ino) && inner.data.dirty(ino).is_some() {
-                        inner.data.hurry();
+                        inner.data.start_batch();
                     }
                 }
             }
@@ -256,7 +256,7 @@ impl ClientState {
     async fn write_back_within(&self, patience: Duration) -> bool {
         let settle = async {
             while !self.data.is_clean() {
-                self.data.hurry();
+                self.data.start_batch();
                 tokio::time::sleep(CLEAN_POLL).await;
             }
             self.session.caught_up().await

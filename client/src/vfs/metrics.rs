@@ -83,12 +83,12 @@ impl Source for ClientSource {
             (
                 "mount_async_operations",
                 "Metadata operations acknowledged before the leader's response",
-                client.told_early(),
+                client.async_op_count(),
             ),
             (
                 "mount_replayed_operations",
                 "Asynchronous operations that were sent twice",
-                client.sent_again(),
+                client.replayed_op_count(),
             ),
             (
                 "mount_write_conflicts",
@@ -96,17 +96,22 @@ impl Source for ClientSource {
                 saves.conflicts.get(),
             ),
             ("mount_write_conflicts_saved", "Saved copies of conflicting data", saves.saved.get()),
-            ("mount_prepared_commits", "Commits logged in parallel with their data", client.noted()),
+            (
+                "mount_prepared_commits",
+                "Commits logged in parallel with their data",
+                client.prepared_commit_count(),
+            ),
             (
                 "mount_delegated_lock_operations",
                 "Locks acquired or released without the leader",
-                client.locked_alone(),
+                client.local_lock_count(),
             ),
         ] {
             scrape.counter(name, help, value);
         }
 
-        let reads = [("chunkd", client.reads_asked()), ("short_circuit", client.reads_here().all)];
+        let reads =
+            [("chunkd", client.daemon_read_count()), ("short_circuit", client.short_circuit_reads().all)];
         scrape.counters("mount_chunk_reads", "Reads from replicas", "source", &reads);
         client.inner.data.scrape(scrape);
         scrape.certificate(&metrics.env);

@@ -182,7 +182,7 @@ impl Client {
     /// The first write-back error that has not been reported.
     pub async fn sync(&self) -> FsResult<()> {
         let synced = self.sync_all().await;
-        synced.and(self.inner.session.tell_sync(None))
+        synced.and(self.inner.session.report_to_sync(None))
     }
 
     /// The same before the client ends.
@@ -191,7 +191,7 @@ impl Client {
     /// The first error that no program has received, whether from a sync or from another call.
     pub async fn sync_to_end(&self) -> FsResult<()> {
         let synced = self.sync_all().await;
-        synced.and(self.inner.session.tell_end())
+        synced.and(self.inner.session.report_at_shutdown())
     }
 
     async fn sync_all(&self) -> FsResult<()> {

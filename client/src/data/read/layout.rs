@@ -391,7 +391,7 @@ mod tests {
 
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         layouts.forget(INO);
-        assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
+        assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
         leases.granted(INO, Kind::Read, 2, SEEN);
         layouts.learn(INO, &layout, 0, 100, ticket);
         assert_eq!(layouts.get(INO, 0, 100, 0), None, "asked for under another lease");

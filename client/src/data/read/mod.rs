@@ -188,7 +188,7 @@ impl Reader {
         self.fetcher.peers()
     }
 
-    pub(crate) fn reads_here(&self) -> ShortCircuitReads {
+    pub(crate) fn short_circuit_reads(&self) -> ShortCircuitReads {
         self.fetcher
             .peers()
             .short_circuit
@@ -197,7 +197,7 @@ impl Reader {
             .unwrap_or_default()
     }
 
-    pub(crate) fn reads_asked(&self) -> u64 {
+    pub(crate) fn daemon_read_count(&self) -> u64 {
         self.fetcher.read_count()
     }
 

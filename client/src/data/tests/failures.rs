@@ -132,7 +132,7 @@ async fn short_records_next_to_a_corrupt_one_are_read_with_few_requests() {
     let part = reader.read(InodeNo(8), &ReadState::default(), &attr, 0, sound).await.unwrap();
     assert!(part == bytes[..sound]);
 
-    let asked = reader.reads_asked();
+    let asked = reader.daemon_read_count();
     assert!(asked <= 20, "{asked} questions");
 }
 

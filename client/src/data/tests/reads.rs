@@ -67,7 +67,7 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
     }
 
     let two_more = async {
-        while reader.reads_asked() < 5 {
+        while reader.daemon_read_count() < 5 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -94,7 +94,7 @@ async fn without_a_block_cache_only_the_requested_range_is_fetched() {
     }
 
     // Each fetch returns a whole checksum unit, which serves the next reads.
-    let asked = reader.reads_asked();
+    let asked = reader.daemon_read_count();
     assert!(asked <= 8, "{asked} questions");
 }
 
@@ -174,6 +174,6 @@ async fn random_reads_are_cached_only_if_the_file_fits_in_the_cache() {
                 reader.read(InodeNo(7), &state, &sized(bytes.len() as u64), at as u64, 4096).await.unwrap();
             assert!(page == bytes[at..at + 4096]);
         }
-        assert_eq!(reader.reads_asked(), fetches);
+        assert_eq!(reader.daemon_read_count(), fetches);
     }
 }

@@ -90,6 +90,6 @@ async fn over_a_slow_link_nothing_is_requested_three_times() {
     let reader = cluster.client_in(env, DataConfig { local_reads: false, ..DataConfig::default() });
     assert!(read(&reader, 7, bytes.len(), 128 << 10).await == bytes);
     // Every reply is late, but no daemon is at fault.
-    let asked = reader.reads_asked();
+    let asked = reader.daemon_read_count();
     assert!(asked < 2 * BLOCKS as u64, "{asked} reads for {BLOCKS} blocks");
 }

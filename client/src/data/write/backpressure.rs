@@ -46,7 +46,7 @@ impl Pool {
 
     /// Adjusts the limit to the daemons' free space. Lifts it once that covers `memory`, the most that can be
     /// uncommitted.
-    pub(super) fn ease(&mut self, free_bytes: u64, memory: u64) {
+    pub(super) fn adjust_backpressure(&mut self, free_bytes: u64, memory: u64) {
         self.tight = self.tight.filter(|_| free_bytes < memory).map(|_| free_bytes / SHARE);
     }
 }
@@ -61,7 +61,7 @@ impl<P: PoolKey> OpenChunk<P> {
 
 impl<P: PoolKey> Core<P> {
     /// Starts backpressure after a daemon had no space for a record.
-    pub(super) fn run_short(&mut self, policy: P) {
+    pub(super) fn start_backpressure(&mut self, policy: P) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
         // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never

@@ -6,6 +6,7 @@
 //! replies keep arriving, close does not wait for a small file, and many such files are stored in parallel.
 
 use super::PoolKey;
+use super::chunk_pool::OpenChunk;
 use super::core::Core;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::ROOMY_BYTES;
@@ -50,7 +51,7 @@ impl<P: PoolKey> Core<P> {
     pub(super) fn record_free_space(&mut self, policy: P, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
-        pool.ease(free_bytes, self.settings.memory);
+        pool.adjust_backpressure(free_bytes, self.settings.memory);
     }
 
     /// Whether a caller may return before the inode's data is stored.
@@ -58,14 +59,13 @@ impl<P: PoolKey> Core<P> {
     pub fn may_be_left(&self, ino: InodeNo, now: Duration) -> bool {
         let Some(inode) = self.inodes.get(&ino).filter(|inode| !inode.is_clean()) else { return true };
         let roomy_at = self.pools.get(&inode.policy).and_then(|pool| pool.roomy_at);
-        within(roomy_at, RECENT, now)
+        let is_healthy = within(roomy_at, RECENT, now)
             && within(self.health.committed_at, RECENT, now)
-            && !within(self.health.failed_at, REMEMBERED, now)
-            && inode.held_bytes() <= SMALL
-            && self.used() <= self.settings.memory / 4
-            && self
-                .chunks
-                .values()
-                .all(|chunk| !chunk.is_waiting() || within(Some(chunk.progress_at), RECENT, now))
+            && !within(self.health.failed_at, REMEMBERED, now);
+        let is_little = || inode.held_bytes() <= SMALL && self.used() <= self.settings.memory / 4;
+        let makes_progress =
+            |chunk: &OpenChunk<P>| !chunk.is_waiting() || within(Some(chunk.progress_at), RECENT, now);
+
+        is_healthy && is_little() && self.chunks.values().all(makes_progress)
     }
 }

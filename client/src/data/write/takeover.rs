@@ -39,7 +39,7 @@ impl DataPlane {
                     core.keep_error(ino, error.into(), saved.reported_to_sync, now);
                 }
                 if let Some(error) = saved.reported_to_write {
-                    core.write_was_told(ino, &error.into(), now);
+                    core.keep_write_error(ino, &error.into(), now);
                 }
             }
         });

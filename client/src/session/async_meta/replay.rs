@@ -28,7 +28,7 @@ pub(in crate::session) struct Replay {
     /// The requests to replay, and whether the master has held each one back yet.
     back: BTreeMap<u64, bool>,
     /// How many requests were replayed so far.
-    pub sent_again: u64,
+    pub replayed_op_count: u64,
 }
 
 impl Replay {
@@ -158,7 +158,7 @@ impl SessionState {
 
         let back = std::mem::take(&mut self.async_meta.replay.back);
         if !back.is_empty() {
-            self.async_meta.replay.sent_again += back.len() as u64;
+            self.async_meta.replay.replayed_op_count += back.len() as u64;
             self.line_up(back.into_keys().rev());
         }
 

@@ -276,7 +276,7 @@ impl SessionState {
     /// later session would have held the operation back.
     pub fn was_made_with_bytes(&self, pending_op: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
-            self.leasing.leases.was_brought_to(pending_op.ino, version);
+            self.leasing.leases.advance_version(pending_op.ino, version);
         }
     }
 

@@ -165,26 +165,26 @@ impl Order<'_> {
 impl Client {
     /// How many namespace and attribute changes the client acknowledged before the masters had applied them.
     #[must_use]
-    pub fn told_early(&self) -> u64 {
+    pub fn async_op_count(&self) -> u64 {
         self.inner.async_meta.acknowledged.load(Ordering::Relaxed)
     }
 
     /// How many of those were replayed because the data before them was not committed with them.
     #[must_use]
-    pub fn sent_again(&self) -> u64 {
-        self.inner.session.sent_again()
+    pub fn replayed_op_count(&self) -> u64 {
+        self.inner.session.replayed_op_count()
     }
 
     /// How many short-circuit reads went to this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> crate::ShortCircuitReads {
-        self.inner.data.reads_here()
+    pub fn short_circuit_reads(&self) -> crate::ShortCircuitReads {
+        self.inner.data.short_circuit_reads()
     }
 
     /// How many reads this client has sent to chunk daemons.
     #[must_use]
-    pub fn reads_asked(&self) -> u64 {
-        self.inner.data.reads_asked()
+    pub fn daemon_read_count(&self) -> u64 {
+        self.inner.data.daemon_read_count()
     }
 
     /// How many requests this client has made to the masters.
@@ -222,11 +222,11 @@ impl ClientState {
 
         let ino = InodeNo(attr.ino);
         dir.gains_entry(is_dir(&attr), now);
-        self.cache.did(&dir);
-        self.cache.did(&attr);
-        self.cache.did_names(parent, dir.version, None, Some((&what.name, &attr)));
+        self.cache.apply_local(&dir);
+        self.cache.apply_local(&attr);
+        self.cache.apply_local_names(parent, dir.version, None, Some((&what.name, &attr)));
         if is_dir(&attr) {
-            self.cache.did_make_dir(&attr);
+            self.cache.apply_local_mkdir(&attr);
         }
 
         if !what.open {
@@ -260,8 +260,8 @@ impl ClientState {
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
         let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, bytes)?;
         dir.loses_entry(directory, now);
-        self.cache.did(&dir);
-        self.cache.did_names(parent, dir.version, Some(name), None);
+        self.cache.apply_local(&dir);
+        self.cache.apply_local_names(parent, dir.version, Some(name), None);
 
         if directory {
             order.0.idle_leases.take(InodeNo(victim.ino));
@@ -345,16 +345,16 @@ impl ClientState {
         if parent == new_parent {
             from.size -= u64::from(replaced.is_some());
             from.modified(now);
-            self.cache.did(&from);
-            self.cache.did_names(parent, from.version, Some(name), Some((&new_name, &moved)));
+            self.cache.apply_local(&from);
+            self.cache.apply_local_names(parent, from.version, Some(name), Some((&new_name, &moved)));
         } else {
             from.loses_entry(false, now);
             to.size += u64::from(replaced.is_none());
             to.modified(now);
-            self.cache.did(&from);
-            self.cache.did(&to);
-            self.cache.did_names(parent, from.version, Some(name), None);
-            self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
+            self.cache.apply_local(&from);
+            self.cache.apply_local(&to);
+            self.cache.apply_local_names(parent, from.version, Some(name), None);
+            self.cache.apply_local_names(new_parent, to.version, None, Some((&new_name, &moved)));
 
             // Index the lease under the new directory, so that a client that reads the directory needs no
             // callback for this inode.
@@ -364,7 +364,7 @@ impl ClientState {
                 .add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
 
-        self.cache.did_beside_bytes(&moved, bytes, |attr| attr.changed(now));
+        self.cache.apply_local_after_data(&moved, bytes, |attr| attr.changed(now));
         if let Some(replaced) = replaced {
             self.did_lose_name(&replaced, false, now);
         }
@@ -401,10 +401,10 @@ impl ClientState {
             attr.nlink += 1;
             attr.changed(now);
         };
-        self.cache.did(&dir);
-        self.cache.did_names(parent, dir.version, None, Some((&new_name, &attr)));
+        self.cache.apply_local(&dir);
+        self.cache.apply_local_names(parent, dir.version, None, Some((&new_name, &attr)));
 
-        let linked = self.cache.did_beside_bytes(&attr, bytes, gains_name);
+        let linked = self.cache.apply_local_after_data(&attr, bytes, gains_name);
         self.follow(&attr, bytes, place);
         Some(linked)
     }
@@ -433,7 +433,7 @@ impl ClientState {
         }
         set.show(&mut attr);
         attr.changed(now);
-        self.cache.did(&attr);
+        self.cache.apply_local(&attr);
         Some(attr)
     }
 
@@ -498,7 +498,7 @@ impl ClientState {
         let added = self.async_meta.order().0.idle_leases.add(dir, ino, is_leased);
         let stays = (added && is_leased(dir)) || self.files.is_open(ino);
         if !stays {
-            self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
+            self.session.downgrade_if_clean(ino, || self.data.dirty(ino).is_none());
         }
     }
 
@@ -519,7 +519,7 @@ impl ClientState {
 
         for ino in others {
             if !self.files.is_open(ino) {
-                self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
+                self.session.downgrade_if_clean(ino, || self.data.dirty(ino).is_none());
             }
         }
     }
@@ -585,7 +585,7 @@ impl ClientState {
         let submit = || self.submit_async(cred, change.clone(), made, &attr, bytes);
         let place = self.xattrs.change(&attr, term, change, submit)?;
 
-        self.cache.did_beside_bytes(&attr, bytes, |attr| {
+        self.cache.apply_local_after_data(&attr, bytes, |attr| {
             attr.bare = false;
             attr.changed(now);
         });

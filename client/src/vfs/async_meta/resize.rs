@@ -129,7 +129,7 @@ impl ClientState {
         (attr.size, attr.blocks) = (size, if size == 0 { 0 } else { shown.blocks + blocks });
         attr.modified(now);
         self.session.leases().resized(ino, attr.version);
-        self.cache.did(&attr);
+        self.cache.apply_local(&attr);
         self.data.forget_layout(ino);
         Some(attr)
     }

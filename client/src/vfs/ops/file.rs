@@ -480,7 +480,8 @@ impl Client {
         if caught_up.is_ok() {
             caught_up = self.inner.check_not_freed(ino).await;
         }
-        let refused = caught_up.as_ref().ok().and_then(|()| self.inner.session.tell_sync(Some(ino)).err());
+        let refused =
+            caught_up.as_ref().ok().and_then(|()| self.inner.session.report_to_sync(Some(ino)).err());
         if stored.is_err() || refused.is_some() {
             self.inner.recovery.saves.wait_briefly().await;
         }
@@ -490,14 +491,14 @@ impl Client {
             Err(failure) => failure.tell(|error| self.inner.deliver(ino, Err(error), report)),
         };
         if let Some(error) = refused.filter(|_| !received) {
-            self.inner.session.not_heard(ino, &error);
+            self.inner.session.defer_error(ino, &error);
         }
     }
 
     /// How many times fsync had the masters prepare a commit while its data was in flight.
     #[must_use]
-    pub fn noted(&self) -> u64 {
-        self.inner.data.noted()
+    pub fn prepared_commit_count(&self) -> u64 {
+        self.inner.data.prepared_commit_count()
     }
 
     /// Releases an open file without waiting for the master. In the background, the client stores the
@@ -529,7 +530,7 @@ impl Client {
             match remains {
                 AfterClose::Nothing => surrender(&inner.session, &inner.data, ino),
                 AfterClose::Named if !inner.keeps_lease(&file.state) => {
-                    inner.session.write_no_more(ino, || inner.data.dirty(ino).is_none());
+                    inner.session.downgrade_if_clean(ino, || inner.data.dirty(ino).is_none());
                 }
                 AfterClose::Named | AfterClose::Open => {}
             }
@@ -560,7 +561,7 @@ impl Client {
             if remains == AfterClose::Nothing {
                 surrender(&session, &data, ino);
             } else if remains == AfterClose::Named && !keeps_lease && !files.is_open(ino) {
-                session.write_no_more(ino, || data.dirty(ino).is_none());
+                session.downgrade_if_clean(ino, || data.dirty(ino).is_none());
             }
 
             if let Err(error) = session.close(ino).await {
@@ -577,7 +578,7 @@ impl ClientState {
     fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // An asynchronous removal of the last name either precedes this or sees that the file is open.
         let _order = self.async_meta.order();
-        let opens = self.may_read_unasked(cred, ino) && self.session.open_quietly(cred, ino);
+        let opens = self.may_read_unasked(cred, ino) && self.session.open_delegated(cred, ino);
         opens.then(|| self.files.opened(ino))
     }
 
@@ -623,7 +624,7 @@ impl ClientState {
         let failed = result.is_err();
         let received = report(result.map_err(DataError::Failed));
         if failed && received {
-            self.session.heard_of(ino);
+            self.session.mark_reported(ino);
         }
         received
     }

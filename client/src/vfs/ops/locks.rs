@@ -83,8 +83,8 @@ impl Drop for Closing {
 impl Client {
     /// How many locks were acquired or released locally, because no other client used the file.
     #[must_use]
-    pub fn locked_alone(&self) -> u64 {
-        self.inner.session.locked_alone()
+    pub fn local_lock_count(&self) -> u64 {
+        self.inner.session.local_lock_count()
     }
 
     /// The lock that conflicts with `lock`, if any (`held`).
@@ -172,7 +172,7 @@ impl Client {
         let r#type = v1::lock::Type::Unlock.into();
         let all = v1::Lock { ino: ino.get(), owner, end: u64::MAX, r#type, ..v1::Lock::default() };
         let release = || hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: ino.get(), owner });
-        if self.inner.defers_unlock(&all, release()) || session.release_alone(ino, owner) {
+        if self.inner.defers_unlock(&all, release()) || session.release_locally(ino, owner) {
             return Ok(());
         }
         self.inner.master.hold(&own_cred(), release()).await.map(drop)
@@ -192,7 +192,7 @@ impl ClientState {
     }
 
     async fn conflict(&self, lock: &v1::Lock) -> FsResult<v1::LockState> {
-        if let Some(known) = self.session.conflict_alone(lock) {
+        if let Some(known) = self.session.local_conflict(lock) {
             return Ok(known);
         }
         let v1::Lock { ino, owner, start, end, r#type, .. } = *lock;
@@ -204,7 +204,7 @@ impl ClientState {
     }
 
     async fn lock(&self, lock: v1::Lock) -> FsResult<()> {
-        if let Some(decided) = self.session.lock_alone(&lock) {
+        if let Some(decided) = self.session.lock_locally(&lock) {
             return decided;
         }
         loop {

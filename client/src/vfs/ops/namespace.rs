@@ -114,7 +114,7 @@ impl Client {
             state.keeps_versions.store(made.attr.versions > 0, Ordering::Relaxed);
             if made.attr.nlink == 0 {
                 self.inner.files.unlinked(ino);
-                self.inner.session.leases().made_unseen(ino);
+                self.inner.session.leases().mark_unshared(ino);
             }
 
             // A new file has no slices, so its first read needs no query. The exception is a file that
@@ -450,9 +450,9 @@ impl ClientState {
     }
 
     /// The same for a write-leased inode, given its previous attributes. `after_bytes`: see
-    /// [`crate::cache::Cache::did_beside_bytes`].
+    /// [`crate::cache::Cache::apply_local_after_data`].
     pub(in crate::vfs) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
-        let attr = self.cache.did_beside_bytes(before, after_bytes, |attr| attr.loses_name(now));
+        let attr = self.cache.apply_local_after_data(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);
     }
 
@@ -480,7 +480,7 @@ impl ClientState {
     /// trash may need it. If there is no space for the data, it is dropped anyway, because removing files is
     /// how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
-        let is_unneeded = self.session.leases().is_ours_alone(ino)
+        let is_unneeded = self.session.leases().is_unshared(ino)
             && (!self.session.uses_trash() || self.data.lacks_room(ino));
         if is_unneeded || self.data.dirty(ino).is_none() || self.data.waits_for_space(ino) {
             self.data.abandon(ino);

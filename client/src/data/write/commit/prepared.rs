@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// A prepared commit is confirmed at this age if no other commit follows it.
-pub(crate) const LONELY: Duration = Duration::from_millis(20);
+pub(crate) const CONFIRM_DELAY: Duration = Duration::from_millis(20);
 
 /// The state of a prepared commit's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl<P: PoolKey> Inode<P> {
         let waited_for = self.waiters.iter().any(|(_, waiter)| !matches!(waiter, Waiter::Sync(_)));
         match prepared.ahead.fate {
             Fate::Awaited => false,
-            Fate::Stored => waited_for || now.saturating_sub(prepared.since) >= LONELY,
+            Fate::Stored => waited_for || now.saturating_sub(prepared.since) >= CONFIRM_DELAY,
             Fate::Lost => self.oldest_bytes().is_none() && self.extents.unsent() == 0,
         }
     }
@@ -137,7 +137,7 @@ impl<P: PoolKey> Inode<P> {
     }
 
     /// Handles an abandoned chunk. Returns the records of the prepared commit that must be resent.
-    pub(in crate::data::write) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
+    pub(in crate::data::write) fn chunk_abandoned(&mut self, chunk: ChunkId) -> Vec<Record> {
         let lost = |ahead: &PreparedSlices| {
             ahead.fate == Fate::Awaited && ahead.slices.iter().any(|slice| slice.chunk == chunk.get())
         };

@@ -30,8 +30,9 @@ impl<P: PoolKey> Core<P> {
         if data.is_empty() {
             return Some(Ok(()));
         }
-        if self.used > 0 && self.used + len > self.settings.memory {
-            self.relieve(true, now);
+        let is_full = self.used > 0 && self.used + len > self.settings.memory;
+        if is_full {
+            self.write_back_all(true, now);
             return None;
         }
 
@@ -54,24 +55,26 @@ impl<P: PoolKey> Core<P> {
         let added = inode.extents.unsent() - before;
         inode.cut_full();
 
-        let cut = !inode.queued.is_empty();
+        let has_queued_runs = !inode.queued.is_empty();
         self.used += added;
-        self.since_relief += added;
+        self.bytes_since_write_back += added;
 
-        if self.used > self.settings.memory / 4 && self.since_relief >= self.settings.memory / 8 {
-            self.relieve(false, now);
-        } else if cut {
-            self.line_up(ino);
+        let is_filling_up = self.used > self.settings.memory / 4;
+        let has_enough_new_data = self.bytes_since_write_back >= self.settings.memory / 8;
+        if is_filling_up && has_enough_new_data {
+            self.write_back_all(false, now);
+        } else if has_queued_runs {
+            self.enqueue(ino);
             self.dispatch(now);
         }
     }
 
     /// Starts write-back of all inodes to free memory. `cut`: include data that does not fill a run.
-    fn relieve(&mut self, cut: bool, now: Duration) {
-        self.since_relief = 0;
+    fn write_back_all(&mut self, cut: bool, now: Duration) {
+        self.bytes_since_write_back = 0;
         let inos: Vec<InodeNo> = self.inodes.keys().copied().collect();
         for ino in inos {
-            self.push(ino, cut, now);
+            self.start_write_back(ino, cut, now);
         }
         self.dispatch(now);
     }
@@ -125,7 +128,7 @@ impl<P: PoolKey> Core<P> {
             Some(before) => inode.set(before, Some(attrs)),
             None => inode.set(attrs, None),
         }
-        self.line_up(ino);
+        self.enqueue(ino);
         self.add_to_batch(ino, now);
         true
     }

@@ -20,33 +20,35 @@ impl<P: PoolKey> Core<P> {
         self.commit(ino, false, now);
     }
 
-    /// The same. `hasty`: records that are not synced yet may go in a prepared commit.
-    pub(super) fn commit(&mut self, ino: InodeNo, hasty: bool, now: Duration) {
+    /// The same. `may_prepare`: records that are not synced yet may go in a prepared commit.
+    pub(super) fn commit(&mut self, ino: InodeNo, may_prepare: bool, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if inode.committing.is_some() || !inode.may_confirm() {
             return;
         }
 
-        let mut count = 0;
+        let mut synced_count = 0;
         if inode.sent.front().is_some_and(|record| record.run <= inode.target) {
             let chunks = &self.chunks;
             let synced = |record: &Record| {
                 chunks.get(&record.chunk).is_some_and(|chunk| chunk.synced >= record.record_end)
             };
-            count = inode.sent.iter().take(COMMIT_RECORDS).take_while(|record| synced(record)).count();
+            synced_count = inode.sent.iter().take(COMMIT_RECORDS).take_while(|record| synced(record)).count();
         }
 
-        let ahead = if hasty && count == 0 { inode.preparable(&self.chunks) } else { 0 };
-        let records: Vec<Record> = inode.sent.drain(..count.max(ahead)).collect();
+        let prepared_count =
+            if may_prepare && synced_count == 0 { inode.preparable(&self.chunks) } else { 0 };
+        let records: Vec<Record> = inode.sent.drain(..synced_count.max(prepared_count)).collect();
         let attrs = if inode.attrs_are_next() { inode.attrs.take() } else { None };
-        if records.is_empty() && attrs.is_none() && !inode.must_confirm(now) {
+        let only_confirms = records.is_empty() && attrs.is_none();
+        if only_confirms && !inode.must_confirm(now) {
             return;
         }
 
         self.next_id += 1;
         let id = CommitId(self.next_id);
         // A commit that only confirms changes nothing else.
-        let writer = if records.is_empty() && attrs.is_none() { None } else { inode.kill_priv.take() };
+        let writer = if only_confirms { None } else { inode.kill_priv.take() };
         let written = (!records.is_empty()).then_some(inode.mtime);
         let set_at = attrs.as_ref().map(|attrs| attrs.ctime);
         let is_encrypted =
@@ -55,13 +57,14 @@ impl<P: PoolKey> Core<P> {
         let confirmed = inode.prepared.as_ref().filter(|before| before.ahead.fate == Fate::Stored);
         let mut made = confirmed.map_or_else(Vec::new, |before| before.ahead.slices.clone());
 
-        let ahead = if ahead > 0 {
+        let ahead = if prepared_count > 0 {
             Some(PreparedSlices { slices: slices.clone(), fate: Fate::Awaited })
         } else {
             made.extend(&slices);
             None
         };
 
+        debug_assert!(records.len() <= COMMIT_RECORDS, "the slices fit into one commit");
         let commit = v1::Commit {
             ino: ino.get(),
             slices,
@@ -98,11 +101,11 @@ impl<P: PoolKey> Core<P> {
                 inode.attr = attr;
                 inode.progress_at = now;
                 if let Some(before) = inode.prepared.take() {
-                    self.take_out(ino, before.records);
+                    self.remove_committed(ino, before.records);
                 }
                 match commit.ahead {
                     Some(ahead) => self.prepared(ino, commit.records, ahead, session, now),
-                    None => self.take_out(ino, commit.records),
+                    None => self.remove_committed(ino, commit.records),
                 }
 
                 self.wake_satisfied(ino);
@@ -118,32 +121,26 @@ impl<P: PoolKey> Core<P> {
                 let request_seal = error.code == ErrorCode::ErrorStaleEpoch;
 
                 // If the lease was lost, the next commit starts with a recovery (`vfs/recovery/`).
-                self.take_back(ino, commit);
+                self.restore_commit(ino, commit);
                 for chunk in chunks {
-                    self.give_up(chunk, &[], &error, request_seal, now);
+                    self.abandon_chunk(chunk, &[], &error, request_seal, now);
                 }
-                self.line_up(ino);
-                self.mark_syncs(ino);
-                self.try_commit(ino, now);
-                self.wake_satisfied(ino);
+                self.resume(ino, now);
             }
             // The data is still being stored, and an ordinary commit follows when it is synced.
             Err(error) if commit.ahead.is_some() && error.code != ErrorCode::ErrorConflict => {
                 tracing::debug!(%ino, %error, "a commit could not be prepared");
                 // The prepare may have succeeded with only its response lost, so it must be dropped.
                 inode.prepared.get_or_insert_with(|| Prepared::lost(session, now));
-                self.take_back(ino, commit);
-                self.line_up(ino);
-                self.mark_syncs(ino);
-                self.try_commit(ino, now);
-                self.wake_satisfied(ino);
+                self.restore_commit(ino, commit);
+                self.resume(ino, now);
             }
             // A confirmation failed. Either the file or session is gone with its prepared commit, or it is
             // retried later.
             Err(error) if commit.records.is_empty() && commit.attrs.is_none() => {
                 if matches!(error.code, ErrorCode::ErrorStale | ErrorCode::ErrorConflict) {
                     let before = inode.prepared.take().map_or_else(Vec::new, |before| before.records);
-                    self.take_out(ino, before);
+                    self.remove_committed(ino, before);
                 } else {
                     if inode.tells() {
                         self.report_error(ino, &error);
@@ -162,11 +159,8 @@ impl<P: PoolKey> Core<P> {
             Err(error) if commit.attrs.is_some() => {
                 // The attributes may be the cause, so retry the data without them.
                 self.report_error(ino, &error);
-                self.take_back(ino, Committing { attrs: None, ..commit });
-                self.line_up(ino);
-                self.mark_syncs(ino);
-                self.try_commit(ino, now);
-                self.wake_satisfied(ino);
+                self.restore_commit(ino, Committing { attrs: None, ..commit });
+                self.resume(ino, now);
                 self.forget_if_done(ino);
             }
             Err(error) => {
@@ -179,19 +173,19 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Removes an inode's committed records.
-    pub(super) fn take_out(&mut self, ino: InodeNo, records: Vec<Record>) {
+    pub(super) fn remove_committed(&mut self, ino: InodeNo, records: Vec<Record>) {
         if let Some(inode) = self.inodes.get_mut(&ino) {
             for record in &records {
                 inode.extents.take(record.run, record.offset, record.file_end());
             }
         }
         for record in records {
-            self.settle(record);
+            self.free_committed(record);
         }
     }
 
     /// Frees the memory of a committed record.
-    fn settle(&mut self, record: Record) {
+    fn free_committed(&mut self, record: Record) {
         self.used -= record.len();
         if let Some(chunk) = self.chunks.get(&record.chunk)
             && let Some(pool) = self.pools.get_mut(&chunk.policy)

@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 /// The factor by which a chunk's time-out grows while its first replica replies for other chunks.
-const BUSY: u32 = 4;
+const BUSY_FACTOR: u32 = 4;
 /// How long fan-out stays disabled after a failure during a fan-out.
 const FAN_OUT_BACKOFF: Duration = Duration::from_secs(60);
 /// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
@@ -26,14 +26,14 @@ const BLOCKED_MAX: usize = 16;
 
 impl<P: PoolKey> Core<P> {
     /// Adds an inode with queued runs to the send queue, and updates its pool's count of queued bytes.
-    pub(super) fn line_up(&mut self, ino: InodeNo) {
+    pub(super) fn enqueue(&mut self, ino: InodeNo) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let pool = self.pools.entry(inode.policy).or_default();
         pool.queued = pool.queued + inode.queued_bytes - inode.counted_bytes;
         inode.counted_bytes = inode.queued_bytes;
         if !inode.in_line && !inode.queued.is_empty() {
             inode.in_line = true;
-            self.line.push_back(ino);
+            self.send_queue.push_back(ino);
         }
     }
 
@@ -41,21 +41,21 @@ impl<P: PoolKey> Core<P> {
     pub(crate) fn dispatch(&mut self, now: Duration) {
         let mut blocked = 0;
         let first = self.actions.len();
-        while blocked < BLOCKED_MAX.min(self.line.len()) && self.unacked < WINDOW_ALL {
-            let Some(ino) = self.line.pop_front() else { break };
+        while blocked < BLOCKED_MAX.min(self.send_queue.len()) && self.unacked < WINDOW_ALL {
+            let Some(ino) = self.send_queue.pop_front() else { break };
             let sent = self.send_one(ino, now);
             let Some(inode) = self.inodes.get_mut(&ino) else { continue };
             inode.in_line = !inode.queued.is_empty();
             if inode.in_line {
-                self.line.push_back(ino);
+                self.send_queue.push_back(ino);
             }
             blocked = if sent { 0 } else { blocked + usize::from(inode.in_line) };
         }
 
         // Dropped inodes leave stale entries in the send queue.
-        if self.line.len() > 2 * self.inodes.len() {
+        if self.send_queue.len() > 2 * self.inodes.len() {
             let inodes = &self.inodes;
-            self.line.retain(|ino| inodes.contains_key(ino));
+            self.send_queue.retain(|ino| inodes.contains_key(ino));
         }
         self.pack(first);
         self.request_syncs(now);
@@ -74,10 +74,10 @@ impl<P: PoolKey> Core<P> {
 
         // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this
         // data.
-        let most = tight.filter(|_| !inode.is_followed());
-        let Some(id) = self.pick(policy, last, len, most, now) else { return false };
+        let backlog_max = tight.filter(|_| !inode.is_followed());
+        let Some(id) = self.pick(policy, last, len, backlog_max, now) else { return false };
 
-        let request_id = self.id();
+        let request_id = self.take_id();
         let (Some(inode), Some(chunk)) = (self.inodes.get_mut(&ino), self.chunks.get_mut(&id)) else {
             return false;
         };
@@ -114,7 +114,7 @@ impl<P: PoolKey> Core<P> {
         inode.sent.push_back(record);
 
         let whole = wanted && inode.target_is_sent();
-        self.line_up(ino);
+        self.enqueue(ino);
         if full {
             self.retire(id);
         }
@@ -124,14 +124,14 @@ impl<P: PoolKey> Core<P> {
         true
     }
 
-    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `most`: under
+    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `backlog_max`: under
     /// backpressure, how many bytes may follow the oldest uncommitted record.
     fn pick(
         &mut self,
         policy: P,
         last: Option<ChunkId>,
         len: usize,
-        most: Option<u64>,
+        backlog_max: Option<u64>,
         now: Duration,
     ) -> Option<ChunkId> {
         if self.pools.entry(policy).or_default().hold_until > now {
@@ -144,10 +144,10 @@ impl<P: PoolKey> Core<P> {
             .copied()
             .filter(|id| {
                 self.chunks.get(id).is_none_or(|chunk| {
-                    let tear = len <= KEEP_WHOLE
+                    let would_split = len <= KEEP_WHOLE
                         && chunk.room() < len as u64
                         && chunk.access.capacity >= 16 * KEEP_WHOLE as u64;
-                    tear || is_old(chunk.opened_at, now)
+                    would_split || is_old(chunk.opened_at, now)
                 })
             })
             .collect();
@@ -163,22 +163,22 @@ impl<P: PoolKey> Core<P> {
             }
         }
 
-        let takes = |chunk: &OpenChunk<P>| {
-            chunk.has_window(len) && most.is_none_or(|most| chunk.may_follow(len, most))
+        let has_room = |chunk: &OpenChunk<P>| {
+            chunk.has_window(len) && backlog_max.is_none_or(|backlog_max| chunk.may_follow(len, backlog_max))
         };
         let open: Vec<&OpenChunk<P>> =
             self.pools[&policy].open.iter().filter_map(|id| self.chunks.get(id)).collect();
         if let Some(chunk) = open.iter().find(|chunk| Some(chunk.id()) == last) {
             let id = chunk.id();
             return match chunk.in_flight() {
-                _ if takes(chunk) => Some(id),
+                _ if has_room(chunk) => Some(id),
                 // The writer is ahead of its disks.
-                WINDOW_BYTES.. if most.is_none() => self.pick_stripe(id, len, policy, now),
+                WINDOW_BYTES.. if backlog_max.is_none() => self.pick_stripe(id, len, policy, now),
                 _ => None,
             };
         }
 
-        let free = open.iter().filter(|chunk| takes(chunk));
+        let free = open.iter().filter(|chunk| has_room(chunk));
         let usable = free.min_by_key(|chunk| chunk.in_flight()).map(|chunk| chunk.id());
         let congested = open.iter().all(|chunk| chunk.in_flight() > CONGESTED_BYTES);
         if congested && open.len() < OPEN_MAX {
@@ -310,7 +310,7 @@ impl<P: PoolKey> Core<P> {
         }
 
         for id in std::mem::take(&mut self.sync_wanted) {
-            let request_id = self.id();
+            let request_id = self.take_id();
             let Some(chunk) = self.chunks.get_mut(&id) else { continue };
             if chunk.want_sync <= chunk.sync_sent {
                 continue;
@@ -333,12 +333,9 @@ impl<P: PoolKey> Core<P> {
     /// Requests chunks for the pools whose queues need them.
     fn request_chunks(&mut self, now: Duration) {
         for (policy, pool) in &mut self.pools {
-            let busy = pool.queued > 0 && !pool.allocating && pool.hold_until <= now;
-            if busy
-                && pool.is_short(policy.policy())
-                && self.chunks.len() < CHUNKS_MAX
-                && self.seals < SEALS_MAX
-            {
+            let may_ask = pool.queued > 0 && !pool.allocating && pool.hold_until <= now;
+            let is_within_limits = self.chunks.len() < CHUNKS_MAX && self.seals < SEALS_MAX;
+            if may_ask && pool.is_short(policy.policy()) && is_within_limits {
                 pool.allocating = true;
                 let count = pool.wanted(policy.policy(), ALLOC_CHUNKS_MAX);
                 self.actions.push(Action::Alloc { policy: *policy, count });
@@ -393,9 +390,9 @@ impl<P: PoolKey> Core<P> {
             };
 
             let policy = chunk.policy;
-            self.give_up(id, &suspects, &error, true, now);
+            self.abandon_chunk(id, &suspects, &error, true, now);
             if error.code == ErrorCode::ErrorNoSpace {
-                self.run_short(policy);
+                self.start_backpressure(policy);
             }
             self.dispatch(now);
             return;
@@ -450,7 +447,7 @@ impl<P: PoolKey> Core<P> {
         let mut chunks: Vec<(ChunkId, NodeId)> = self.chunks.values().filter_map(suspect).collect();
         chunks.sort_unstable();
         for (id, suspect) in chunks {
-            self.give_up(id, &[suspect], error, true, now);
+            self.abandon_chunk(id, &[suspect], error, true, now);
         }
         self.dispatch(now);
     }
@@ -464,7 +461,7 @@ impl<P: PoolKey> Core<P> {
             pool.spares.clear();
         }
         for id in chunks {
-            self.give_up(id, &[], &error, false, now);
+            self.abandon_chunk(id, &[], &error, false, now);
         }
 
         self.leave_to_sealing(session);
@@ -476,7 +473,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `request_seal`: the
     /// master does not know yet, so request the seal.
-    pub(super) fn give_up(
+    pub(super) fn abandon_chunk(
         &mut self,
         id: ChunkId,
         suspects: &[NodeId],
@@ -552,7 +549,7 @@ impl<P: PoolKey> Core<P> {
             let last_ack = owing.iter().map(|replica| self.last_ack_at.get(&replica.address).copied());
             let last_ack = last_ack.min().flatten().unwrap_or_default();
             let silence = now.saturating_sub(chunk.progress_at.max(last_ack));
-            if silence > patience || now.saturating_sub(chunk.progress_at) > patience * BUSY {
+            if silence > patience || now.saturating_sub(chunk.progress_at) > patience * BUSY_FACTOR {
                 late.push((*id, owing.into_iter().map(|replica| NodeId(replica.node)).collect::<Vec<_>>()));
             }
         }
@@ -561,7 +558,7 @@ impl<P: PoolKey> Core<P> {
         let error = FsError::new(ErrorCode::ErrorTimedOut, "an append makes no progress");
         for (id, suspects) in late {
             // The first replica reports slow replicas down the chain. If it is silent, it is the suspect.
-            self.give_up(id, &suspects, &error, true, now);
+            self.abandon_chunk(id, &suspects, &error, true, now);
         }
     }
 }

@@ -41,7 +41,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may
     /// have been lost with it.
-    pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
+    pub fn keep_write_error(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
     }
 
@@ -70,7 +70,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Whether the inode's only pending error is one that a write has already returned.
     #[must_use]
-    pub fn is_told(&self, ino: InodeNo) -> bool {
+    pub fn is_reported_to_write(&self, ino: InodeNo) -> bool {
         self.inodes.get(&ino).is_some_and(|inode| inode.error.is_none() && inode.told_write.is_some())
     }
 

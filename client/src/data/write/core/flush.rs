@@ -18,7 +18,7 @@ impl<P: PoolKey> Core<P> {
     /// # Errors
     /// An earlier error of the inode, once.
     pub fn flush(&mut self, ino: InodeNo, now: Duration) -> FsResult<Option<Waiter>> {
-        let waiter = self.await_all(ino, Waiter::Flush, Inode::is_clean, now)?;
+        let waiter = self.add_waiter(ino, Waiter::Flush, Inode::is_clean, now)?;
         if waiter.is_some() {
             self.dispatch(now);
         }
@@ -27,7 +27,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Registers a waiter for all of an inode's data, and also starts the current batch. None: there is
     /// nothing to wait for.
-    pub(super) fn await_all(
+    pub(super) fn add_waiter(
         &mut self,
         ino: InodeNo,
         waiter: fn(u64) -> Waiter,
@@ -41,13 +41,13 @@ impl<P: PoolKey> Core<P> {
             return Ok(None);
         }
 
-        let waiter = waiter(self.id());
+        let waiter = waiter(self.take_id());
         self.flush_batch(now);
         if let Some(inode) = self.inodes.get_mut(&ino) {
             inode.cut_all();
             inode.waiters.push((inode.last_run, waiter));
         }
-        self.push(ino, true, now);
+        self.start_write_back(ino, true, now);
         Ok(Some(waiter))
     }
 
@@ -67,7 +67,7 @@ impl<P: PoolKey> Core<P> {
         let waiter = Waiter::Change(place);
         inode.cut_all();
         inode.waiters.push((inode.last_run, waiter));
-        self.line_up(ino);
+        self.enqueue(ino);
         self.add_to_batch(ino, now);
         Ok(Some(waiter))
     }
@@ -91,19 +91,19 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Starts write-back of the current batch now, because a caller waits for it.
-    pub fn hurry(&mut self, now: Duration) {
+    pub fn start_batch(&mut self, now: Duration) {
         self.flush_batch(now);
         self.dispatch(now);
     }
 
     /// Requests a sync and commit of an inode's runs.
-    pub(super) fn push(&mut self, ino: InodeNo, cut: bool, now: Duration) {
+    pub(super) fn start_write_back(&mut self, ino: InodeNo, cut: bool, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if cut {
             inode.cut_all();
         }
         inode.target = inode.last_run;
-        self.line_up(ino);
+        self.enqueue(ino);
         self.mark_syncs(ino);
         self.try_commit(ino, now);
     }
@@ -119,7 +119,7 @@ impl<P: PoolKey> Core<P> {
 
     pub(super) fn flush_batch(&mut self, now: Duration) {
         for ino in std::mem::take(&mut self.batch) {
-            self.push(ino, true, now);
+            self.start_write_back(ino, true, now);
         }
     }
 

@@ -62,14 +62,14 @@ pub struct Core<P = PoolPolicy> {
     pub(super) chunks: HashMap<ChunkId, OpenChunk<P>>,
     pub(super) pools: BTreeMap<P, Pool>,
     /// Inodes with queued runs. They send one record each, round robin.
-    pub(super) line: VecDeque<InodeNo>,
+    pub(super) send_queue: VecDeque<InodeNo>,
     /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller
     /// syncs, when the batch is full, or at the next tick.
     batch: BTreeSet<InodeNo>,
     /// Inodes that may use a prepared commit as soon as their data is sent.
-    pub(super) hasty: Vec<InodeNo>,
+    pub(super) prepare_candidates: Vec<InodeNo>,
     /// Counts the prepared commits that the masters have logged.
-    pub(super) noted: u64,
+    pub(super) prepared_commit_count: u64,
     confirmations: Confirmations,
     /// Chunks that need a sync that has not been requested yet.
     pub(super) sync_wanted: BTreeSet<ChunkId>,
@@ -90,7 +90,7 @@ pub struct Core<P = PoolPolicy> {
     /// Bytes in memory: unsent, queued, sent, committing.
     pub(super) used: u64,
     /// Bytes written since the last write-back of all inodes.
-    since_relief: u64,
+    bytes_since_write_back: u64,
     next_id: u64,
     /// The current session.
     pub(super) session: SessionId,
@@ -107,10 +107,10 @@ impl<P: PoolKey> Core<P> {
             inodes: BTreeMap::new(),
             chunks: HashMap::new(),
             pools: BTreeMap::new(),
-            line: VecDeque::new(),
+            send_queue: VecDeque::new(),
             batch: BTreeSet::new(),
-            hasty: Vec::new(),
-            noted: 0,
+            prepare_candidates: Vec::new(),
+            prepared_commit_count: 0,
             confirmations: Confirmations::default(),
             sync_wanted: BTreeSet::new(),
             last_ack_at: HashMap::new(),
@@ -122,7 +122,7 @@ impl<P: PoolKey> Core<P> {
             failures: FailureLog::default(),
             recovered: BTreeSet::new(),
             used: 0,
-            since_relief: 0,
+            bytes_since_write_back: 0,
             next_id: 0,
             session: SessionId(0),
             actions: Vec::new(),
@@ -166,7 +166,7 @@ impl<P: PoolKey> Core<P> {
         }
     }
 
-    pub(super) fn id(&mut self) -> u64 {
+    pub(super) fn take_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }

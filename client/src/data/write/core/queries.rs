@@ -18,8 +18,8 @@ impl<P: PoolKey> Core<P> {
 
     /// The number of prepared commits, which go to the masters in parallel with their data.
     #[must_use]
-    pub fn noted(&self) -> u64 {
-        self.noted
+    pub fn prepared_commit_count(&self) -> u64 {
+        self.prepared_commit_count
     }
 
     /// Whether there is no work for the timer.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 impl<P: PoolKey> Core<P> {
     /// Puts the contents of a failed commit back, ahead of everything newer.
-    pub(super) fn take_back(&mut self, ino: InodeNo, commit: Committing) {
+    pub(super) fn restore_commit(&mut self, ino: InodeNo, commit: Committing) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let written_since = inode.kill_priv.is_some();
         inode.kill_priv = inode.kill_priv.take().or(commit.kill_priv);
@@ -39,22 +39,27 @@ impl<P: PoolKey> Core<P> {
         let (failed, sent): (VecDeque<Record>, VecDeque<Record>) =
             inode.sent.drain(..).partition(|record| record.chunk == chunk);
         inode.sent = sent;
-        let prepared = inode.gave_up(chunk);
+        let prepared = inode.chunk_abandoned(chunk);
         if inode.prepared.as_ref().is_some_and(|prepared| prepared.records.is_empty()) {
             // The prepared commit must be dropped even if there is nothing else to commit.
             self.batch.insert(ino);
         }
-        self.send_again(ino, prepared.into_iter().chain(failed).collect(), now);
+        self.resend(ino, prepared.into_iter().chain(failed).collect(), now);
     }
 
     /// Requeues records that were lost with their chunk.
-    pub(super) fn send_again(&mut self, ino: InodeNo, failed: Vec<Record>, now: Duration) {
+    pub(super) fn resend(&mut self, ino: InodeNo, failed: Vec<Record>, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         for record in failed {
             self.used -= record.len();
             self.used += inode.requeue(&record);
         }
-        self.line_up(ino);
+        self.resume(ino, now);
+    }
+
+    /// Continues the write-back of an inode after some of its data was put back.
+    pub(super) fn resume(&mut self, ino: InodeNo, now: Duration) {
+        self.enqueue(ino);
         // A flush may now wait for later records whose sync was never requested. Or later records are already
         // synced and were waiting for these, which a newer write may have overwritten entirely.
         self.mark_syncs(ino);

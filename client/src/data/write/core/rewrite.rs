@@ -80,7 +80,7 @@ impl<P: PoolKey> Core<P> {
         // A prepared commit that was dropped has no records: they were sent again.
         let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.as_mut());
         let applied = prepared.map(|prepared| std::mem::take(&mut prepared.records));
-        self.take_out(ino, applied.unwrap_or_default());
+        self.remove_committed(ino, applied.unwrap_or_default());
 
         self.inodes.get(&ino).map_or_else(Buffered::default, |inode| Buffered {
             pieces: inode.extents.read(0, usize::MAX),
@@ -93,7 +93,7 @@ impl<P: PoolKey> Core<P> {
         let Some(commit) = self.inodes.get_mut(&ino).and_then(|inode| inode.committing.take()) else {
             return;
         };
-        self.take_back(ino, commit);
+        self.restore_commit(ino, commit);
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
 
         // Records name their file offsets, so everything is sent again.
@@ -124,7 +124,7 @@ impl<P: PoolKey> Core<P> {
         }
 
         self.drop_records(sent);
-        self.push(ino, true, now);
+        self.start_write_back(ino, true, now);
         self.wake_satisfied(ino);
         self.forget_if_done(ino);
         self.dispatch(now);

@@ -1,7 +1,7 @@
 //! Syncs, and the prepared commits that speed them up. `commit/prepared.rs` explains the protocol.
 
 use super::Core;
-use crate::data::write::commit::prepared::{Fate, LONELY, Prepared, PreparedSlices};
+use crate::data::write::commit::prepared::{CONFIRM_DELAY, Fate, Prepared, PreparedSlices};
 use crate::data::write::inode::{Inode, Record};
 use crate::data::write::{PoolKey, Waiter};
 use dfs_proto::{FsResult, InodeNo, SessionId};
@@ -40,13 +40,13 @@ impl<P: PoolKey> Core<P> {
         plain: Option<u64>,
         now: Duration,
     ) -> FsResult<Option<Waiter>> {
-        let waiter = self.await_all(ino, Waiter::Sync, Inode::is_durable, now)?;
+        let waiter = self.add_waiter(ino, Waiter::Sync, Inode::is_durable, now)?;
         if waiter.is_none() {
             return Ok(None);
         }
         let inode = self.inodes.get(&ino);
         if plain.is_some_and(|size| inode.is_some_and(|inode| !inode.extents.has_gap_beyond(size))) {
-            self.hasty.push(ino);
+            self.prepare_candidates.push(ino);
         }
         self.dispatch(now);
         Ok(waiter)
@@ -66,14 +66,14 @@ impl<P: PoolKey> Core<P> {
 
     /// Prepares the commits that callers wait for, if their data has been sent.
     pub(super) fn prepare_commits(&mut self, now: Duration) {
-        for ino in std::mem::take(&mut self.hasty) {
+        for ino in std::mem::take(&mut self.prepare_candidates) {
             if self.inodes.get(&ino).is_some_and(|inode| !inode.target_is_sent()) {
                 // The data still waits for a chunk.
-                self.hasty.push(ino);
+                self.prepare_candidates.push(ino);
             } else {
                 self.commit(ino, true, now);
                 self.send_confirmations(now);
-                self.confirmations.sync_expected_until = now + LONELY;
+                self.confirmations.sync_expected_until = now + CONFIRM_DELAY;
             }
         }
     }
@@ -105,16 +105,16 @@ impl<P: PoolKey> Core<P> {
         now: Duration,
     ) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
-        self.noted += 1;
+        self.prepared_commit_count += 1;
         let lost = ahead.fate == Fate::Lost;
         let ended = session < self.session;
         let (retained, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
         if ended {
-            self.take_out(ino, retained);
+            self.remove_committed(ino, retained);
         } else {
             inode.prepared = Some(Prepared { records: retained, ahead, since: now, session });
         }
-        self.send_again(ino, again, now);
+        self.resend(ino, again, now);
     }
 
     /// Handles a new session. Sealing decides the old session's prepared commits, and applies those whose
@@ -126,7 +126,7 @@ impl<P: PoolKey> Core<P> {
         let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);
         for ino in inos.collect::<Vec<_>>() {
             let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.take());
-            self.take_out(ino, prepared.map_or_else(Vec::new, |prepared| prepared.records));
+            self.remove_committed(ino, prepared.map_or_else(Vec::new, |prepared| prepared.records));
             self.wake_satisfied(ino);
             self.forget_if_done(ino);
         }

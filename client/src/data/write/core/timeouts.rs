@@ -10,7 +10,7 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use std::time::Duration;
 
 /// How many operation time-outs an inode may stall while other data of the same pool makes progress.
-const SLOW: u32 = 10;
+const SLOW_FACTOR: u32 = 10;
 /// How long a caller waits for data that had stalled before it came. The cluster may just have returned.
 const WAIT_MIN: Duration = Duration::from_secs(10);
 
@@ -52,7 +52,7 @@ impl<P: PoolKey> Core<P> {
         let waited = now.saturating_sub(inode.progress_at);
         let stored_at = self.pools.get(&inode.policy).map_or(Duration::ZERO, |pool| pool.stored_at);
         let is_late = !timeout.is_zero() && waited > timeout;
-        is_late && (now.saturating_sub(stored_at) > timeout || waited > timeout * SLOW)
+        is_late && (now.saturating_sub(stored_at) > timeout || waited > timeout * SLOW_FACTOR)
     }
 
     fn pool_error(&self, inode: &Inode<P>) -> Option<&FsError> {

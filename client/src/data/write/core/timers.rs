@@ -10,19 +10,19 @@ impl<P: PoolKey> Core<P> {
         self.check_chunks(now);
         let mut due = Vec::new();
         let mut without_space = Vec::new();
-        let mut lonely = Vec::new();
+        let mut to_confirm = Vec::new();
         for (ino, inode) in &self.inodes {
             if inode.is_clean() {
                 continue;
             }
 
             if inode.must_confirm(now) {
-                lonely.push(*ino);
+                to_confirm.push(*ino);
             }
 
             // Dropping the data of a commit in flight could reorder commits.
-            let bytes = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
-            if bytes
+            let has_data = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
+            if has_data
                 && inode.committing.is_none()
                 && let Some(error) = self.no_space_error(inode)
             {
@@ -30,11 +30,11 @@ impl<P: PoolKey> Core<P> {
                 continue;
             }
 
-            let old = |since: Option<Duration>| {
+            let is_old = |since: Option<Duration>| {
                 since.is_some_and(|since| now.saturating_sub(since) >= self.settings.write_behind / 2)
             };
-            let unsent = old(inode.extents.oldest_unsent());
-            if unsent || old(inode.oldest_unasked()) {
+            let unsent = is_old(inode.extents.oldest_unsent());
+            if unsent || is_old(inode.oldest_unasked()) {
                 due.push((*ino, unsent));
             }
         }
@@ -44,10 +44,10 @@ impl<P: PoolKey> Core<P> {
             self.fail_inode(ino, &error, now);
         }
         for (ino, unsent) in due {
-            self.push(ino, unsent, now);
+            self.start_write_back(ino, unsent, now);
         }
 
-        self.confirm_soon(lonely, now);
+        self.confirm_soon(to_confirm, now);
         self.flush_batch(now);
         self.dispatch(now);
     }

@@ -15,7 +15,7 @@ impl<P: PoolKey> Core<P> {
             let queued: u64 = inode.queued.iter().map(|run| run.bytes.len() as u64).sum();
             assert_eq!(queued, inode.queued_bytes);
             used += queued;
-            assert_eq!(inode.in_line, self.line.contains(ino));
+            assert_eq!(inode.in_line, self.send_queue.contains(ino));
             assert!(inode.in_line || inode.queued.is_empty(), "{ino} waits outside the line");
 
             let mut last = RunNo(0);

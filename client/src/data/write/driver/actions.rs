@@ -22,7 +22,7 @@ const FAILURE_REPORT_WAIT: Duration = Duration::from_secs(10);
 
 impl Writer {
     /// Executes the core's actions. Appends go to their streams under the lock, which keeps them in order.
-    pub(super) fn act(&self, state: &mut WriterState) {
+    pub(super) fn execute_actions(&self, state: &mut WriterState) {
         // All waiters of an inode share one error.
         let mut failures: HashMap<InodeNo, WriteBackError> = HashMap::new();
         loop {
@@ -118,7 +118,7 @@ impl Writer {
             state.links.remove(address);
             let now = state.now(&self.env);
             state.core.link_down(address, error, now);
-            self.act(&mut state);
+            self.execute_actions(&mut state);
             self.work.notify_one();
         }
     }

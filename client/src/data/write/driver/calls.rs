@@ -18,12 +18,12 @@ impl Writer {
         if !matches!(follows, Ok(Some(_))) {
             state.followed.push((ino, place, follows.map(|_| None)));
         }
-        self.act(&mut state);
+        self.execute_actions(&mut state);
         self.work.notify_one();
     }
 
-    pub(crate) fn hurry(&self) {
-        self.with(Core::hurry);
+    pub(crate) fn start_batch(&self) {
+        self.with(Core::start_batch);
     }
 
     pub(crate) fn set_attrs(&self, ino: InodeNo, cred: &Cred, set: AttrSet) -> bool {
@@ -113,7 +113,7 @@ impl Writer {
         self.lock().core.used()
     }
 
-    pub(crate) fn noted(&self) -> u64 {
-        self.lock().core.noted()
+    pub(crate) fn prepared_commit_count(&self) -> u64 {
+        self.lock().core.prepared_commit_count()
     }
 }

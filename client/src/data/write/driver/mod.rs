@@ -74,7 +74,7 @@ struct Flush {
 
 struct WriterState {
     core: Core,
-    awake: RunningClock,
+    clock: RunningClock,
     /// Append streams by address. They are numbered, so that the end of an old stream is not mistaken for a
     /// newer one's.
     links: HashMap<String, (u64, AppendLink)>,
@@ -100,7 +100,7 @@ impl WriterState {
     /// The clock for all deadlines of the write path.
     fn now(&mut self, env: &Env) -> Duration {
         let core = &self.core;
-        self.awake.now(env.clock.boot(), || !core.is_idle())
+        self.clock.now(env.clock.boot(), || !core.is_idle())
     }
 }
 
@@ -142,7 +142,7 @@ impl Writer {
     ) -> Arc<Self> {
         let operation_timeout = settings.operation_timeout;
         let core = Core::new(settings, policy_of(master.defaults()));
-        let awake = RunningClock::at(env.clock.boot());
+        let clock = RunningClock::at(env.clock.boot());
         let writer = Arc::new_cyclic(|this| Self {
             env,
             master,
@@ -152,7 +152,7 @@ impl Writer {
             operation_timeout,
             state: Mutex::new(WriterState {
                 core,
-                awake,
+                clock,
                 links: HashMap::new(),
                 next_link: 0,
                 flushes: HashMap::new(),
@@ -171,15 +171,17 @@ impl Writer {
 
         let this = writer.this.clone();
         let work = Arc::clone(&writer.work);
-        let looks = move || {
+        let start_timer = move || {
             // Work may be left from before the task (re)started.
             work.notify_one();
-            ticks(this.clone(), Arc::clone(&work))
+            run_timer(this.clone(), Arc::clone(&work))
         };
 
-        let ticks = Task::spawn(&writer.handle, lasting(looks));
-        let sessions =
-            Task::spawn(&writer.handle, sessions(writer.this.clone(), writer.master.session_changed()));
+        let ticks = Task::spawn(&writer.handle, lasting(start_timer));
+        let sessions = Task::spawn(
+            &writer.handle,
+            follow_sessions(writer.this.clone(), writer.master.session_changed()),
+        );
         writer.tasks.lock().extend([ticks, sessions]);
         writer
     }
@@ -203,7 +205,7 @@ impl Writer {
         let (mut state, now) = self.enter();
         let before = state.core.used();
         let result = event(&mut state.core, now);
-        self.act(&mut state);
+        self.execute_actions(&mut state);
         if state.core.used() < before {
             self.freed.notify_waiters();
         }
@@ -223,7 +225,7 @@ impl Writer {
 }
 
 /// Ticks the core while it is not idle.
-async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
+async fn run_timer(writer: Weak<Writer>, work: Arc<Notify>) {
     loop {
         work.notified().await;
         loop {
@@ -238,7 +240,7 @@ async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
 }
 
 /// Abandons the chunks of expired sessions.
-async fn sessions(writer: Weak<Writer>, mut session: watch::Receiver<dfs_proto::SessionId>) {
+async fn follow_sessions(writer: Weak<Writer>, mut session: watch::Receiver<dfs_proto::SessionId>) {
     while session.changed().await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };
         let policy = policy_of(writer.master.defaults());

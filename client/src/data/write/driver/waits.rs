@@ -44,7 +44,7 @@ impl Writer {
         settled.inspect_err(|error| {
             self.with(|core, now| {
                 if let DataError::Failed(error) = error {
-                    core.write_was_told(ino, error, now);
+                    core.keep_write_error(ino, error, now);
                 }
             });
         })
@@ -58,16 +58,16 @@ impl Writer {
     /// Applies the close policy. True: write-back starts soon, and the caller need not wait.
     pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         let (mut state, now) = self.enter();
-        let reported = state.core.is_told(ino);
+        let reported = state.core.is_reported_to_write(ino);
         let left = state.core.leave(ino, size, now);
-        self.act(&mut state);
+        self.execute_actions(&mut state);
         self.work.notify_one();
         left.map_err(|error| self.earlier_error(ino, error, reported))
     }
 
     /// Syncs and commits everything. Returns the first error.
     pub(crate) async fn flush_all(&self) -> DataResult<()> {
-        self.of_all(|ino| async move {
+        self.flush_each(|ino| async move {
             // If a prepared commit cannot be confirmed, sealing applies it.
             let durable = self.is_durable(ino);
             let flushed = self.flush(ino).await;
@@ -78,14 +78,14 @@ impl Writer {
 
     /// Waits until everything is durable. Returns the first error.
     pub(crate) async fn sync_all(&self) -> DataResult<()> {
-        self.of_all(|ino| async move {
+        self.flush_each(|ino| async move {
             let synced = self.wait_for(ino, |core, now| core.sync_with_others(ino, None, now)).await;
             synced.map(drop).map_err(WriteBackError::into_reported)
         })
         .await
     }
 
-    async fn of_all<F: Future<Output = DataResult<()>>>(
+    async fn flush_each<F: Future<Output = DataResult<()>>>(
         &self,
         flush: impl Fn(InodeNo) -> F,
     ) -> DataResult<()> {
@@ -129,7 +129,7 @@ impl Writer {
     ) -> Result<Option<Attr>, WriteBackError> {
         let answer = {
             let (mut state, now) = self.enter();
-            let reported = state.core.is_told(ino);
+            let reported = state.core.is_reported_to_write(ino);
             let waiter = register(&mut state.core, now);
             let answer = match &waiter {
                 Ok(Some(waiter)) => {
@@ -141,7 +141,7 @@ impl Writer {
                 Ok(None) | Err(_) => None,
             };
 
-            self.act(&mut state);
+            self.execute_actions(&mut state);
             self.work.notify_one();
             waiter.map_err(|error| self.earlier_error(ino, error, reported))?;
             answer

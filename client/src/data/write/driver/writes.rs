@@ -8,7 +8,7 @@ use dfs_telemetry::trace;
 use std::time::Duration;
 
 /// How often a writer that waits for memory checks its time-out.
-const LOOK: Duration = Duration::from_millis(500);
+const MEMORY_CHECK: Duration = Duration::from_millis(500);
 
 impl Writer {
     /// Buffers data. None: the buffer is full.
@@ -71,7 +71,7 @@ impl Writer {
                 Some(None) => {}
             }
 
-            match (self.comes_free(freed, began).await, under) {
+            match (self.wait_for_memory(freed, began).await, under) {
                 (Ok(true), _) => {}
                 (Ok(false), _) => tracing::debug!(%ino, "a write waits for memory"),
                 // The kernel drops a page whose write-back fails. It has only a few such requests in flight,
@@ -92,7 +92,7 @@ impl Writer {
         loop {
             let freed = self.freed.notified();
             let used = self.lock().core.used();
-            if used == 0 || self.comes_free(freed, began).await? {
+            if used == 0 || self.wait_for_memory(freed, began).await? {
                 return Ok(());
             }
         }
@@ -100,13 +100,13 @@ impl Writer {
 
     /// Waits briefly for memory. False: none was freed. Fails if the wait since `began` exceeds the operation
     /// time-out.
-    async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> DataResult<bool> {
+    async fn wait_for_memory(&self, freed: impl Future<Output = ()>, began: Duration) -> DataResult<bool> {
         let waited = self.time().saturating_sub(began);
         if !self.operation_timeout.is_zero() && waited > self.operation_timeout {
             return Err(DataError::TimedOut(self.lock().core.full_error()));
         }
         let _phase = trace::phase("write_buffer");
-        Ok(tokio::time::timeout(LOOK, freed).await.is_ok())
+        Ok(tokio::time::timeout(MEMORY_CHECK, freed).await.is_ok())
     }
 
     fn time(&self) -> Duration {

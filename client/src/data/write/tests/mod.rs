@@ -525,7 +525,7 @@ fn a_name_change_follows_the_data_and_does_not_consume_its_error() {
 
     world.follow(1);
     assert!(world.appends.is_empty(), "it is stored together with others");
-    world.core.hurry(world.now);
+    world.core.start_batch(world.now);
     world.act();
     world.deliver_append(0);
     assert!(world.core.may_be_followed(ino, world.now) && world.core.is_followed(ino));
@@ -552,7 +552,7 @@ fn a_change_of_names_waits_for_what_hides_the_bytes_of_a_failed_chunk() {
     let mut world = World::new(1 << 20, 1 << 20);
     world.write(1, 0, 100);
     world.follow(1);
-    world.core.hurry(world.now);
+    world.core.start_batch(world.now);
     world.act();
     world.deliver_alloc();
     world.write(1, 0, 100);
