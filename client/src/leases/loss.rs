@@ -21,7 +21,7 @@ impl Leases {
         let mut shard = self.shard(ino);
         if let Some(held) = shard.peek_mut(&ino).filter(|held| held.returning_to.is_some()) {
             held.is_revoked = true;
-            held.leave(None);
+            held.begin_return(None);
         }
     }
 

@@ -103,9 +103,9 @@ struct HeldLease {
     /// The version after the last asynchronous resize.
     resized: u64,
     /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in
-    /// `wanted`, with the kind to keep. Otherwise two clients would pass the lease back and forth forever.
+    /// `deferred_recall`, with the kind to keep. Otherwise two clients would pass the lease back and forth forever.
     reserved: bool,
-    wanted: Option<Option<Kind>>,
+    deferred_recall: Option<Option<Kind>>,
     /// Set for a write lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
     /// It is being returned, or downgraded to this kind.
@@ -123,22 +123,19 @@ struct HeldLease {
 
 impl HeldLease {
     const fn new(kind: Kind, grant: u64, since: Seen, term: LeaseTerm) -> Self {
-        let reserved = false;
-        let has_kernel_writes = false;
-        let is_unshared = false;
         Self {
             kind,
             grant,
             since,
             term,
             version: 0,
-            reserved,
-            wanted: None,
+            reserved: false,
+            deferred_recall: None,
             slice: None,
             resized: 0,
             returning_to: None,
-            has_kernel_writes,
-            is_unshared,
+            has_kernel_writes: false,
+            is_unshared: false,
             is_revoked: false,
             was_renamed: false,
         }
@@ -149,7 +146,7 @@ impl HeldLease {
         self.returning_to != Some(None) && self.term == term
     }
 
-    fn leave(&mut self, keep: Option<Kind>) {
+    fn begin_return(&mut self, keep: Option<Kind>) {
         self.reserved = false;
         self.returning_to = Some(self.returning_to.map_or(keep, |returning_to| returning_to.min(keep)));
     }
@@ -171,7 +168,7 @@ pub struct Leases {
     clock: Arc<dyn Clock>,
     shards: Vec<Mutex<LruCache<InodeNo, HeldLease>>>,
     /// The maximum number of leases in one shard.
-    most: usize,
+    shard_capacity: usize,
     next_term: AtomicU64,
     /// Until when the leases are valid, in milliseconds since boot.
     deadline: AtomicU64,
@@ -192,7 +189,7 @@ impl Leases {
         Self {
             clock,
             shards: (0..SHARDS).map(|_| Mutex::new(LruCache::unbounded())).collect(),
-            most: (most / SHARDS).max(1),
+            shard_capacity: (most / SHARDS).max(1),
             next_term: AtomicU64::new(1),
             deadline: AtomicU64::new(0),
             lost: Mutex::default(),
@@ -231,7 +228,7 @@ impl Leases {
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
 
-        if shard.len() <= self.most {
+        if shard.len() <= self.shard_capacity {
             return None;
         }
 
@@ -407,12 +404,12 @@ impl Leases {
     pub fn writing<T>(&self, ino: InodeNo, term: Option<LeaseTerm>, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
-        let another = term.is_some_and(|term| term != held.term);
-        if another || held.kind != Kind::Write || held.returning_to.is_some() || self.left().is_zero() {
+        let is_other_term = term.is_some_and(|term| term != held.term);
+        if is_other_term || held.kind != Kind::Write || held.returning_to.is_some() || self.left().is_zero() {
             return None;
         }
         let done = act();
-        self.spend(held);
+        self.record_use(held);
         Some(done)
     }
 
@@ -429,15 +426,15 @@ impl Leases {
     /// The caller that waited for a lease has used it.
     pub fn used(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
-            self.spend(held);
+            self.record_use(held);
         }
     }
 
-    fn spend(&self, held: &mut HeldLease) {
+    fn record_use(&self, held: &mut HeldLease) {
         if let Some(slice) = &mut held.slice {
             slice.record_use(self.now());
         }
-        if std::mem::take(&mut held.reserved) && held.wanted.is_some() {
+        if std::mem::take(&mut held.reserved) && held.deferred_recall.is_some() {
             self.used.notify_waiters();
         }
     }
@@ -457,7 +454,7 @@ impl Leases {
             let idle: Vec<InodeNo> = idle.map(|(ino, _)| *ino).take(count.div_ceil(SHARDS)).collect();
             for ino in idle {
                 if let Some(held) = shard.peek_mut(&ino) {
-                    held.leave(None);
+                    held.begin_return(None);
                     chosen.push((ino, held.kind));
                 }
             }
@@ -493,7 +490,7 @@ impl Leases {
     /// How much longer a recall has to wait for a time slice.
     fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
         let held = self.shard(ino).peek(&ino).copied().filter(|held| held.returning_to.is_none())?;
-        held.slice?.left(self.now(), held.wanted?.is_some())
+        held.slice?.left(self.now(), held.deferred_recall?.is_some())
     }
 
     /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
@@ -503,7 +500,11 @@ impl Leases {
         let used = async {
             loop {
                 let used = self.used.notified();
-                if !self.shard(ino).peek(&ino).is_some_and(|held| held.reserved && held.wanted.is_some()) {
+                if !self
+                    .shard(ino)
+                    .peek(&ino)
+                    .is_some_and(|held| held.reserved && held.deferred_recall.is_some())
+                {
                     return;
                 }
                 used.await;
@@ -521,8 +522,8 @@ impl Leases {
         let _in_time = tokio::time::timeout(limits.length, slice).await;
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
-        if let Some(keep) = held.wanted.take() {
-            held.leave(keep);
+        if let Some(keep) = held.deferred_recall.take() {
+            held.begin_return(keep);
         }
         Some(held.kind)
     }
@@ -543,17 +544,17 @@ impl Leases {
         };
 
         held.is_unshared = false;
-        match held.returning_to.or(held.wanted) {
+        let is_in_time_slice = |held: &HeldLease| {
+            held.returning_to.is_none() && held.slice.is_some_and(|slice| slice.defers_recall(self.now()))
+        };
+        match held.returning_to.or(held.deferred_recall) {
             Some(returning_to) if returning_to <= keep => Err(None),
-            _ if held.reserved
-                || held.returning_to.is_none()
-                    && held.slice.is_some_and(|slice| slice.defers_recall(self.now())) =>
-            {
-                held.wanted = Some(keep);
+            _ if held.reserved || is_in_time_slice(held) => {
+                held.deferred_recall = Some(keep);
                 Ok(held.kind)
             }
             _ => {
-                held.leave(keep);
+                held.begin_return(keep);
                 Ok(held.kind)
             }
         }
@@ -563,7 +564,8 @@ impl Leases {
     /// not open. A recalled lease is still returned, because the master waits for it.
     pub fn forget(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
-        if shard.peek(&ino).is_some_and(|held| held.returning_to.is_none() && held.wanted.is_none()) {
+        if shard.peek(&ino).is_some_and(|held| held.returning_to.is_none() && held.deferred_recall.is_none())
+        {
             shard.pop(&ino);
         }
     }

@@ -11,7 +11,7 @@ impl Leases {
         let mut saved = takeover::Leases { deadline_ms, ..takeover::Leases::default() };
         for shard in &self.shards {
             for (ino, held) in shard.lock().iter().rev() {
-                if held.returning_to.is_some() || held.wanted.is_some() {
+                if held.returning_to.is_some() || held.deferred_recall.is_some() {
                     return None;
                 }
                 saved.inos.push(ino.get());

@@ -87,14 +87,14 @@ impl fmt::Display for End {
 
 /// Keeps the session connected until it is closed or permanently refused.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut route = LeaderDiscovery::new(shared.masters.clone());
+    let mut discovery = LeaderDiscovery::new(shared.masters.clone());
     let mut closed = shared.closed.subscribe();
     let mut suspended = shared.suspended.subscribe();
     let mut slow_dials = SlowDials::default();
     loop {
         if *suspended.borrow() {
             slow_dials.0.clear();
-            route.prefer(&shared.state().connection.leader);
+            discovery.prefer(&shared.state().connection.leader);
         }
         tokio::select! {
             biased;
@@ -102,16 +102,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
             _ = suspended.wait_for(|suspended| !suspended) => {}
         }
 
-        let (address, pause) = route.next(shared.env.random());
+        let (address, pause) = discovery.next(shared.env.random());
         let attempt = async {
             let dialled = match timeout(pause, slow_dials.connected()).await {
                 Ok(connected) => Ok(connected),
-                Err(_) => dial(&shared, address, &mut route, &mut slow_dials).await,
+                Err(_) => dial(&shared, address, &mut discovery, &mut slow_dials).await,
             };
             match dialled {
                 Ok((address, channel)) => {
                     slow_dials.0.clear();
-                    let end = attempt(&shared, &address, channel, &mut route).await;
+                    let end = attempt(&shared, &address, channel, &mut discovery).await;
                     (address, end)
                 }
                 Err(ended) => ended,
@@ -129,30 +129,30 @@ pub(super) async fn run(shared: Arc<Shared>) {
             End::Closed => return shared.finish(),
             End::Unreachable(cause) => {
                 tracing::debug!(%address, %cause, "no session with this master");
-                route.dial_failed(&address, &cause);
+                discovery.dial_failed(&address, &cause);
             }
             End::Failed(cause) => {
                 tracing::debug!(%address, %cause, "no session with this master");
-                route.failed(&address, cause);
+                discovery.failed(&address, cause);
             }
             End::Refused { error, .. } if error.code == ErrorCode::ErrorSessionExpired => {
                 tracing::warn!(%address, "the session expired; opening a new one");
                 shared.expired();
-                route.refused(&address, error, None);
+                discovery.refused(&address, error, None);
             }
             End::Refused { error, leader } => {
                 tracing::debug!(%address, %error, ?leader, "the master refused the session");
-                route.refused(&address, error, leader);
+                discovery.refused(&address, error, leader);
             }
         }
 
-        shared.disconnected(route.causes());
-        if let Some(error) = route.hopeless() {
+        shared.disconnected(discovery.causes());
+        if let Some(error) = discovery.permanent_refusal() {
             // Before the first session, the caller of `connect` reports the error.
-            if route.had_session() {
+            if discovery.had_session() {
                 tracing::error!(%error, "every master refuses this client; all further operations fail");
             }
-            return shared.break_down(&error);
+            return shared.fail_permanently(&error);
         }
     }
 }
@@ -162,7 +162,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 async fn dial(
     shared: &Arc<Shared>,
     first: String,
-    route: &mut LeaderDiscovery,
+    discovery: &mut LeaderDiscovery,
     slow_dials: &mut SlowDials,
 ) -> Result<(String, Channel), (String, End)> {
     let connect = |address: String| async move {
@@ -173,7 +173,7 @@ async fn dial(
         (address, timeout(DIAL, &mut dial).await.map_err(|_| dial))
     };
 
-    let mut others = route.others(&first).into_iter();
+    let mut others = discovery.others(&first).into_iter();
     let mut dials = FuturesUnordered::from_iter([connect(first)]);
     loop {
         let ended = tokio::select! {
@@ -198,8 +198,8 @@ async fn dial(
                 return Err((address, end));
             }
             Some((address, Err(cause))) => match untrusted(&address, &cause) {
-                Some(error) => route.refused(&address, error, None),
-                None => route.dial_failed(&address, &cause),
+                Some(error) => discovery.refused(&address, error, None),
+                None => discovery.dial_failed(&address, &cause),
             },
             None => {}
         }
@@ -214,7 +214,12 @@ fn untrusted(address: &str, error: &std::io::Error) -> Option<FsError> {
 }
 
 /// One connection, from its first frame to its end.
-async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &mut LeaderDiscovery) -> End {
+async fn attempt(
+    shared: &Arc<Shared>,
+    address: &str,
+    channel: Channel,
+    discovery: &mut LeaderDiscovery,
+) -> End {
     let mut client = SessionClient::new(channel)
         .max_decoding_message_size(limits::MESSAGE_MAX)
         .max_encoding_message_size(limits::SESSION_MESSAGE_MAX);
@@ -242,16 +247,16 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
     if let Err(cause) = shared.check_history(&first) {
         // Everything that this master says is stale, including that the session is unknown. Log that once,
         // not every second.
-        if route.is_news(address) {
+        if discovery.should_log_outdated(address) {
             tracing::warn!(%address, %cause, "ignoring this master");
         }
         return End::Failed(cause.to_string());
     }
 
     if first.welcome.is_some() {
-        route.learn(&first.masters);
+        discovery.learn(&first.masters);
     } else {
-        route.merge_masters(&first.masters);
+        discovery.merge_masters(&first.masters);
     }
 
     if let Err(end) = accept(shared, address, first) {
@@ -260,11 +265,11 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
 
     let began = Instant::now();
     tracing::info!(%address, "connected to the leading master");
-    let end = serve(shared, stream, route).await;
+    let end = serve(shared, stream, discovery).await;
     if !matches!(end, End::Closed) && !*shared.suspended.borrow() {
         tracing::warn!(%address, %end, "the connection to the master broke; looking for the leader");
     }
-    route.lost(began.elapsed() < SHORT);
+    discovery.lost(began.elapsed() < SHORT);
     end
 }
 
@@ -300,7 +305,11 @@ fn refusal(frame: &MasterFrame) -> Result<(), End> {
 }
 
 /// A welcomed stream, until it ends.
-async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: &mut LeaderDiscovery) -> End {
+async fn serve(
+    shared: &Arc<Shared>,
+    mut stream: Streaming<MasterFrame>,
+    discovery: &mut LeaderDiscovery,
+) -> End {
     let mut last_frame_at = Instant::now();
     let mut last_request_at = last_frame_at;
     let mut tick = tokio::time::interval(TICK);
@@ -313,7 +322,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                 Ok(Some(frame)) => {
                     last_frame_at = Instant::now();
                     silent_ticks = 0;
-                    route.learn(&frame.masters);
+                    discovery.learn(&frame.masters);
                     shared.level.fetch_max(frame.level, Ordering::Relaxed);
                     shared.uses_trash.fetch_or(frame.uses_trash, Ordering::Relaxed);
                     if let Err(refused) = refusal(&frame) {
@@ -376,7 +385,7 @@ impl futures::Stream for Outbound {
         }
 
         // The connection also polls whenever it has capacity. That must not end the current batch.
-        let waits = state.connection.gathers && !state.connection.hurries;
+        let waits = state.connection.is_batching && !state.connection.is_urgent;
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };
         match frame {
             Some(mut frame) => {
@@ -388,7 +397,7 @@ impl futures::Stream for Outbound {
                 Poll::Ready(Some(frame))
             }
             None => {
-                state.connection.hurries = false;
+                state.connection.is_urgent = false;
                 state.connection.waker = Some(cx.waker().clone());
                 Poll::Pending
             }

@@ -149,7 +149,7 @@ impl LeaderDiscovery {
     }
 
     /// Whether a master of an earlier history has yet to be logged. True at most once for each address.
-    pub fn is_news(&mut self, address: &str) -> bool {
+    pub fn should_log_outdated(&mut self, address: &str) -> bool {
         self.outdated.len() < limits::MASTER_ADDRESSES_MAX && self.outdated.insert(address.to_owned())
     }
 
@@ -178,7 +178,7 @@ impl LeaderDiscovery {
     /// The error for a client that no master will ever accept. At the first connect, every master must have
     /// been tried, and all that answered must have refused permanently. Later, every master must have refused
     /// permanently.
-    pub fn hopeless(&self) -> Option<FsError> {
+    pub fn permanent_refusal(&self) -> Option<FsError> {
         let tried: Vec<_> = self.masters.iter().filter_map(|address| self.tried.get(address)).collect();
         let refused = |tried: &&Tried| matches!(tried, Tried::Refused(_));
         let open = |tried: &&Tried| match tried {
@@ -246,10 +246,10 @@ mod tests {
     fn an_outdated_master_is_reported_once_and_the_reports_are_bounded() {
         let mut route = route();
         assert_eq!(
-            ["a:1", "a:1", "b:1", "a:1"].map(|address| route.is_news(address)),
+            ["a:1", "a:1", "b:1", "a:1"].map(|address| route.should_log_outdated(address)),
             [true, false, true, false]
         );
-        let reported = (0..100).filter(|n| route.is_news(&format!("m{n}:1"))).count();
+        let reported = (0..100).filter(|n| route.should_log_outdated(&format!("m{n}:1"))).count();
         assert_eq!(reported, limits::MASTER_ADDRESSES_MAX - 2);
     }
 
@@ -305,23 +305,23 @@ mod tests {
         let version = || FsError::new(ErrorCode::ErrorVersion, "protocol 1, this cluster speaks 2");
         let mut first = route();
         first.refused("a:1", version(), None);
-        assert!(first.hopeless().is_none(), "the others were not asked yet");
+        assert!(first.permanent_refusal().is_none(), "the others were not asked yet");
 
         first.failed("b:1", "Connection refused".into());
         first.failed("c:1", "Connection refused".into());
-        let error = first.hopeless().expect("hopeless");
+        let error = first.permanent_refusal().expect("hopeless");
         assert_eq!(error.to_string(), "a:1: protocol 1, this cluster speaks 2 (version)");
 
         first.refused("c:1", not_leader(), None);
-        assert!(first.hopeless().is_none());
+        assert!(first.permanent_refusal().is_none());
         let mut later = route();
         later.lost(false);
         later.refused("a:1", version(), None);
         later.failed("b:1", "Connection refused".into());
         later.refused("c:1", version(), None);
-        assert!(later.hopeless().is_none(), "a master that is down may be the old one");
+        assert!(later.permanent_refusal().is_none(), "a master that is down may be the old one");
 
         later.refused("b:1", version(), None);
-        assert!(later.hopeless().is_some());
+        assert!(later.permanent_refusal().is_some());
     }
 }

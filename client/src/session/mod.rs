@@ -73,8 +73,8 @@ impl Session {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "no masters are configured"));
         }
 
-        let (wanted, wants) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared::new(env, config, wanted));
+        let (sender, events) = mpsc::unbounded_channel();
+        let shared = Arc::new(Shared::new(env, config, sender));
         let session = Self::start(&shared);
         let mut connected = shared.session.subscribe();
         let mut finished = shared.finished.subscribe();
@@ -87,7 +87,7 @@ impl Session {
         };
 
         match timeout(config.connect_timeout, waiting).await {
-            Ok(welcomed) => welcomed.map(|()| (session, wants)),
+            Ok(welcomed) => welcomed.map(|()| (session, events)),
             Err(_) => Err(FsError::new(
                 ErrorCode::ErrorTimedOut,
                 format!(
@@ -120,7 +120,7 @@ impl Session {
         if connected && timeout(bound, finished.wait_for(|finished| *finished)).await.is_err() {
             tracing::debug!("the master did not end the session in time; it will expire");
         }
-        self.shared.break_down(&FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
+        self.shared.fail_permanently(&FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
     }
 
     /// The cluster's name.
@@ -644,7 +644,7 @@ impl Drop for Sent<'_> {
         let mut freed = 0;
         {
             let mut state = self.shared.state();
-            if !state.was_not_taken(seq) && waits {
+            if !state.undo_unreceived_lock(seq) && waits {
                 state.cancel(seq, &mut freed);
             }
         }
@@ -655,7 +655,7 @@ impl Drop for Sent<'_> {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.shared.break_down(&FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
+        self.shared.fail_permanently(&FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
     }
 }
 

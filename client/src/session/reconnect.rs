@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 impl SessionState {
     /// This process was paused for `away`. That time does not count against any deadline.
-    pub fn was_away(&mut self, away: Duration, now: Instant, bound: Option<Duration>) {
+    pub fn discount_pause(&mut self, away: Duration, now: Instant, bound: Option<Duration>) {
         self.connection.silent_since = (self.connection.silent_since + away).min(now);
         let Some(latest) = bound.map(|bound| now + bound) else { return };
         let waiting = self
@@ -44,7 +44,8 @@ impl SessionState {
         silence: Option<Duration>,
         bound: impl Fn() -> String,
     ) -> Outcome {
-        let deaf_since = |since: Instant| self.connection.silent_since().map(|silent| since.max(silent));
+        let unreachable_since =
+            |since: Instant| self.connection.silent_since().map(|silent| since.max(silent));
         let late: Vec<u64> = self
             .requests
             .pending
@@ -52,7 +53,7 @@ impl SessionState {
             .filter(|(_, pending)| match (pending.deadline, silence) {
                 (Some(deadline), _) => deadline <= now,
                 (None, Some(silence)) if is_wait(&pending.request) => {
-                    deaf_since(pending.since).is_some_and(|since| since + silence <= now)
+                    unreachable_since(pending.since).is_some_and(|since| since + silence <= now)
                 }
                 (None, _) => false,
             })
@@ -63,7 +64,7 @@ impl SessionState {
         let leads = |seq: &&u64| self.requests.pending.get(seq).is_some_and(|pending| pending.leads);
         if let Some(first) = late.iter().find(leads) {
             // The outcome of this commit will never be known.
-            self.come_back(*first + 1);
+            self.mark_for_replay(*first + 1);
         }
 
         let mut callers = Vec::new();
@@ -103,16 +104,20 @@ impl SessionState {
             self.async_meta.queue.wait_again(|pending| pending.awaits);
         }
         callers.extend(given_up.into_iter().filter_map(|late| late.reply));
-        self.go_on(&mut outcome);
+        self.continue_replay(&mut outcome);
 
         for reply in callers {
-            let what = if self.connection.welcomed {
+            let cause = if self.connection.welcomed {
                 "connected, but no answer came"
             } else {
                 self.connection.cause.as_str()
             };
-            let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {what}", bound()));
-            outcome.completions.push(Completion { reply, response: Response::nothing(error), got: None });
+            let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {cause}", bound()));
+            outcome.completions.push(Completion {
+                reply,
+                response: Response::nothing(error),
+                granted_lock: None,
+            });
         }
         outcome
     }
@@ -122,7 +127,7 @@ impl SessionState {
         self.connection.stream += 1;
         self.connection.welcomed = false;
         self.connection.waker = None;
-        self.connection.under_way = 0;
+        self.connection.in_flight = 0;
         self.keep_alive.hello_at = now;
         self.keep_alive.alive_at.clear();
 
@@ -135,7 +140,7 @@ impl SessionState {
         self.leasing.getattr_replies.clear();
 
         // The hello lists all locks.
-        self.handles.delegated_locks.news.clear();
+        self.handles.delegated_locks.reports.clear();
         self.handles.reclaim.forget_unwanted();
 
         let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
@@ -173,7 +178,7 @@ impl SessionState {
 
         // The master dropped the lock waits of the lost stream, so cancelled requests and their cancellations
         // are finished.
-        let over: Vec<u64> = self
+        let finished: Vec<u64> = self
             .requests
             .pending
             .iter()
@@ -181,7 +186,7 @@ impl SessionState {
             .map(|(seq, _)| *seq)
             .collect();
 
-        for seq in over {
+        for seq in finished {
             self.remove(seq, freed);
         }
         self.requests.deferred.clear();
@@ -206,13 +211,13 @@ impl SessionState {
         self.handles.delegated_locks.end();
         self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
         self.doubt_locks(ended);
-        self.commits_are_forgotten();
+        self.forget_commits();
 
         let mut unknown = Vec::new();
-        let mut unmade = Vec::new();
+        let mut unapplied = Vec::new();
         for (seq, pending) in &mut self.requests.pending {
             if is_bare_commit(&pending.request) {
-                unmade.push(*seq);
+                unapplied.push(*seq);
                 continue;
             }
 
@@ -240,15 +245,15 @@ impl SessionState {
         let ended = self.leasing.leases.end();
         outcome.recalls.extend(ended.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
 
-        let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
-        let mut unmade: Vec<PendingRequest> = unmade.collect();
+        let unapplied = unapplied.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
+        let mut unapplied: Vec<PendingRequest> = unapplied.collect();
         // Commits that were never sent refer to chunks that are now fenced.
-        unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
+        unapplied.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
 
-        for mut pending in unmade {
+        for mut pending in unapplied {
             if let Some(reply) = pending.reply.take() {
                 let response = Response::nothing(ErrorCode::ErrorSessionExpired.into());
-                outcome.completions.push(Completion { reply, response, got: None });
+                outcome.completions.push(Completion { reply, response, granted_lock: None });
             }
         }
 
@@ -260,7 +265,11 @@ impl SessionState {
             );
             self.async_meta.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {
-                outcome.completions.push(Completion { reply, response: Response::nothing(error), got: None });
+                outcome.completions.push(Completion {
+                    reply,
+                    response: Response::nothing(error),
+                    granted_lock: None,
+                });
             }
         }
 
@@ -285,7 +294,7 @@ impl SessionState {
                 outcome.completions.push(Completion {
                     reply,
                     response: Response::nothing(error.clone()),
-                    got: None,
+                    granted_lock: None,
                 });
             }
         }

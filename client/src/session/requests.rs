@@ -35,9 +35,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The master ends a stream that has more unanswered requests than this.
-const UNDER_WAY_MAX: usize = 2 * limits::SESSION_WINDOW;
+const IN_FLIGHT_MAX: usize = 2 * limits::SESSION_WINDOW;
 
-pub(super) type Answered = oneshot::Sender<Response>;
+pub(super) type ReplySender = oneshot::Sender<Response>;
 
 /// The result of a request, with what the cache needs to know about it.
 #[derive(Debug)]
@@ -59,11 +59,11 @@ impl Response {
 
 /// A response and its caller, to be delivered after the session's mutex is released.
 pub(super) struct Completion {
-    pub reply: Answered,
+    pub reply: ReplySender,
     pub response: Response,
     /// The sequence number of the request, if it was granted a lock. The lock is undone if the caller has
     /// stopped waiting.
-    pub got: Option<u64>,
+    pub granted_lock: Option<u64>,
 }
 
 /// The effects of a state transition, which `Shared::settle` carries out after the mutex is released.
@@ -81,7 +81,7 @@ pub(super) struct Outcome {
     /// Asynchronous operations that failed after they were acknowledged.
     pub failed_ops: Vec<FailedOp>,
     /// Inodes whose cached attributes are wrong.
-    pub mistaken: Vec<InodeNo>,
+    pub mispredicted: Vec<InodeNo>,
 }
 
 /// Work that the session hands to the VFS layer: lease recalls, getattr callbacks, flushes and invalidations.
@@ -113,7 +113,7 @@ pub struct LeaseRecall {
 pub(super) struct PendingRequest {
     pub request: Request,
     /// `None`: no caller waits for the answer.
-    pub reply: Option<Answered>,
+    pub reply: Option<ReplySender>,
     pub deadline: Option<Instant>,
     /// It was in a frame at least once, so the master may have applied it.
     pub sent: bool,
@@ -145,31 +145,20 @@ impl PendingRequest {
     /// A request that no caller waits for.
     pub fn new(mut request: Request, since: Instant) -> Self {
         request.trace = dfs_telemetry::trace::context();
-        let reply = None;
-        let deadline = None;
-        let pending_op = None;
-        let place = None;
-        let sent = false;
-        let cancelled = false;
-        let counted = false;
-        let birth = Barrier::Nothing;
-        let awaits = None;
-
-        let leads = false;
         Self {
             fence: fence_of(&request),
             request,
-            reply,
-            deadline,
-            sent,
+            reply: None,
+            deadline: None,
+            sent: false,
             since,
-            cancelled,
-            counted,
-            pending_op,
-            place,
-            birth,
-            awaits,
-            leads,
+            cancelled: false,
+            counted: false,
+            pending_op: None,
+            place: None,
+            birth: Barrier::Nothing,
+            awaits: None,
+            leads: false,
         }
     }
 }
@@ -180,7 +169,7 @@ impl SessionState {
         &mut self,
         cred: &Cred,
         op: request::Op,
-        reply: Option<Answered>,
+        reply: Option<ReplySender>,
         deadline: Option<Instant>,
         counted: bool,
     ) -> u64 {
@@ -204,13 +193,13 @@ impl SessionState {
     /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or
     /// the master is silent.
     pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo) -> bool {
-        let may = self.connection.welcomed
+        let is_allowed = self.connection.welcomed
             && self.async_meta.tracker.has_recent_frame(Instant::now())
             && self.leasing.leases.kind(ino).is_some();
-        if may {
+        if is_allowed {
             self.handles.delegated_opens.open(ino.get(), cred);
         }
-        may
+        is_allowed
     }
 
     /// What to send next, at `now` since boot: everything that waits, as far as it fits into one frame.
@@ -224,10 +213,8 @@ impl SessionState {
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
         while let Some(seq) = self.requests.unsent.front().copied() {
             // Beyond `newest`, the master would drop its recorded answer to the oldest mutation in flight.
-            if frame.requests.len() >= limits::FRAME_REQUESTS_MAX
-                || seq >= newest
-                || self.connection.under_way >= UNDER_WAY_MAX
-            {
+            let is_window_full = seq >= newest || self.connection.in_flight >= IN_FLIGHT_MAX;
+            if is_window_full || frame.requests.len() >= limits::FRAME_REQUESTS_MAX {
                 break;
             }
 
@@ -239,7 +226,7 @@ impl SessionState {
                 }
                 bytes += size;
                 pending.sent = true;
-                self.connection.under_way += 1;
+                self.connection.in_flight += 1;
                 frame.requests.push(pending.request.clone());
             }
 
@@ -257,17 +244,16 @@ impl SessionState {
         let settled = |returned: &mut LeaseReturn| returned.flushing || tracker.may_return(returned.ino);
         frame.returned.extend(self.leasing.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
 
-        if self.requests.unsent.is_empty()
+        let all_are_sent = self.requests.unsent.is_empty()
             && self.async_meta.queue.is_empty()
-            && self.async_meta.replay.is_over()
-            && self.lifecycle.goodbye == Some(false)
-        {
+            && self.async_meta.replay.is_over();
+        if all_are_sent && self.lifecycle.goodbye == Some(false) {
             self.lifecycle.goodbye = Some(true);
             frame.goodbye = Some(Goodbye {});
         }
 
         frame.told = std::mem::take(&mut self.leasing.getattr_replies);
-        frame.locks = std::mem::take(&mut self.handles.delegated_locks.news);
+        frame.locks = std::mem::take(&mut self.handles.delegated_locks.reports);
         let empty = frame.requests.is_empty()
             && frame.returned.is_empty()
             && frame.told.is_empty()
@@ -294,7 +280,7 @@ impl SessionState {
     pub fn received(&mut self, frame: MasterFrame) -> Outcome {
         let mut outcome = Outcome::default();
         let now = Instant::now();
-        self.connection.under_way = self.connection.under_way.saturating_sub(frame.replies.len());
+        self.connection.in_flight = self.connection.in_flight.saturating_sub(frame.replies.len());
         self.async_meta.tracker.frame_received(now);
 
         for reply in &frame.replies {
@@ -435,7 +421,7 @@ impl SessionState {
                     if let Some(pending) = self.requests.pending.get(&reply.seq) {
                         self.requests.deferred.push(reply.seq);
                         if pending.leads {
-                            self.come_back(reply.seq + 1);
+                            self.mark_for_replay(reply.seq + 1);
                         }
                     }
                     continue;
@@ -469,13 +455,13 @@ impl SessionState {
                 let seen =
                     (reply.seen > 0).then_some(Seen { stream: self.connection.stream, clock: reply.seen });
                 if pending.leads && result.is_err() {
-                    self.come_back(reply.seq + 1);
+                    self.mark_for_replay(reply.seq + 1);
                 }
                 self.complete(pending, Response { result, seen, answered: true }, outcome);
             }
         }
 
-        self.go_on(outcome);
+        self.continue_replay(outcome);
     }
 
     /// Whether a request arrived before its inode was created. The two may travel in one frame.
@@ -502,7 +488,7 @@ impl SessionState {
             Ok(body) => {
                 if let Some(pending_op) = &pending.pending_op {
                     if pending.awaits.is_some() || pending_op.came_after_bytes(body) {
-                        self.was_made_with_bytes(pending_op, body);
+                        self.record_applied_with_data(pending_op, body);
                     }
                     self.compare(pending_op, body, outcome);
                 }
@@ -516,7 +502,7 @@ impl SessionState {
             self.handles.refused_opens.open(open.ino, &Cred::default());
         }
 
-        let abandoned = pending.cancelled || pending.reply.as_ref().is_some_and(Answered::is_closed);
+        let abandoned = pending.cancelled || pending.reply.as_ref().is_some_and(ReplySender::is_closed);
         let lock = lock_in(&pending.request).copied();
         let wanted = |lock: &v1::Lock| lock.r#type() != v1::lock::Type::Unlock;
         if let (true, Ok(_), Some(lock)) = (abandoned, result, lock.filter(wanted)) {
@@ -527,7 +513,7 @@ impl SessionState {
 
         let given = lock.filter(|lock| result.is_ok() && wanted(lock));
         let before = given.map(|lock| (lock, self.handles.reclaim.restore(&lock)));
-        let opened = self.note(&pending.request, result);
+        let opened = self.record_handles(&pending.request, result);
         if let Some(lock) = lock {
             self.lock_answered(&lock, result.is_ok());
         }
@@ -537,18 +523,18 @@ impl SessionState {
 
         if let Some(reply) = pending.reply.take() {
             let seq = pending.request.seq;
-            let got = before.map(|(lock, before)| {
+            let granted_lock = before.map(|(lock, before)| {
                 self.handles.reclaim.hand_over(seq, lock, before);
                 seq
             });
-            outcome.completions.push(Completion { reply, response, got });
+            outcome.completions.push(Completion { reply, response, granted_lock });
         }
     }
 
     /// A lock request was granted or refused. Undoes the unwanted locks in its range that it did not replace.
-    fn lock_answered(&mut self, lock: &v1::Lock, got: bool) {
+    fn lock_answered(&mut self, lock: &v1::Lock, is_granted: bool) {
         for before in self.handles.reclaim.unwanted_under(lock) {
-            if got {
+            if is_granted {
                 parts_outside(&before, lock).for_each(|left| self.take_back_lock(left));
             } else {
                 self.take_back_lock(before);
@@ -574,7 +560,7 @@ impl SessionState {
 
     /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False:
     /// none was granted.
-    pub fn was_not_taken(&mut self, seq: u64) -> bool {
+    pub fn undo_unreceived_lock(&mut self, seq: u64) -> bool {
         let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
         if !before.iter().all(|old| self.lock_locally(old).is_some()) {
             before.iter().for_each(|old| self.handles.reclaim.set_lock(old));
@@ -584,7 +570,7 @@ impl SessionState {
     }
 
     /// Records the opens, closes and locks of an answered request. Returns the inode that it opened.
-    fn note(&mut self, request: &Request, result: &FsResult<Body>) -> Option<u64> {
+    fn record_handles(&mut self, request: &Request, result: &FsResult<Body>) -> Option<u64> {
         match (&request.op, result) {
             (
                 Some(request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Create(create)) })),
@@ -668,22 +654,22 @@ impl SessionState {
 
     /// Whether the stream should be woken.
     pub fn has_work(&self) -> bool {
-        self.connection.welcomed && (self.has_news() || !self.requests.unsent.is_empty())
+        self.connection.welcomed && (self.has_notices() || !self.requests.unsent.is_empty())
     }
 
     /// Whether there is something to send beside requests.
-    fn has_news(&self) -> bool {
-        let news = !self.leasing.returned.is_empty()
+    fn has_notices(&self) -> bool {
+        let reports = !self.leasing.returned.is_empty()
             || !self.leasing.getattr_replies.is_empty()
-            || !self.handles.delegated_locks.news.is_empty();
-        self.keep_alive.due || news || self.lifecycle.goodbye == Some(false)
+            || !self.handles.delegated_locks.reports.is_empty();
+        self.keep_alive.due || reports || self.lifecycle.goodbye == Some(false)
     }
 
     /// Whether the batching timer is running and no caller waits for anything that is unsent.
-    pub fn only_gathers(&self) -> bool {
+    pub fn is_only_batching(&self) -> bool {
         let is_awaited =
             |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.reply.is_some());
-        self.connection.gathers && !self.has_news() && !self.requests.unsent.iter().any(is_awaited)
+        self.connection.is_batching && !self.has_notices() && !self.requests.unsent.iter().any(is_awaited)
     }
 
     /// The barrier that a request must wait for. Also registers the delegated opens that the request relies

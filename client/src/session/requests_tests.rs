@@ -362,7 +362,7 @@ fn an_abandoned_lock_request_leaves_the_earlier_and_later_locks_of_its_owner() {
         state.handles.reclaim.taken(first);
         let (upgrade, _answer) = take(&mut state, lock(2));
         let _since = since.map(|since| take(&mut state, since));
-        assert!(state.was_not_taken(upgrade) && !state.was_not_taken(upgrade));
+        assert!(state.undo_unreceived_lock(upgrade) && !state.undo_unreceived_lock(upgrade));
 
         let frame = state.frame(NOW).unwrap_or_default();
         let steps = frame.requests.iter().filter_map(lock_in).copied().collect::<Vec<_>>();
@@ -399,7 +399,7 @@ async fn time_in_which_the_process_did_not_run_is_nobodys() {
     let (reply, mut receiver) = oneshot::channel();
     state.submit(&Cred::default(), mutation(), Some(reply), Some(Instant::now() + minute), true);
     tokio::time::advance(100 * minute).await;
-    state.was_away(100 * minute - second, Instant::now(), Some(minute));
+    state.discount_pause(100 * minute - second, Instant::now(), Some(minute));
     done(state.overdue(Instant::now(), Some(minute), String::new));
     assert!(receiver.try_recv().is_err(), "it has waited for a second");
     tokio::time::advance(minute).await;

@@ -3,7 +3,7 @@
 
 use super::master_clock::MasterClock;
 use super::monitoring::Monitoring;
-use super::requests::{Answered, Outcome, SessionEvent};
+use super::requests::{Outcome, ReplySender, SessionEvent};
 use super::state::SessionState;
 use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
@@ -29,7 +29,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(4);
 const BATCH_MAX: usize = 64;
 /// How long a request waits once the masters have been silent for a whole operation time-out. Otherwise
 /// programs that queue in the kernel on one directory would add up their time-outs.
-const HOPELESS: Duration = Duration::from_millis(200);
+const CUT_OFF_WAIT: Duration = Duration::from_millis(200);
 
 /// Why the client ignores a leader.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ pub struct Shared {
     pub newest_term: AtomicU64,
     pub leases: Arc<Leases>,
     /// Events for the VFS layer, which owns the data cached and buffered under leases.
-    wanted: mpsc::UnboundedSender<SessionEvent>,
+    events: mpsc::UnboundedSender<SessionEvent>,
     /// Notified when asynchronous operations were answered.
     caught_up: Notify,
     /// How many callers wait on `caught_up`.
@@ -96,8 +96,8 @@ fn history_of(first: &MasterFrame) -> String {
 }
 
 impl Shared {
-    /// The state before the first connection. `wanted` receives the session's events.
-    pub fn new(env: Env, config: &ClientConfig, wanted: mpsc::UnboundedSender<SessionEvent>) -> Self {
+    /// The state before the first connection. `events` receives the session's events.
+    pub fn new(env: Env, config: &ClientConfig, events: mpsc::UnboundedSender<SessionEvent>) -> Self {
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let leases = Arc::new(Leases::new(Arc::clone(&env.clock), limits::LEASES_PER_CLIENT));
         let mut state = SessionState::new(env.random(), config.cluster_id.clone(), Arc::clone(&leases));
@@ -125,7 +125,7 @@ impl Shared {
             hash_key: OnceLock::new(),
             newest_term: AtomicU64::new(0),
             leases,
-            wanted,
+            events,
             caught_up: Notify::new(),
             waiting: AtomicUsize::new(0),
             env,
@@ -161,7 +161,7 @@ impl Shared {
         }
         if held {
             // The receiver is gone only while the client shuts down.
-            let _gone = self.wanted.send(SessionEvent::Store);
+            let _gone = self.events.send(SessionEvent::Store);
         }
         self.until(|state| state.async_meta.tracker.is_over(after), deadline).await
     }
@@ -172,7 +172,7 @@ impl Shared {
         holds: impl Fn(&SessionState) -> bool,
         deadline: Option<Instant>,
     ) -> FsResult<()> {
-        let _waits = Waits::begin(&self.waiting);
+        let _waits = WaitGuard::begin(&self.waiting);
         let _phase = dfs_telemetry::trace::phase("earlier_changes");
         self.wake();
         self.watch(holds, deadline).await
@@ -202,7 +202,7 @@ impl Shared {
                 continue;
             };
             if tokio::time::timeout_at(deadline, caught_up).await.is_err() {
-                let text = format!("{}: {}", self.bound(), self.state().connection.cause);
+                let text = format!("{}: {}", self.timeout_text(), self.state().connection.cause);
                 return Err(FsError::new(ErrorCode::ErrorTimedOut, text));
             }
         }
@@ -228,7 +228,7 @@ impl Shared {
             Ok(Err(_)) => Err(self.gone()),
             Err(_) => Err(FsError::new(
                 ErrorCode::ErrorTimedOut,
-                format!("{}: {}", self.bound(), self.state().connection.cause),
+                format!("{}: {}", self.timeout_text(), self.state().connection.cause),
             )),
         }
     }
@@ -238,7 +238,7 @@ impl Shared {
         let bound = self.operation_timeout?;
         let now = Instant::now();
         let silent_since = self.state().connection.silent_since();
-        Some(silent_since.map_or(now + bound, |since| (since + bound).max(now + HOPELESS)))
+        Some(silent_since.map_or(now + bound, |since| (since + bound).max(now + CUT_OFF_WAIT)))
     }
 
     /// Sends a request whose answer no caller waits for.
@@ -271,7 +271,7 @@ impl Shared {
         &self,
         cred: &Cred,
         op: request::Op,
-        reply: Option<Answered>,
+        reply: Option<ReplySender>,
         deadline: Option<Instant>,
         counted: bool,
     ) -> FsResult<u64> {
@@ -285,15 +285,15 @@ impl Shared {
     /// Schedules requests that no caller waits for. They are sent as a batch after a short delay, or when the
     /// batch is full.
     pub fn wake_soon(self: &Arc<Self>) {
-        let (much, first) = {
+        let (is_full, first) = {
             let mut state = self.state();
-            let much = state.requests.unsent_count() >= BATCH_MAX;
-            let first = !much && !state.connection.gathers;
-            state.connection.gathers |= first;
+            let is_full = state.requests.unsent_count() >= BATCH_MAX;
+            let first = !is_full && !state.connection.is_batching;
+            state.connection.is_batching |= first;
             state.connection.batch_began.get_or_insert_with(Instant::now);
-            (much, first)
+            (is_full, first)
         };
-        if much {
+        if is_full {
             self.wake();
         } else if first {
             tokio::spawn(Arc::clone(self).run_batch_timer());
@@ -307,7 +307,7 @@ impl Shared {
             tokio::time::sleep_until(due).await;
         }
 
-        self.state().connection.gathers = false;
+        self.state().connection.is_batching = false;
         self.wake();
     }
 
@@ -316,7 +316,7 @@ impl Shared {
         let waker = {
             let mut state = self.state();
             let has_work = state.has_work();
-            state.connection.hurries |= has_work;
+            state.connection.is_urgent |= has_work;
             if has_work { state.connection.waker.take() } else { None }
         };
         if let Some(waker) = waker {
@@ -325,14 +325,14 @@ impl Shared {
     }
 
     /// Whether no caller waits for the unsent requests, and the batching timer will send them.
-    fn only_gathers(&self) -> bool {
+    fn is_only_batching(&self) -> bool {
         let state = self.state();
         self.waiting.load(Ordering::Relaxed) == 0
             && state.requests.unsent_count() < BATCH_MAX
-            && state.only_gathers()
+            && state.is_only_batching()
     }
 
-    fn bound(&self) -> String {
+    fn timeout_text(&self) -> String {
         match self.operation_timeout {
             Some(bound) => format!("the cluster did not answer within {bound:?}"),
             None => "the cluster did not answer".to_owned(),
@@ -499,7 +499,7 @@ impl Shared {
     }
 
     /// Fails the session permanently.
-    pub fn break_down(&self, error: &FsError) {
+    pub fn fail_permanently(&self, error: &FsError) {
         let outcome = self.state().fail_all(error);
         self.settle(outcome);
         self.window.close();
@@ -515,46 +515,46 @@ impl Shared {
     pub fn settle(&self, outcome: Outcome) {
         self.window.add_permits(outcome.freed);
         let callbacks = outcome.getattr_callbacks.into_iter().map(SessionEvent::Tell);
-        let failed_ops =
-            outcome.failed_ops.into_iter().map(|failed_ops| SessionEvent::Undo(Box::new(failed_ops)));
-        let invalidations = outcome.mistaken.into_iter().map(SessionEvent::Doubt);
+        let failed_ops = outcome.failed_ops.into_iter().map(|op| SessionEvent::Undo(Box::new(op)));
+        let invalidations = outcome.mispredicted.into_iter().map(SessionEvent::Doubt);
 
-        for wanted in failed_ops
+        for event in failed_ops
             .chain(invalidations)
             .chain(outcome.recalls.into_iter().map(SessionEvent::Leave))
             .chain(callbacks)
         {
             // The receiver is gone only while the client shuts down.
-            let _gone = self.wanted.send(wanted);
+            let _gone = self.events.send(event);
         }
 
         for completion in outcome.completions {
             // If the caller is gone, undo its lock. Any other cleanup was done under the mutex.
-            if let (Err(_), Some(seq)) = (completion.reply.send(completion.response), completion.got) {
-                self.state().was_not_taken(seq);
+            if let (Err(_), Some(seq)) = (completion.reply.send(completion.response), completion.granted_lock)
+            {
+                self.state().undo_unreceived_lock(seq);
             }
         }
 
         self.caught_up.notify_waiters();
         // The answers may have caused requests of the session's own. Answers arrive constantly, so they must
         // not end a batch.
-        if !self.only_gathers() {
+        if !self.is_only_batching() {
             self.wake();
         }
     }
 }
 
 /// Counts a caller as waiting for answers while this guard lives.
-struct Waits<'s>(&'s AtomicUsize);
+struct WaitGuard<'s>(&'s AtomicUsize);
 
-impl<'s> Waits<'s> {
+impl<'s> WaitGuard<'s> {
     fn begin(waiting: &'s AtomicUsize) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
         Self(waiting)
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -575,10 +575,10 @@ pub async fn sweep(shared: Weak<Shared>) {
             let mut state = shared.state();
             let now = Instant::now();
             if !away.is_zero() {
-                state.was_away(away, now, shared.operation_timeout);
+                state.discount_pause(away, now, shared.operation_timeout);
             }
             state.retry_deferred();
-            state.overdue(now, shared.operation_timeout, || shared.bound())
+            state.overdue(now, shared.operation_timeout, || shared.timeout_text())
         };
         shared.settle(outcome);
         shared.wake();

@@ -88,12 +88,12 @@ impl SessionState {
             connection: Connection {
                 stream: 0,
                 welcomed: false,
-                under_way: 0,
+                in_flight: 0,
                 silent_since: Instant::now(),
                 waker: None,
-                gathers: false,
+                is_batching: false,
                 batch_began: None,
-                hurries: false,
+                is_urgent: false,
                 leader: String::new(),
                 cause: "no answer".to_owned(),
             },
@@ -271,17 +271,17 @@ pub(super) struct Connection {
     /// The master has welcomed the stream: requests may follow the hello.
     pub welcomed: bool,
     /// Requests sent on this stream and not answered.
-    pub under_way: usize,
+    pub in_flight: usize,
     /// Since when no welcomed stream exists.
     pub silent_since: Instant,
     /// Wakes the stream when there is something to send.
     pub waker: Option<Waker>,
-    /// A batching timer runs; until it fires the stream sends nothing unless `hurries` is set.
-    pub gathers: bool,
+    /// A batching timer runs; until it fires the stream sends nothing unless `is_urgent` is set.
+    pub is_batching: bool,
     /// When the first request was scheduled for the timer since the last frame.
     pub batch_began: Option<Instant>,
     /// The stream was woken and has not sent everything since.
-    pub hurries: bool,
+    pub is_urgent: bool,
     /// The address of the master that last welcomed this session.
     pub leader: String,
     /// Why there is no stream, for the errors of requests that time out.

@@ -36,19 +36,17 @@ impl SessionState {
             && ops.queue.is_empty()
             && !ops.tracker.has_recent_refusal(Instant::now());
 
-        if !self.connection.welcomed || self.lifecycle.is_over() || self.leasing.leases.left().is_zero() {
+        let requests = || self.requests.pending.values().map(|pending| &pending.request);
+        let is_mutating = || requests().any(|request| change_in(request).is_some());
+        let is_unlocking = || requests().any(|request| request.op.as_ref().is_some_and(gives_up_locks));
+        let is_unreachable =
+            !self.connection.welcomed || self.lifecycle.is_over() || self.leasing.leases.left().is_zero();
+
+        if is_unreachable {
             Err("the cluster is unreachable")
-        } else if !async_idle
-            || self.requests.pending.values().any(|pending| change_in(&pending.request).is_some())
-        {
+        } else if !async_idle || is_mutating() {
             Err("metadata operations are in flight")
-        } else if self.fencing.defers_unlocks()
-            || self
-                .requests
-                .pending
-                .values()
-                .any(|pending| pending.request.op.as_ref().is_some_and(gives_up_locks))
-        {
+        } else if self.fencing.defers_unlocks() || is_unlocking() {
             Err("locks are being released")
         } else {
             Ok(())

@@ -141,7 +141,7 @@ impl SessionState {
         outcome.completions.extend(replies.map(|reply| Completion {
             reply,
             response: lease_lost(),
-            got: None,
+            granted_lock: None,
         }));
 
         !self.requests.pending.values().any(|pending| is_commit(pending))

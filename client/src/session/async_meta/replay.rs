@@ -26,7 +26,7 @@ pub(in crate::session) struct Replay {
     /// Sent operations whose data is lost, with the cause.
     lost: Vec<(QueuePosition, FsError)>,
     /// The requests to replay, and whether the master has held each one back yet.
-    back: BTreeMap<u64, bool>,
+    marked: BTreeMap<u64, bool>,
     /// How many requests were replayed so far.
     pub replayed_op_count: u64,
 }
@@ -39,7 +39,7 @@ impl Replay {
 
     /// Whether no request is waiting for replay.
     pub fn is_idle(&self) -> bool {
-        self.back.is_empty()
+        self.marked.is_empty()
     }
 
     /// Whether no request is waiting for replay, and none can still need it.
@@ -64,7 +64,7 @@ impl Replay {
 
     /// The session resends every unanswered request on a new stream.
     pub fn reconnected(&mut self) {
-        self.back.values_mut().for_each(|back| *back = false);
+        self.marked.values_mut().for_each(|is_held_back| *is_held_back = false);
     }
 }
 
@@ -99,35 +99,35 @@ impl SessionState {
     /// The master did not apply an operation, because it had not applied an earlier one.
     pub fn held_back(&mut self, seq: u64) {
         if self.requests.pending.contains_key(&seq) {
-            self.come_back(seq);
-            self.async_meta.replay.back.insert(seq, true);
+            self.mark_for_replay(seq);
+            self.async_meta.replay.marked.insert(seq, true);
         }
     }
 
     /// Marks for replay the unanswered requests from `from` on that depend on a commit, in case the master
     /// did not apply them. Queued operations that follow data wait for its commit again.
-    pub fn come_back(&mut self, from: u64) {
+    pub fn mark_for_replay(&mut self, from: u64) {
         let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
         for (seq, _) in self.requests.pending.range(from..).filter(|(_, pending)| needs(pending)) {
-            self.async_meta.replay.back.entry(*seq).or_insert(false);
+            self.async_meta.replay.marked.entry(*seq).or_insert(false);
         }
         self.async_meta.queue.wait_again(|pending| pending.awaits);
     }
 
     /// The session has ended, and the next one knows none of its commits.
-    pub fn commits_are_forgotten(&mut self) {
+    pub fn forget_commits(&mut self) {
         let unanswered: BTreeSet<u64> = self.requests.pending.keys().copied().collect();
         for (seq, pending) in &mut self.requests.pending {
             if let Some(made) = &mut pending.request.behind
                 && !unanswered.contains(&made.needs)
-                && !self.async_meta.replay.back.contains_key(seq)
+                && !self.async_meta.replay.marked.contains_key(seq)
             {
                 // The commit succeeded.
                 self.async_meta.replay.needed.remove(&(made.needs, *seq));
                 made.needs = 0;
             }
         }
-        self.come_back(0);
+        self.mark_for_replay(0);
     }
 
     /// The first operation that was already sent and waits for the inode's data.
@@ -139,27 +139,21 @@ impl SessionState {
 
     /// Once the master has held back every request marked for replay, returns them to the front of the queue
     /// in order. Commits go to their own positions.
-    pub fn go_on(&mut self, outcome: &mut Outcome) {
-        self.async_meta.replay.back.retain(|seq, _| self.requests.pending.contains_key(seq));
+    pub fn continue_replay(&mut self, outcome: &mut Outcome) {
+        self.async_meta.replay.marked.retain(|seq, _| self.requests.pending.contains_key(seq));
         // The outcome of every commit with dependents must be known before a request is sent without its
         // sequence number.
-        let all = self
-            .async_meta
-            .replay
-            .leaders
-            .iter()
-            .all(|leader| self.async_meta.replay.back.contains_key(leader));
-
-        if self.async_meta.replay.back.values().any(|back| !back)
-            || (!all && !self.async_meta.replay.is_idle())
-        {
+        let replay = &self.async_meta.replay;
+        let has_unknown_commit = replay.leaders.iter().any(|leader| !replay.marked.contains_key(leader));
+        let awaits_master = replay.marked.values().any(|is_held_back| !is_held_back);
+        if awaits_master || (has_unknown_commit && !replay.is_idle()) {
             return;
         }
 
-        let back = std::mem::take(&mut self.async_meta.replay.back);
-        if !back.is_empty() {
-            self.async_meta.replay.replayed_op_count += back.len() as u64;
-            self.line_up(back.into_keys().rev());
+        let marked = std::mem::take(&mut self.async_meta.replay.marked);
+        if !marked.is_empty() {
+            self.async_meta.replay.replayed_op_count += marked.len() as u64;
+            self.requeue(marked.into_keys().rev());
         }
 
         let pending = |place: &QueuePosition| {
@@ -178,11 +172,11 @@ impl SessionState {
     }
 
     /// Returns requests to the ordered queue, the last one first.
-    fn line_up(&mut self, back: impl Iterator<Item = u64>) {
+    fn requeue(&mut self, marked: impl Iterator<Item = u64>) {
         // A commit's position depends on the operations that wait for it.
         self.async_meta.queue.wait_again(|pending| pending.awaits);
         let mut commits = Vec::new();
-        for seq in back {
+        for seq in marked {
             let Some(pending) = self.requests.pending.remove(&seq) else { continue };
             self.async_meta.replay.removed(seq, &pending);
             let pending = pending.again();
@@ -224,8 +218,10 @@ impl SessionState {
                 Err(error) => self.async_meta.replay.lost.push((place, error.clone())),
                 Ok(attr) => {
                     pending.awaits = None;
-                    if self.async_meta.replay.back.contains_key(&seq) {
-                        outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
+                    if self.async_meta.replay.marked.contains_key(&seq) {
+                        outcome
+                            .mispredicted
+                            .extend(pending.advance_time_to(attr.and_then(|attr| attr.ctime)));
                     }
                 }
             }

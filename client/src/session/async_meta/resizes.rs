@@ -38,11 +38,11 @@ impl Session {
         let ops = &state.async_meta;
         let is_settled =
             ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
-        if !(is_settled
+        let may_be_async = is_settled
             && state.connection.welcomed
             && ops.tracker.is_allowed(now)
-            && self.leases().may_write(InodeNo(ino)))
-        {
+            && self.leases().may_write(InodeNo(ino));
+        if !may_be_async {
             return false;
         }
 

@@ -90,7 +90,7 @@ impl PendingRequest {
     /// Advances the operation's time to at least `time`, when the data before it was written or that file's
     /// attributes were set. Returns the inodes whose times are then later than the client reported to
     /// applications.
-    pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
+    pub fn advance_time_to(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         match (&mut self.pending_op, &mut self.request.behind) {
             (Some(pending_op), Some(made)) if key(made.made) < key(time) => {
@@ -122,18 +122,18 @@ impl SessionState {
         let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
 
         // The master must know that a file is open before its last name is removed.
-        let deferred_errors =
+        let has_unregistered_open =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
-        let opens_registered = !loses_name(&change, &made).is_some_and(deferred_errors);
-        if !self.connection.welcomed
-            || self.identity.session != pending_op.session.get()
-            || !leased
-            || !opens_registered
-            || self.is_unsafe_to_pipeline(&change, pending_op.ino)
-            || !self.async_meta.tracker.is_allowed(since)
-            || (pending_op.after_bytes
-                && self.async_meta.queue.awaiting() + self.async_meta.replay.awaiting() >= AWAITING_MAX)
-        {
+        let opens_registered = !loses_name(&change, &made).is_some_and(has_unregistered_open);
+        let is_same_session = self.connection.welcomed && self.identity.session == pending_op.session.get();
+        let is_predictable = is_same_session
+            && leased
+            && opens_registered
+            && !self.is_unsafe_to_pipeline(&change, pending_op.ino);
+        let ops = &self.async_meta;
+        let too_many_await_data =
+            || pending_op.after_bytes && ops.queue.awaiting() + ops.replay.awaiting() >= AWAITING_MAX;
+        if !is_predictable || !ops.tracker.is_allowed(since) || too_many_await_data() {
             return Err(MustWait);
         }
 
@@ -188,7 +188,7 @@ impl SessionState {
         for place in last_for {
             if let Some(pending) = self.async_meta.queue.committed(*place) {
                 pending.awaits = Some(ino);
-                outcome.mistaken.extend(pending.made_after(time));
+                outcome.mispredicted.extend(pending.advance_time_to(time));
             }
         }
 
@@ -230,7 +230,7 @@ impl SessionState {
     pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
-            self.go_on(&mut outcome);
+            self.continue_replay(&mut outcome);
         } else {
             self.after_bytes(place, committed, &mut outcome);
             self.release();
@@ -265,7 +265,7 @@ impl SessionState {
                 let attr = committed.ok().flatten();
                 if let Some(pending) = self.async_meta.queue.committed(place) {
                     pending.awaits = None;
-                    outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
+                    outcome.mispredicted.extend(pending.advance_time_to(attr.and_then(|attr| attr.ctime)));
                 }
             }
         }
@@ -274,7 +274,7 @@ impl SessionState {
     /// The master applied an operation that was sent with the last commit of its file's data, and that commit
     /// is unanswered. Both were therefore applied in the session that first sent them, under its lease: a
     /// later session would have held the operation back.
-    pub fn was_made_with_bytes(&self, pending_op: &PendingOp, body: &Body) {
+    pub fn record_applied_with_data(&self, pending_op: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
             self.leasing.leases.advance_version(pending_op.ino, version);
         }
@@ -289,7 +289,7 @@ impl SessionState {
             }
             Prediction::No => {}
         }
-        outcome.mistaken.extend([pending_op.ino, pending_op.other]);
+        outcome.mispredicted.extend([pending_op.ino, pending_op.other]);
     }
 
     /// The barrier for a commit of an inode's data, or for the getattr before that commit: the inode's

@@ -23,7 +23,7 @@ const LOCKS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(in crate::session) struct DelegatedLocks {
     files: HashMap<u64, LeaseTerm>,
-    pub news: Vec<FileLocks>,
+    pub reports: Vec<FileLocks>,
     /// How many locks were acquired or released locally.
     pub decided: u64,
 }
@@ -32,7 +32,7 @@ impl DelegatedLocks {
     /// The session is over, and with it all delegations.
     pub fn end(&mut self) {
         self.files.clear();
-        self.news.clear();
+        self.reports.clear();
     }
 
     fn begin(&mut self, ino: u64, leases: &Leases) {
@@ -110,7 +110,7 @@ impl SessionState {
         if self.handles.delegated_locks.files.remove(&ino).is_some() {
             self.register_opens(Opens::Of(ino));
             let locks = self.handles.reclaim.locks_on(ino);
-            self.handles.delegated_locks.news.push(FileLocks { ino, locks });
+            self.handles.delegated_locks.reports.push(FileLocks { ino, locks });
         }
     }
 }
