@@ -141,8 +141,8 @@ impl FileSystem {
                     return Err(FsError::new(ErrorCode::ErrorIsDir, "a file's path must not end with '/'"));
                 }
                 // Always exclusive: a file that has appeared meanwhile must pass the checks above.
-                let what = target.create(Kind::File, options.mode, true);
-                Ok(self.client.create_open(&self.cred, what, options.flags).await?.1)
+                let create = target.create(Kind::File, options.mode, true);
+                Ok(self.client.create_open(&self.cred, create, options.flags).await?.1)
             }
             Err(error) => Err(error),
         }

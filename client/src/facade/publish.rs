@@ -18,7 +18,7 @@ impl Inode {
         let fs = self.fs.clone();
         let parent = self.attr.ino;
         // As a umask, the mode yields to a default ACL.
-        let what = Create {
+        let create = Create {
             parent,
             kind: Kind::File.into(),
             mode: 0o666,
@@ -30,7 +30,7 @@ impl Inode {
         to_completion(async move {
             let (_, open) = fs
                 .client
-                .create_open(&fs.cred, what, OpenFlags { read: true, write: true, ..OpenFlags::default() })
+                .create_open(&fs.cred, create, OpenFlags { read: true, write: true, ..OpenFlags::default() })
                 .await?;
             Ok(File::new(fs, open, b"a new file".to_vec()))
         })
@@ -53,7 +53,9 @@ impl Inode {
             self.set_xattr(acl::ACCESS, old.xattr(acl::ACCESS).await?).await?;
         }
 
-        let mode = mode & 0o777 & !(if has_group { 0 } else { (!mode & 0o007) << 3 });
+        // Another group gets no more than all others had.
+        let denied = if has_group { 0 } else { (!mode & 0o007) << 3 };
+        let mode = mode & 0o777 & !denied;
         let differing = |old, new| (old != new).then_some(old);
         let replicas = differing(replicas, new.replicas);
         let min_replicas = differing(min_replicas, new.min_replicas);
@@ -87,19 +89,14 @@ impl File {
         to_completion(async move {
             let mut at = range.start;
             while at < range.end {
-                match fs
-                    .client
-                    .clone_range(&fs.cred, &from, at, &to, offset + (at - range.start), range.end - at)
-                    .await?
-                {
-                    0 => {
-                        return Err(FsError::new(
-                            ErrorCode::ErrorConflict,
-                            "the source was truncated during the copy",
-                        ));
-                    }
-                    length => at += length,
+                let to_offset = offset + (at - range.start);
+                let copied =
+                    fs.client.clone_range(&fs.cred, &from, at, &to, to_offset, range.end - at).await?;
+                if copied == 0 {
+                    let text = "the source was truncated during the copy";
+                    return Err(FsError::new(ErrorCode::ErrorConflict, text));
                 }
+                at += copied;
             }
 
             Ok(())
@@ -133,10 +130,8 @@ impl File {
         source.sync().await?;
         let size = source.stat().await?.size;
         self.clone_range(0, source, 0..size).await?;
-        self.inode()
-            .await?
-            .set(SetAttr { size: Some(size), mtime_now: true, kill_priv: true, ..SetAttr::default() })
-            .await?;
+        let resize = SetAttr { size: Some(size), mtime_now: true, kill_priv: true, ..SetAttr::default() };
+        self.inode().await?.set(resize).await?;
         self.sync().await?;
         self.keep_version().await
     }

@@ -50,17 +50,9 @@ impl History<'_> {
             // No close has kept the current content if its writer crashed.
             keep(true).await?;
             self.clone_data(version, &open).await?;
-            self.client
-                .setattr(
-                    self.cred,
-                    SetAttr {
-                        ino: file.get(),
-                        size: Some(version.size),
-                        by_handle: true,
-                        ..SetAttr::default()
-                    },
-                )
-                .await?;
+            let resize =
+                SetAttr { ino: file.get(), size: Some(version.size), by_handle: true, ..SetAttr::default() };
+            self.client.setattr(self.cred, resize).await?;
 
             keep(false).await.map(drop)
         };
@@ -103,14 +95,8 @@ impl History<'_> {
         let uid = Some(source.uid).filter(|uid| *uid != dir.uid);
         let wider = dir.mode & !source.mode & 0o077;
         if uid.is_some() || wider != 0 {
-            if_permitted(
-                self.client
-                    .setattr(
-                        self.cred,
-                        SetAttr { ino: dir.ino, uid, mode: Some(dir.mode & !wider), ..SetAttr::default() },
-                    )
-                    .await,
-            )?;
+            let narrow = SetAttr { ino: dir.ino, uid, mode: Some(dir.mode & !wider), ..SetAttr::default() };
+            if_permitted(self.client.setattr(self.cred, narrow).await)?;
         }
 
         Ok(dir)
@@ -119,10 +105,8 @@ impl History<'_> {
     /// A user who may rename a directory could otherwise make root hand it over, or fill it with another
     /// user's files.
     pub(super) fn check_owner(self, source: &Attr, live: &Attr) -> FsResult<()> {
-        if source.uid == live.uid
-            || super::diff::is_same_inode(source, live)
-            || (live.uid == self.cred.uid && !self.cred.is_root())
-        {
+        let is_callers_own = live.uid == self.cred.uid && !self.cred.is_root();
+        if source.uid == live.uid || super::diff::is_same_inode(source, live) || is_callers_own {
             return Ok(());
         }
         Err(FsError::new(ErrorCode::ErrorExists, "a directory of another owner has this name now"))
@@ -144,23 +128,23 @@ impl History<'_> {
                 client.unlink(cred, target.dir, &target.name).await?;
             }
 
-            let made = client
+            let new = client
                 .create(cred, v1::Create { target: link, rdev: source.rdev, ..target.create(source.kind()) })
                 .await?;
-            return self.clone_attrs(source, &made.attr).await.map(|()| InodeNo(made.attr.ino));
+            return self.clone_attrs(source, &new.attr).await.map(|()| InodeNo(new.attr.ino));
         }
 
         let anonymous = v1::Create { anonymous: true, name: Bytes::new(), ..target.create(Kind::File) };
-        let (made, file) =
+        let (new, file) =
             client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
         let fill = async {
             self.clone_data(source, &file).await?;
-            self.clone_attrs(source, &made.attr).await?;
+            self.clone_attrs(source, &new.attr).await?;
             self.link_to(file.ino, target, replaces).await
         };
 
         let filled = fill.await;
-        filled.and(client.release(file).await).map(|()| InodeNo(made.attr.ino))
+        filled.and(client.release(file).await).map(|()| InodeNo(new.attr.ino))
     }
 
     pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
@@ -196,9 +180,8 @@ impl History<'_> {
     async fn fits_in_place_of(self, ino: InodeNo, target: &Target) -> FsResult<bool> {
         let space = self.client.statfs_at(target.dir).await?;
         let old = self.find(target).await?.map_or(0, |old| old.size);
-        Ok(space.free_bytes > 0
-            && space.free_files != Some(0)
-            && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
+        let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
+        Ok(is_within_quota && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
     }
 
     /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the
@@ -211,12 +194,9 @@ impl History<'_> {
         let cred = self.cred;
         let ino = InodeNo(live.ino);
         let unchanged = SetAttr { ino: live.ino, ..SetAttr::default() };
+        let chown = SetAttr { uid: Some(source.uid), gid: Some(source.gid), ..unchanged };
         let has_owner = (source.uid, source.gid) == (live.uid, live.gid)
-            || if_permitted(
-                client
-                    .setattr(cred, SetAttr { uid: Some(source.uid), gid: Some(source.gid), ..unchanged })
-                    .await,
-            )?;
+            || if_permitted(client.setattr(cred, chown).await)?;
 
         let has_group = has_owner
             || if_permitted(client.setattr(cred, SetAttr { gid: Some(source.gid), ..unchanged }).await)?;
@@ -238,8 +218,9 @@ impl History<'_> {
         }
 
         // Another owner or group must not inherit the rights of the original ones.
-        let denied =
-            if has_owner { 0 } else { PRIVILEGED } | if has_group { 0 } else { (!source.mode & 0o007) << 3 };
+        let owner_bits = if has_owner { 0 } else { PRIVILEGED };
+        let group_bits = if has_group { 0 } else { (!source.mode & 0o007) << 3 };
+        let denied = owner_bits | group_bits;
         let rest = SetAttr {
             mode: (source.kind() != Kind::Symlink).then_some(source.mode & !denied),
             atime: source.atime,

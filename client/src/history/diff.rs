@@ -3,7 +3,7 @@
 use super::{History, is_dir, join};
 use crate::OpenFlags;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, Slice};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a path differs. A rename is a removal and an addition.
@@ -38,14 +38,14 @@ impl History<'_> {
             let old = self.entries_if_dir(old).await?;
             let new = self.entries_if_dir(new).await?;
             let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
-            pending.extend(
-                names
-                    .into_iter()
-                    .map(|name| (join(&path, name), old.get(name).copied(), new.get(name).copied())),
-            );
-            found.extend(
-                difference.map(|difference| (if path.is_empty() { b".".to_vec() } else { path }, difference)),
-            );
+            for name in names {
+                pending.push((join(&path, name), old.get(name).copied(), new.get(name).copied()));
+            }
+
+            if let Some(difference) = difference {
+                let path = if path.is_empty() { b".".to_vec() } else { path };
+                found.push((path, difference));
+            }
         }
 
         found.sort();
@@ -78,23 +78,24 @@ impl History<'_> {
             return Ok(false);
         }
 
-        let compare = async {
-            Ok::<_, FsError>(
-                self.xattrs(old).await? != self.xattrs(new).await?
-                    || match old.kind() {
-                        Kind::File => self.slices(old).await? != self.slices(new).await?,
-                        Kind::Symlink => {
-                            self.client.readlink(InodeNo(old.ino)).await?
-                                != self.client.readlink(InodeNo(new.ino)).await?
-                        }
-                        _ => false,
-                    },
-            )
-        };
+        match self.contents_differ(old, new).await {
+            Err(error) if error.code == ErrorCode::ErrorAccess => Ok(true),
+            compared => compared,
+        }
+    }
 
-        compare
-            .await
-            .or_else(|error| if error.code == ErrorCode::ErrorAccess { Ok(true) } else { Err(error) })
+    /// Compares the xattrs, and the data or the target.
+    async fn contents_differ(self, old: &Attr, new: &Attr) -> FsResult<bool> {
+        if self.xattrs(old).await? != self.xattrs(new).await? {
+            return Ok(true);
+        }
+
+        let target_of = |link: &Attr| self.client.readlink(InodeNo(link.ino));
+        match old.kind() {
+            Kind::File => Ok(self.slices(old).await? != self.slices(new).await?),
+            Kind::Symlink => Ok(target_of(old).await? != target_of(new).await?),
+            _ => Ok(false),
+        }
     }
 
     /// Files with equal slices have equal content, as a restored file and its source do.

@@ -43,7 +43,7 @@ pub struct Restored {
 
 impl Restored {
     /// Records the failure of one path. An unreachable cluster ends the restore.
-    fn note<T>(&mut self, path: &[u8], result: FsResult<T>) -> FsResult<Option<T>> {
+    fn record<T>(&mut self, path: &[u8], result: FsResult<T>) -> FsResult<Option<T>> {
         match result {
             Err(error) if error.code != ErrorCode::ErrorTimedOut => {
                 self.failures.push((path.to_vec(), error));
@@ -93,10 +93,9 @@ impl History<'_> {
                 let ino = InodeNo(entry.ino);
                 let listed = entry.attr.ok_or(ErrorCode::ErrorAccess)?;
                 // A listing lacks the writes that other clients buffer.
-                entries.insert(
-                    entry.name,
-                    if ino.is_live() { self.client.getattr(ino).await.unwrap_or(listed) } else { listed },
-                );
+                let attr =
+                    if ino.is_live() { self.client.getattr(ino).await.unwrap_or(listed) } else { listed };
+                entries.insert(entry.name, attr);
             }
 
             if is_last {

@@ -75,13 +75,14 @@ impl History<'_> {
         let mut directories = Vec::new();
         while let Some(pair) = pending.pop() {
             let result = restore.restore(&pair, &mut pending).await;
-            directories
-                .extend(restore.outcome.note(&pair.target.path, result)?.flatten().map(|live| (pair, live)));
+            if let Some(live) = restore.outcome.record(&pair.target.path, result)?.flatten() {
+                directories.push((pair, live));
+            }
         }
 
         // Last and bottom-up, because a directory's mode may forbid changes, and each change sets its times.
         for (pair, live) in directories.iter().rev() {
-            restore.outcome.note(&pair.target.path, self.clone_attrs(&pair.source, live).await)?;
+            restore.outcome.record(&pair.target.path, self.clone_attrs(&pair.source, live).await)?;
         }
         self.client.sync().await.map(|()| restore.outcome)
     }
@@ -106,10 +107,8 @@ impl Restore<'_> {
             // Another directory that keeps its files also keeps the mode that protects them.
             let is_foreign =
                 self.new_files == NewFiles::Keep && live.is_some_and(|live| !is_same_inode(source, &live));
-            return self
-                .restore_entries(source, &dir, &target.path, pending)
-                .await
-                .map(|()| (!is_foreign).then_some(dir));
+            self.restore_entries(source, &dir, &target.path, pending).await?;
+            return Ok((!is_foreign).then_some(dir));
         }
 
         let is_restored = history.is_restored(source, live).await;
@@ -145,7 +144,8 @@ impl Restore<'_> {
                 target: Target::below(InodeNo(dir.ino), path, name),
                 source,
             };
-            if is_dir(&source) || source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir) {
+            let needs_order = is_dir(&source) || source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir);
+            if needs_order {
                 pending.push(pair);
             } else if !history.is_restored(&source, pair.live).await {
                 files.push(pair);
@@ -156,7 +156,7 @@ impl Restore<'_> {
             for (name, attr) in present {
                 let target = Target::below(InodeNo(dir.ino), path, name);
                 let removed = self.remove(target.clone(), attr).await;
-                self.outcome.note(&target.path, removed)?;
+                self.outcome.record(&target.path, removed)?;
             }
         }
 
@@ -165,7 +165,7 @@ impl Restore<'_> {
         };
         let mut results = futures::stream::iter(files).map(clone).buffer_unordered(PARALLEL);
         while let Some((result, path)) = results.next().await {
-            self.outcome.restored += u64::from(self.outcome.note(&path, result)?.is_some());
+            self.outcome.restored += u64::from(self.outcome.record(&path, result)?.is_some());
         }
         Ok(())
     }
@@ -176,12 +176,9 @@ impl Restore<'_> {
         let mut directories = Vec::new();
         while let Some((target, attr)) = pending.pop() {
             if is_dir(&attr) {
-                let entries = self.history.entries(&attr).await?;
-                pending.extend(
-                    entries
-                        .into_iter()
-                        .map(|(name, entry)| (Target::below(InodeNo(attr.ino), &target.path, name), entry)),
-                );
+                for (name, entry) in self.history.entries(&attr).await? {
+                    pending.push((Target::below(InodeNo(attr.ino), &target.path, name), entry));
+                }
                 directories.push(target);
             } else {
                 client.unlink(cred, target.dir, &target.name).await?;

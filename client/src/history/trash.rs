@@ -63,15 +63,17 @@ impl Directories<'_> {
             let target = Target::below(dir, &walked, Bytes::copy_from_slice(name));
             if !self.known.contains_key(&target.path) {
                 let attr = match history.find(&target).await? {
-                    Some(attr) if is_dir(&attr) => sources
-                        .get(&target.path)
-                        .map_or(Ok(()), |source| history.check_owner(source, &attr))
-                        .map(|()| attr)?,
+                    Some(attr) if is_dir(&attr) => {
+                        if let Some(source) = sources.get(&target.path) {
+                            history.check_owner(source, &attr)?;
+                        }
+                        attr
+                    }
                     Some(_) => return Err(ErrorCode::ErrorNotDir.into()),
                     None => {
-                        let made = history.client.create(history.cred, target.create(Kind::Dir)).await?.attr;
-                        self.created.push((target.path.clone(), made));
-                        made
+                        let new = history.client.create(history.cred, target.create(Kind::Dir)).await?.attr;
+                        self.created.push((target.path.clone(), new));
+                        new
                     }
                 };
                 self.known.insert(target.path.clone(), InodeNo(attr.ino));
@@ -100,13 +102,8 @@ impl History<'_> {
     /// As [`crate::Client::change_tree`].
     pub async fn purge(self, keys: &[TrashKey]) -> FsResult<()> {
         for keys in keys.chunks(PURGE_MAX) {
-            self.client
-                .change_tree(
-                    self.cred,
-                    InodeNo::ROOT,
-                    tree_change::Op::PurgeTrash(TrashKeys { keys: keys.to_vec() }),
-                )
-                .await?;
+            let purge = tree_change::Op::PurgeTrash(TrashKeys { keys: keys.to_vec() });
+            self.client.change_tree(self.cred, InodeNo::ROOT, purge).await?;
         }
         Ok(())
     }
@@ -141,19 +138,14 @@ impl History<'_> {
                 sources.insert(path.clone(), attr);
             }
 
-            let Some(dir) =
-                outcome.note(&path, directories.ensure(&path[..path.len() - name.len()], &sources).await)?
-            else {
-                continue;
-            };
+            let dir = directories.ensure(&path[..path.len() - name.len()], &sources).await;
+            let Some(dir) = outcome.record(&path, dir)? else { continue };
 
             if is_dir(&attr) {
                 done.extend(entry.key);
             } else {
-                files
-                    .entry(attr.ino)
-                    .or_default()
-                    .push((Target { dir, name: Bytes::copy_from_slice(name), path }, entry.clone()));
+                let target = Target { dir, name: Bytes::copy_from_slice(name), path };
+                files.entry(attr.ino).or_default().push((target, entry.clone()));
             }
         }
 
@@ -162,7 +154,7 @@ impl History<'_> {
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
             for (path, result) in names {
-                done.extend(outcome.note(&path, result)?.flatten());
+                done.extend(outcome.record(&path, result)?.flatten());
             }
         }
 
@@ -178,7 +170,7 @@ impl History<'_> {
 
         for (path, live) in directories.created.iter().rev() {
             if let Some(source) = sources.get(path) {
-                outcome.note(path, self.clone_attrs(source, live).await)?;
+                outcome.record(path, self.clone_attrs(source, live).await)?;
             }
         }
 

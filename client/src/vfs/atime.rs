@@ -135,7 +135,7 @@ impl ClientState {
 
     /// Sends the pending access times. This is best effort: those in a failed message are lost, and the
     /// failure is logged.
-    pub async fn send_touches(&self) {
+    pub async fn send_atimes(&self) {
         for batch in self.atimes.all().chunks(BATCH_MAX) {
             let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec() });
             let answer = self.master.mutate(&own_cred(), touch).await;

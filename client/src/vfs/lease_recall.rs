@@ -23,7 +23,7 @@ use tokio::time::MissedTickBehavior;
 const TICK: Duration = Duration::from_millis(500);
 
 /// How long the client waits at a time for a lease that is not valid yet.
-const UNCONFIRMED: Duration = Duration::from_millis(20);
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(20);
 
 /// How many times the client tries to commit a file's buffered writes during a recall.
 const FLUSHES: usize = 3;
@@ -33,7 +33,7 @@ const CLEAN_POLL: Duration = Duration::from_millis(2);
 /// How long the kernel's write-back under a read lease may delay other clients. It takes a few milliseconds,
 /// unless the waiting client truncates the file: then its kernel writes none of the file back, and it cannot
 /// yield either.
-const WRITE_BACK: Duration = Duration::from_millis(200);
+const WRITE_BACK_WAIT: Duration = Duration::from_millis(200);
 
 /// How long a getattr callback waits for the answer to a commit. The master sends that answer before the
 /// callback.
@@ -61,16 +61,16 @@ impl Client {
 
 /// Handles the session's events, such as lease recalls and getattr callbacks, for as long as the client
 /// lives.
-pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedReceiver<SessionEvent>) {
+pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedReceiver<SessionEvent>) {
     let mut was_valid = true;
     // An interval keeps ticking however often events arrive.
-    let mut look = tokio::time::interval(TICK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut validity_check = tokio::time::interval(TICK);
+    validity_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         let next = tokio::select! {
-            next = wanted.recv() => next,
-            _ = look.tick() => {
+            next = events.recv() => next,
+            _ = validity_check.tick() => {
                 let Some(inner) = inner.upgrade() else { return };
                 if inner.session.fatal_error().is_some() {
                     inner.report_unstored();
@@ -96,7 +96,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
 
         tokio::spawn(async move {
             match next {
-                SessionEvent::Leave(recall) => inner.leave(recall).await,
+                SessionEvent::Leave(recall) => inner.handle_recall(recall).await,
                 SessionEvent::Undo(failed_op) => inner.undo(&failed_op).await,
                 SessionEvent::Store => inner.data.start_batch(),
                 SessionEvent::Doubt(ino) => {
@@ -108,46 +108,44 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                     let settled = inner.write_back_within(Duration::from_millis(patience_ms)).await;
                     inner.session.tell(v1::Told { ask, attr: None, settled });
                 }
-                SessionEvent::Tell(callback) => {
-                    let ino = InodeNo(callback.ino);
-                    // If the commit's answer does not arrive in time, the requester sees from the version
-                    // that the reply is older.
-                    let version_cached = inner.cache.knows(ino, callback.version);
-
-                    // Other clients see namespace operations that wait for data once the data is stored, if
-                    // that does not take long.
-                    let applied = async {
-                        let applied = inner.session.caught_up_with(ino);
-                        // A directory that is being filled always has pending operations, and every path walk
-                        // through it asks.
-                        let result = if inner.is_known_dir(ino) {
-                            applied.now_or_never()
-                        } else {
-                            Some(applied.await)
-                        };
-                        matches!(result, Some(Ok(())))
-                    };
-
-                    let made = async { tokio::join!(version_cached, applied) };
-                    let settled =
-                        matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok(((), true)));
-                    let attr = inner.attr_with_buffered_changes(ino).await;
-                    inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
-
-                    // The other client will probably open the file next, and would then wait for the whole
-                    // write-back.
-                    if !inner.files.is_open(ino) && inner.data.dirty(ino).is_some() {
-                        inner.data.start_batch();
-                    }
-                }
+                SessionEvent::Tell(callback) => inner.answer_getattr_callback(callback).await,
             }
         });
     }
 }
 
 impl ClientState {
+    /// Tells the master the attributes of an inode whose changes are buffered here.
+    async fn answer_getattr_callback(&self, callback: v1::Ask) {
+        let ino = InodeNo(callback.ino);
+        // If the commit's answer does not arrive in time, the requester sees from the version
+        // that the reply is older.
+        let version_cached = self.cache.knows(ino, callback.version);
+
+        // Other clients see namespace operations that wait for data once the data is stored, if
+        // that does not take long.
+        let applied = async {
+            let applied = self.session.caught_up_with(ino);
+            // A directory that is being filled always has pending operations, and every path walk
+            // through it asks.
+            let result = if self.is_known_dir(ino) { applied.now_or_never() } else { Some(applied.await) };
+            matches!(result, Some(Ok(())))
+        };
+
+        let caught_up = async { tokio::join!(version_cached, applied) };
+        let settled = matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, caught_up).await, Ok(((), true)));
+        let attr = self.attr_with_buffered_changes(ino).await;
+        self.session.tell(v1::Told { ask: callback.ask, attr, settled });
+
+        // The other client will probably open the file next, and would then wait for the whole
+        // write-back.
+        if !self.files.is_open(ino) && self.data.dirty(ino).is_some() {
+            self.data.start_batch();
+        }
+    }
+
     /// Returns a lease after the flush, however long that takes, unless the leader revokes it.
-    async fn leave(&self, recall: LeaseRecall) {
+    async fn handle_recall(&self, recall: LeaseRecall) {
         let mut flush = pin!(self.flush_and_return(recall));
         let Some(term) = recall.term else { return flush.await };
         let return_revoked = || Box::pin(self.return_revoked(recall.ino, term));
@@ -169,7 +167,7 @@ impl ClientState {
         let LeaseRecall { ino, held, keep, term } = recall;
         let leases = self.session.leases();
         let held = leases.depart(ino).await.unwrap_or(held);
-        self.end_turn(ino);
+        self.end_time_slice(ino);
         self.share_names(ino);
         if defect::has(Defect::LateInvalidation) {
             tokio::time::sleep(TICK / 10).await;
@@ -192,7 +190,7 @@ impl ClientState {
         {
             let is_dir = self.is_known_dir(ino);
             let mut forgotten = kernel.forget(ino);
-            while tokio::time::timeout(WRITE_BACK, &mut forgotten).await.is_err() {
+            while tokio::time::timeout(WRITE_BACK_WAIT, &mut forgotten).await.is_err() {
                 // This client may have started a truncate since. The kernel writes none of the file back
                 // until the truncate is answered, and the answer may wait for this lease. Under a write lease
                 // the truncate waits for no other client, and the mutations in flight are commits of the
@@ -208,8 +206,8 @@ impl ClientState {
         let flushes = if held == Kind::Write { FLUSHES } else { 1 };
         for round in 1.. {
             match held {
-                Kind::Write => self.flush_for_good(ino).await,
-                Kind::Read => self.flush_for_a_while(ino).await,
+                Kind::Write => self.flush_without_timeout(ino).await,
+                Kind::Read => self.flush_briefly(ino).await,
             }
             if keep.is_none() {
                 self.data.forget_layout(ino);
@@ -234,18 +232,18 @@ impl ClientState {
 
     /// Commits what the kernel wrote back under a read lease, but delays other clients only for a limited
     /// time.
-    async fn flush_for_a_while(&self, ino: InodeNo) {
+    async fn flush_briefly(&self, ino: InodeNo) {
         if self.data.dirty(ino).is_none() || self.session.leases().lost_at(ino).is_some() {
             return;
         }
         self.session.flush_first(ino);
-        if tokio::time::timeout(WRITE_BACK, self.flush_for_good(ino)).await.is_err() {
+        if tokio::time::timeout(WRITE_BACK_WAIT, self.flush_without_timeout(ino)).await.is_err() {
             tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded");
         }
     }
 
     /// Waits until an inode's buffered writes are committed or refused. The writer gets any error.
-    async fn flush_for_good(&self, ino: InodeNo) {
+    async fn flush_without_timeout(&self, ino: InodeNo) {
         if self.data.dirty(ino).is_some() {
             let _no_timeout = self.data.drain(ino, Wait::Forever).await;
         }
@@ -329,7 +327,7 @@ impl ClientState {
         self.take_lease(&own_cred(), ino, LeaseKind::LeaseWrite).await?;
         if leases.left().is_zero() {
             // No lease is valid until the next keep-alive is answered.
-            tokio::time::sleep(UNCONFIRMED).await;
+            tokio::time::sleep(CONFIRMATION_PAUSE).await;
         }
         Ok(())
     }
@@ -350,12 +348,12 @@ fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>)
 /// commit for the inode.
 pub(super) fn surrender(session: &Session, data: &DataPlane, ino: InodeNo) {
     if !data.is_undecided(ino) {
-        let_go(session, data, ino);
+        return_unused_lease(session, data, ino);
     }
 }
 
 /// The same for an inode that was never created, of which the masters have nothing.
-pub(super) fn let_go(session: &Session, data: &DataPlane, ino: InodeNo) {
+pub(super) fn return_unused_lease(session: &Session, data: &DataPlane, ino: InodeNo) {
     if let Some(term) = session.leases().surrender(ino) {
         data.forget_layout(ino);
         let _always_clean = session.give_back(ino, Some(term), None, || true);

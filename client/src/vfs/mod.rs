@@ -57,7 +57,7 @@ use tokio::sync::mpsc;
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the end of a session, and the last access times, may take once everything is flushed.
-const COURTESY: Duration = Duration::from_secs(2);
+const BEST_EFFORT_WAIT: Duration = Duration::from_secs(2);
 
 /// An inode-based client of one cluster. Clones are cheap and share one session.
 ///
@@ -122,11 +122,8 @@ impl Client {
         }
         let client = Self { inner: Arc::new_cyclic(|this| ClientState::new(env, config, session, this)) };
         tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), events));
-        tokio::spawn(ops::lost_locks::attend(
-            Arc::downgrade(&client.inner),
-            Arc::clone(&client.inner.fences),
-        ));
-        client.start_touching();
+        tokio::spawn(ops::lost_locks::run(Arc::downgrade(&client.inner), Arc::clone(&client.inner.fences)));
+        client.start_atime_task();
         client
     }
 
@@ -171,7 +168,7 @@ impl Client {
     /// Ends the session. Returns the paths of the files whose data is lost.
     async fn end(&self) -> Vec<String> {
         let unstored = self.inner.report_unstored();
-        self.inner.session.goodbye(COURTESY).await;
+        self.inner.session.goodbye(BEST_EFFORT_WAIT).await;
         self.inner.drop_unstored();
         unstored
     }
@@ -202,7 +199,7 @@ impl Client {
         let flushed = flushed.and(self.inner.session.caught_up().await);
         let flushed = flushed.and(self.inner.recovery.saves.check_finished().await);
         // Access times are best effort: they must not delay a sync while no master answers.
-        if tokio::time::timeout(COURTESY, self.inner.send_touches()).await.is_err() {
+        if tokio::time::timeout(BEST_EFFORT_WAIT, self.inner.send_atimes()).await.is_err() {
             tracing::debug!("access times were not saved: no response");
         }
         flushed
@@ -244,7 +241,7 @@ impl Client {
         self.inner.session.leader()
     }
 
-    fn start_touching(&self) {
+    fn start_atime_task(&self) {
         if self.inner.config.noatime {
             return;
         }
@@ -254,7 +251,7 @@ impl Client {
             loop {
                 tokio::time::sleep(TOUCH_INTERVAL).await;
                 let Some(inner) = inner.upgrade() else { return };
-                inner.send_touches().await;
+                inner.send_atimes().await;
             }
         });
     }

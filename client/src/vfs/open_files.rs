@@ -50,7 +50,7 @@ pub struct OpenFile {
     /// The user that opened it, for `dfs top`. 0 after a takeover.
     pub(super) uid: u32,
     /// Whether a write through it has cleared privileges yet.
-    pub(super) dropped: AtomicBool,
+    pub(super) has_cleared_privileges: AtomicBool,
     /// Reading through it does not update the access time.
     pub(super) noatime: AtomicBool,
     pub(super) state: Arc<FileState>,
@@ -69,7 +69,7 @@ impl OpenFile {
             errors: HandleErrors::default(),
             flags,
             uid,
-            dropped: AtomicBool::new(false),
+            has_cleared_privileges: AtomicBool::new(false),
             noatime: AtomicBool::new(false),
             state,
             read_state: ReadState::default(),
@@ -134,7 +134,7 @@ impl FileState {
         self.unlinked.load(Ordering::Relaxed)
     }
 
-    pub fn made_in(&self, dir: InodeNo) {
+    pub fn created_in(&self, dir: InodeNo) {
         // A file is created only once.
         let _known = self.home.set(dir);
     }
@@ -176,19 +176,13 @@ impl OpenFiles {
     fn count(&self, ino: InodeNo, opening: usize) -> Arc<FileState> {
         let mut open = self.lock();
         let (state, count) = open.entry(ino).or_insert_with(|| {
-            let append = tokio::sync::Mutex::new(());
-            let unlinked = AtomicBool::new(false);
-            let home = OnceLock::new();
-            let written = AtomicBool::new(false);
-            let opening = AtomicUsize::new(0);
-
             let state = FileState {
                 ino,
-                append,
-                unlinked,
-                opening,
-                home,
-                written,
+                append: tokio::sync::Mutex::new(()),
+                unlinked: AtomicBool::new(false),
+                opening: AtomicUsize::new(0),
+                home: OnceLock::new(),
+                written: AtomicBool::new(false),
                 credit: AtomicU64::new(u64::MAX),
                 keeps_versions: AtomicBool::new(false),
                 modified: AtomicBool::new(false),

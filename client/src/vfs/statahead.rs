@@ -37,7 +37,7 @@ struct Level {
 pub(super) struct Statahead(Mutex<Steps>);
 
 /// Dropped when the prefetch of a directory has finished.
-pub(super) type Coming = watch::Sender<()>;
+pub(super) type PrefetchGuard = watch::Sender<()>;
 
 /// The listed and the prefetched directories.
 struct Steps {
@@ -61,16 +61,21 @@ impl Statahead {
 
     /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False:
     /// there was none.
-    pub async fn arrives(&self, dir: InodeNo) -> bool {
+    pub async fn await_prefetch(&self, dir: InodeNo) -> bool {
         let prefetched = self.lock().ahead.remove(&dir);
-        let Some((_, mut coming)) = prefetched else { return false };
+        let Some((_, mut prefetch_done)) = prefetched else { return false };
         // An error says that the sender is gone, and nothing else is ever sent.
-        let _ = coming.changed().await;
+        let _ = prefetch_done.changed().await;
         true
     }
 
     /// Records that a directory with these subdirectories was listed. Returns the directories to prefetch.
-    pub fn listed(&self, dir: InodeNo, parent: InodeNo, within: Vec<InodeNo>) -> Vec<(InodeNo, Coming)> {
+    pub fn listed(
+        &self,
+        dir: InodeNo,
+        parent: InodeNo,
+        within: Vec<InodeNo>,
+    ) -> Vec<(InodeNo, PrefetchGuard)> {
         let mut steps = self.lock();
         let now = steps.began.elapsed();
         steps.listed(dir, parent, within, now)
@@ -84,7 +89,7 @@ impl Steps {
         parent: InodeNo,
         within: Vec<InodeNo>,
         now: Duration,
-    ) -> Vec<(InodeNo, Coming)> {
+    ) -> Vec<(InodeNo, PrefetchGuard)> {
         let mut next = Vec::new();
         let mut deep = false;
         let mut above = None;
@@ -113,9 +118,9 @@ impl Steps {
         next.truncate(AHEAD_MAX.saturating_sub(self.ahead.len()));
 
         let prefetch = |dir| {
-            let (coming, comes) = watch::channel(());
-            self.ahead.insert(dir, (now, comes));
-            (dir, coming)
+            let (prefetch_done, receiver) = watch::channel(());
+            self.ahead.insert(dir, (now, receiver));
+            (dir, prefetch_done)
         };
         next.into_iter().map(prefetch).collect()
     }
@@ -147,7 +152,7 @@ mod tests {
         fn list(&mut self, dir: u64, width: u64, depth: u32, now: u64) {
             self.listed += 1;
             self.waited +=
-                usize::from(!self.statahead.arrives(InodeNo(dir)).now_or_never().expect("it is here"));
+                usize::from(!self.statahead.await_prefetch(InodeNo(dir)).now_or_never().expect("it is here"));
             let found = within(dir, width, depth);
             let now = Duration::from_secs(now);
             self.prefetched +=

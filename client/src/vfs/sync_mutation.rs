@@ -13,8 +13,8 @@ use std::time::Duration;
 const UNANSWERED: Duration = Duration::from_millis(100);
 
 /// A mutation that has finished, or whose outcome is unknown.
-pub(super) struct Made {
-    _underway: MutationGuard,
+pub(super) struct FinishedMutation {
+    _guard: MutationGuard,
     /// The ticket under which its answer may be cached.
     pub ticket: Ticket,
 }
@@ -27,10 +27,10 @@ impl ClientState {
         cred: &Cred,
         change: mutation::Op,
         touched: Touched,
-    ) -> (Made, FsResult<answer::Body>) {
+    ) -> (FinishedMutation, FsResult<answer::Body>) {
         let ticket = self.cache.ticket();
         let inos = touched.inos.clone();
-        let mut underway = {
+        let mut guard = {
             // An asynchronous operation is either acknowledged before this mutation or sees that it is in
             // flight.
             let _order = self.async_meta.order();
@@ -38,8 +38,8 @@ impl ClientState {
         };
         let invalidate = || self.invalidate_in_kernel(inos);
         let response = self.session.change_within(cred, change, UNANSWERED, invalidate).await;
-        underway.answered = response.answered;
-        (Made { _underway: underway, ticket: ticket.at(response.seen) }, response.result)
+        guard.answered = response.answered;
+        (FinishedMutation { _guard: guard, ticket: ticket.at(response.seen) }, response.result)
     }
 
     pub(super) fn invalidate_in_kernel(&self, inos: Vec<InodeNo>) {

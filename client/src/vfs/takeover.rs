@@ -23,7 +23,7 @@ impl Client {
     pub async fn write_back_all(&self) {
         self.inner.data.write_back().await;
         if self.inner.session.caught_up().await.is_ok() {
-            self.inner.send_touches().await;
+            self.inner.send_atimes().await;
         }
     }
 

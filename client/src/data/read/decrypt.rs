@@ -10,7 +10,7 @@ use super::chunk_locations::ChunkLocations;
 use super::fetch::Fetcher;
 use super::short_circuit::Checksums;
 use super::single_flight::{Flight, Ticket};
-use super::{Part, Reader, SHORT, other_bytes, short};
+use super::{Part, Reader, SHORT, block_len, wrong_range};
 use crate::data::encrypt::PLAINTEXT_BASE;
 use bytes::{Bytes, BytesMut};
 use dfs_env::Env;
@@ -55,21 +55,21 @@ impl Units {
     fn stored(&self) -> Part {
         Part {
             envelope: None,
-            ..self.part.with_range(self.envelope.start, short(stored_len(self.envelope.length)))
+            ..self.part.with_range(self.envelope.start, block_len(stored_len(self.envelope.length)))
         }
     }
 
     /// The plaintext of the fetch range, at its offset in the block cache.
     fn decrypt(&self, access: &ChunkAccess, fetched: &Run) -> FsResult<Run> {
         let stored = self.stored();
-        let ciphertext = fetched.part(stored.from, stored.len).ok_or_else(other_bytes)?;
+        let ciphertext = fetched.part(stored.from, stored.len).ok_or_else(wrong_range)?;
         let plaintext = access.key.clone().unwrap_or_default().decrypt(&self.envelope, &ciphertext)?;
         let bytes = Run { start: 0, bytes: plaintext.into() }.part(self.skip, self.part.fetch_len);
-        Ok(Run { start: PLAINTEXT_BASE + self.part.fetch_from, bytes: bytes.ok_or_else(other_bytes)? })
+        Ok(Run { start: PLAINTEXT_BASE + self.part.fetch_from, bytes: bytes.ok_or_else(wrong_range)? })
     }
 
     fn requested(&self, plaintext: &Run) -> FsResult<Bytes> {
-        plaintext.part(self.part.cache_offset(), self.part.len).ok_or_else(other_bytes)
+        plaintext.part(self.part.cache_offset(), self.part.len).ok_or_else(wrong_range)
     }
 }
 
@@ -77,7 +77,7 @@ impl Units {
 pub(super) struct Decryptor {
     pub(super) env: Env,
     pub(super) fetcher: Arc<Fetcher>,
-    pub(super) accesses: Arc<ChunkLocations>,
+    pub(super) locations: Arc<ChunkLocations>,
     pub(super) operation_timeout: Option<Duration>,
 }
 
@@ -88,7 +88,7 @@ impl Decryptor {
         // Authentication detects all that checksums do. After any failure the verified read below has the
         // replica repaired.
         if ticket.is_none() {
-            let access = self.accesses.get(place, from, len, false).await?;
+            let access = self.locations.get(place, from, len, false).await?;
             let units = *units;
             // On another thread, so that the runtime receives the next block meanwhile.
             if let Some(run) = self.fetcher.unverified(&access, from, len).await
@@ -108,7 +108,7 @@ impl Decryptor {
             Some(run) => run,
             None => self.fetcher.fetch(place, from, len).await?,
         };
-        let access = self.accesses.get(place, from, len, false).await?;
+        let access = self.locations.get(place, from, len, false).await?;
         units.decrypt(&access, &fetched)
     }
 
@@ -122,7 +122,7 @@ impl Decryptor {
 
         let mut fresh = false;
         loop {
-            let access = self.accesses.get(place, from, len, fresh).await?;
+            let access = self.locations.get(place, from, len, fresh).await?;
             let mut may_recover = !fresh;
             for peer in peers.order(chunk, &access.replicas) {
                 let fetched =
@@ -157,12 +157,12 @@ impl Reader {
     pub(super) fn decrypt_at_once(&self, units: &Units) -> Option<Bytes> {
         let stored = units.stored();
         let bytes = self.cached(&stored).or_else(|| self.at_once(&stored))?;
-        let access = self.accesses.cached(stored.place.chunk)?;
+        let access = self.locations.cached(stored.place.chunk)?;
         units.requested(&units.decrypt(&access, &Run { start: stored.from, bytes }).ok()?).ok()
     }
 
     /// Starts to fetch and decrypt a part, or joins such a fetch.
-    pub(super) fn send_for_units(&self, units: Units) -> Ticket {
+    pub(super) fn start_unit_fetch(&self, units: Units) -> Ticket {
         let part = units.part;
         let chunk = units.part.place.chunk;
         let covers = (part.cache_offset(), part.len);
@@ -198,9 +198,9 @@ impl Reader {
         while data.len() < part.len {
             let from = part.from + data.len() as u64;
             let rest_of_unit = UNIT - (units.skip + from - part.fetch_from) % UNIT;
-            let unit = part.with_range(from, short(rest_of_unit).min(part.len - data.len())).units();
+            let unit = part.with_range(from, block_len(rest_of_unit).min(part.len - data.len())).units();
             data.extend_from_slice(
-                &self.decryptor.search_replicas(&unit.ok_or_else(other_bytes)?).await?.bytes,
+                &self.decryptor.search_replicas(&unit.ok_or_else(wrong_range)?).await?.bytes,
             );
         }
         let plaintext = Run { start: part.cache_offset(), bytes: data.freeze() };

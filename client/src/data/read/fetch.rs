@@ -20,18 +20,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time-out of one read from one daemon, not counting the allowance for a slow link.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most that one round over all replicas counts towards the time-out. A longer round means a slow link,
 /// or that this process was paused: its connections broke meanwhile, and it had no time to reconnect.
 const ROUND: Duration = Duration::from_secs(10);
 /// How long a short-circuit read may take before the client also asks the daemons.
-const PATIENCE: Duration = Duration::from_millis(250);
+const SHORT_CIRCUIT_WAIT: Duration = Duration::from_millis(250);
 /// Rounds over all replicas after which corruption on all of them is considered final.
 const ROUNDS_FINAL: u32 = 3;
 
 pub(crate) struct Fetcher {
     peers: Peers,
-    accesses: Arc<ChunkLocations>,
+    locations: Arc<ChunkLocations>,
     operation_timeout: Option<Duration>,
     next_id: AtomicU64,
     /// Sequential readers fetch whole blocks, so a short read is a random one.
@@ -41,11 +41,11 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     pub(crate) fn new(
         peers: Peers,
-        accesses: Arc<ChunkLocations>,
+        locations: Arc<ChunkLocations>,
         operation_timeout: Option<Duration>,
         short_is_random: bool,
     ) -> Self {
-        Self { peers, accesses, operation_timeout, next_id: AtomicU64::new(1), short_is_random }
+        Self { peers, locations, operation_timeout, next_id: AtomicU64::new(1), short_is_random }
     }
 
     pub(crate) fn peers(&self) -> &Peers {
@@ -60,7 +60,7 @@ impl Fetcher {
     /// As [`Fetcher::fetch`], but only if the data is in this machine's page cache.
     pub(crate) fn at_once(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
         let short_circuit = self.peers.short_circuit.as_ref()?;
-        let access = self.accesses.cached(chunk)?;
+        let access = self.locations.cached(chunk)?;
         let file = StoredFile::of(&access, from, len)?;
         let (_, files) = self.peers.nearest(chunk, file.holders)?;
         short_circuit.read_at_once(&files, file.id, from - file.start, len).map(|run| file.in_chunk(run))
@@ -77,7 +77,7 @@ impl Fetcher {
     /// # Errors
     /// The most informative error from the replicas.
     pub(crate) async fn try_fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
-        let access = self.accesses.get(place, from, len, false).await?;
+        let access = self.locations.get(place, from, len, false).await?;
         self.get(&access, from, len, Checksums::Verify).await
     }
 
@@ -94,7 +94,7 @@ impl Fetcher {
         for round in 0_u32.. {
             // This clock stops while the machine is suspended.
             let began = Instant::now();
-            let access = self.accesses.get(place, from, len, round > 0).await?;
+            let access = self.locations.get(place, from, len, round > 0).await?;
             let error = match self.get(&access, from, len, Checksums::Verify).await {
                 Ok(run) => return Ok(run),
                 Err(error) => error,
@@ -137,7 +137,7 @@ impl Fetcher {
         };
 
         let mut read = pin!(short_circuit.read(files, file.id, from - file.start, len, checksums));
-        match tokio::time::timeout(PATIENCE, &mut read).await {
+        match tokio::time::timeout(SHORT_CIRCUIT_WAIT, &mut read).await {
             Ok(Ok(Some(run))) => Ok(file.in_chunk(run)),
             Ok(Ok(None)) => self.read_replicas(access, from, len, checksums, None).await,
             Ok(Err(error)) => {
@@ -187,7 +187,7 @@ impl Fetcher {
                         in_flight.push(self.read_replica(peer, access, from, len, checksums));
                     }
                     None if in_flight.is_empty() => break,
-                    None => hedge_after = ATTEMPT,
+                    None => hedge_after = ATTEMPT_TIMEOUT,
                 }
             }
 
@@ -240,7 +240,7 @@ impl Fetcher {
             trace: dfs_telemetry::trace::context(),
         };
 
-        let patience = ATTEMPT + self.peers.pace.patience(len);
+        let patience = ATTEMPT_TIMEOUT + self.peers.pace.patience(len);
         let tier_only = access.form.is_some_and(|form| form.tier_only);
         let sent = async {
             if tier_only {
@@ -288,7 +288,7 @@ fn verify(reply: ReadReply, from: u64, len: usize, checksums: Checksums) -> FsRe
         return Err(failure.into());
     }
 
-    let corrupt = |what: &str| FsError::new(ErrorCode::ErrorCorrupt, format!("corrupt data: {what}"));
+    let corrupt = |flaw: &str| FsError::new(ErrorCode::ErrorCorrupt, format!("corrupt data: {flaw}"));
     let mut rest: &[u8] = &reply.data;
     for unit in &reply.units {
         let len = usize::try_from(unit.length).map_err(|_| corrupt("a unit is too long"))?;

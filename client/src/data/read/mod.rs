@@ -73,7 +73,7 @@ pub(crate) struct Reader {
     master: Arc<dyn Master>,
     layouts: Layouts,
     blocks: Arc<BlockCache>,
-    accesses: Arc<ChunkLocations>,
+    locations: Arc<ChunkLocations>,
     fetcher: Arc<Fetcher>,
     decryptor: Arc<Decryptor>,
     single_flight: Arc<SingleFlight>,
@@ -110,7 +110,7 @@ struct Part {
     envelope: Option<Envelope>,
 }
 
-fn short(len: u64) -> usize {
+fn block_len(len: u64) -> usize {
     usize::try_from(len).expect("at most a block")
 }
 
@@ -132,9 +132,9 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
         let part = Part {
             place: ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: at },
             from: slice.chunk_offset + (at - slice.file_offset),
-            len: short(next - at),
+            len: block_len(next - at),
             fetch_from: slice.chunk_offset + (low - slice.file_offset),
-            fetch_len: short(high - low),
+            fetch_len: block_len(high - low),
             envelope: slice.envelope,
         };
 
@@ -147,7 +147,7 @@ impl Reader {
     /// Must be called within a runtime. Fetches run there, whichever thread reads.
     pub(crate) fn new(env: &Env, master: Arc<dyn Master>, config: &DataConfig, leases: Arc<Leases>) -> Self {
         let handle = Handle::current();
-        let accesses = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
+        let locations = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
         let peers = Peers::new(env.clone(), handle.clone(), Arc::clone(&master), config.local_reads);
         let blocks = BlockCache::new(config.read_cache);
         // Readahead data must still be in the cache when it is read.
@@ -155,7 +155,7 @@ impl Reader {
 
         let fetcher = Arc::new(Fetcher::new(
             peers,
-            Arc::clone(&accesses),
+            Arc::clone(&locations),
             config.operation_timeout,
             blocks.keeps(BLOCK),
         ));
@@ -163,7 +163,7 @@ impl Reader {
         let decryptor = Decryptor {
             env: env.clone(),
             fetcher: Arc::clone(&fetcher),
-            accesses: Arc::clone(&accesses),
+            locations: Arc::clone(&locations),
             operation_timeout: config.operation_timeout,
         };
 
@@ -179,7 +179,7 @@ impl Reader {
             layout_prefetch: LayoutPrefetch::default(),
             ahead,
             master,
-            accesses,
+            locations,
             handle,
         }
     }
@@ -232,7 +232,7 @@ impl Reader {
 
     /// Caches a layout that starts at offset 0.
     pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, ticket: LayoutTicket) {
-        self.accesses.learn(&layout.chunks);
+        self.locations.learn(&layout.chunks);
         self.layouts.learn(ino, layout, 0, layout.complete_to, ticket);
     }
 
@@ -272,7 +272,7 @@ impl Reader {
                 // The layout may be newer than the reader's size: the file may have been truncated since.
                 end = layout.attr.as_ref().map_or(end, |attr| end.min(attr.size.max(from)));
             }
-            self.accesses.learn(&layout.chunks);
+            self.locations.learn(&layout.chunks);
             if !few {
                 self.layouts.learn(ino, &layout, at, complete, ticket);
             }
@@ -413,7 +413,7 @@ impl Reader {
             if local.is_none() && pattern == Pattern::Scattered && part.envelope.is_none() {
                 return self.read_uncached(&part).await;
             }
-            let ticket = local.map_or_else(|| self.send_for(&part), Ticket::Local);
+            let ticket = local.map_or_else(|| self.start_fetch(&part), Ticket::Local);
             self.read_ahead(ino, ahead);
             return self.finish(&part, ticket).await;
         }
@@ -425,7 +425,7 @@ impl Reader {
         let _phase = trace::phase("chunk_read");
         match Box::pin(self.fetcher.fetch(part.place, part.from, part.len)).await {
             Err(error) if error.code == ErrorCode::ErrorCorrupt => Box::pin(self.read_by_units(part)).await,
-            fetched => fetched?.part(part.from, part.len).ok_or_else(other_bytes),
+            fetched => fetched?.part(part.from, part.len).ok_or_else(wrong_range),
         }
     }
 
@@ -450,11 +450,11 @@ impl Reader {
 
         let places =
             used().map(|(slice, part)| ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: part.start });
-        self.accesses.prepare(ino, places).await?;
+        self.locations.prepare(ino, places).await?;
 
         let mut places = Vec::new();
         for (slice, part) in used() {
-            let mut at = short_index(part.start - range.start);
+            let mut at = buffer_index(part.start - range.start);
             for part in parts(ino, &slice, part, whole) {
                 places.push((at, part));
                 at += part.len;
@@ -496,13 +496,13 @@ impl Reader {
 
     /// Looks a part up in the block cache. On a miss, joins or starts a fetch.
     fn begin(&self, part: &Part) -> Ticket {
-        self.cached(part).map_or_else(|| self.send_for(part), Ticket::Local)
+        self.cached(part).map_or_else(|| self.start_fetch(part), Ticket::Local)
     }
 
     /// Starts a fetch for a part, or joins one in flight.
-    fn send_for(&self, part: &Part) -> Ticket {
+    fn start_fetch(&self, part: &Part) -> Ticket {
         if let Some(units) = part.units() {
-            return self.send_for_units(units);
+            return self.start_unit_fetch(units);
         }
 
         let place = part.place;
@@ -511,7 +511,7 @@ impl Reader {
         let covers = (part.from, part.len);
 
         // Neighbouring data is useful only if the cache can hold it.
-        let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
+        let length = self.locations.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
         if let Some(Wide { now, next }) = self.small_files.wide(place.chunk, from, len, length) {
             let ticket = self.fetch_wide(place, covers, now);
             if let Some(next) = next.filter(|_| !self.single_flight.is_full()) {
@@ -535,7 +535,7 @@ impl Reader {
         let fetcher = Arc::clone(&self.fetcher);
         let blocks = Arc::clone(&self.blocks);
         let from = range.start;
-        let len = short(range.end - range.start);
+        let len = block_len(range.end - range.start);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
             match fetcher.try_fetch(place, from, len).await {
                 Ok(run) => {
@@ -571,7 +571,7 @@ impl Reader {
         }
         let run = self.fetcher.fetch(part.place, part.fetch_from, part.fetch_len).await?;
         self.blocks.put(part.place.chunk, &run);
-        run.part(part.from, part.len).ok_or_else(other_bytes)
+        run.part(part.from, part.len).ok_or_else(wrong_range)
     }
 
     /// Reads a part by checksum units. Corruption next to the part then does not fail the read, and replicas
@@ -584,7 +584,7 @@ impl Reader {
         while at < end {
             // A one-byte read returns its whole unit. Short records have short units, so grow the request
             // until it hits a corrupt one.
-            let len = short(end - at).min(most);
+            let len = block_len(end - at).min(most);
             let run = match self.fetcher.fetch(part.place, at, len).await {
                 Err(error) if error.code == ErrorCode::ErrorCorrupt && len > 1 => {
                     most = 1;
@@ -599,7 +599,7 @@ impl Reader {
             most = (most * 4).min(CHECKSUM_UNIT);
             self.blocks.put(part.place.chunk, &run);
             let next = end.min(run.start + run.bytes.len() as u64).max(at + 1);
-            data.extend_from_slice(&run.part(at, short(next - at)).ok_or_else(other_bytes)?);
+            data.extend_from_slice(&run.part(at, block_len(next - at)).ok_or_else(wrong_range)?);
             at = next;
         }
 
@@ -642,10 +642,10 @@ impl Reader {
     }
 }
 
-fn other_bytes() -> FsError {
+fn wrong_range() -> FsError {
     FsError::new(ErrorCode::ErrorIo, "a fetch returned a different range")
 }
 
-fn short_index(distance: u64) -> usize {
+fn buffer_index(distance: u64) -> usize {
     usize::try_from(distance).expect("within a buffer")
 }

@@ -11,7 +11,7 @@ impl ClientState {
     /// Records a synchronous change of a directory's entries.
     pub(in crate::vfs) async fn changed_synchronously(&self, dir: InodeNo, began: Duration) {
         self.async_meta.order().0.contended.changed_synchronously(dir, began, self.session.leases().now());
-        self.know_dir(dir).await;
+        self.cache_dir_attr(dir).await;
     }
 
     /// Records an operation on an existing entry that had to wait for the master.
@@ -44,16 +44,15 @@ impl ClientState {
 
     /// Queues for the write lease of a directory that this client is changing rapidly while other clients use
     /// it too.
-    pub(in crate::vfs) async fn take_turn(&self, cred: &Cred, dir: InodeNo) {
+    pub(in crate::vfs) async fn lease_contended_dir(&self, cred: &Cred, dir: InodeNo) {
         let leases = self.session.leases();
-        if leases.may_write(dir)
-            || !self.async_meta.order().0.contended.wants_lease(dir, leases.now())
-            || !self.allows_async(cred)
-            || self
-                .cache
-                .last_attr(dir)
-                .is_none_or(|attr| attr.size > super::FEW_NAMES || !attr.surely_lets_change_names(cred))
-        {
+        let is_small_and_writable =
+            |attr: v1::Attr| attr.size <= super::FEW_NAMES && attr.surely_lets_change_names(cred);
+        let wants_lease =
+            !leases.may_write(dir) && self.async_meta.order().0.contended.wants_lease(dir, leases.now());
+        let can_use_lease =
+            || self.allows_async(cred) && self.cache.last_attr(dir).is_some_and(is_small_and_writable);
+        if !wants_lease || !can_use_lease() {
             return;
         }
 
@@ -73,7 +72,7 @@ impl ClientState {
     }
 
     /// Ends the time slice of a lease that is being returned.
-    pub(in crate::vfs) fn end_turn(&self, ino: InodeNo) {
+    pub(in crate::vfs) fn end_time_slice(&self, ino: InodeNo) {
         let leases = self.session.leases();
         if let Some(uses) = leases.end_slice(ino) {
             self.async_meta.order().0.contended.slice_ended(ino, uses, leases.now());
@@ -133,7 +132,7 @@ impl ClientState {
         }
 
         let leases = self.session.leases();
-        if leases.may_write(ino) || !self.async_meta.order().sets_many(leases.now()) {
+        if leases.may_write(ino) || !self.async_meta.order().count_setattr(leases.now()) {
             return false;
         }
 

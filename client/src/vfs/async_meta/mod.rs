@@ -19,7 +19,7 @@
 mod acquire;
 mod resize;
 
-use super::lease_recall::let_go;
+use super::lease_recall::return_unused_lease;
 use super::open_files::FileState;
 use super::ops::namespace::is_dir;
 use super::{Client, ClientState, own_cred};
@@ -75,10 +75,10 @@ struct AsyncState {
 }
 
 /// An inode whose names are to change.
-struct Named {
+struct Operand {
     attr: Attr,
     /// It has uncommitted data, which the operation must follow.
-    bytes: bool,
+    has_data: bool,
 }
 
 /// The VFS state for asynchronous metadata operations. Its lock is taken before those of the caches and the
@@ -127,7 +127,7 @@ impl AsyncMeta {
 impl Order<'_> {
     /// Whether listing a directory of this size is worthwhile. It is not if its listing was invalidated
     /// repeatedly just before.
-    fn lists(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
+    fn should_list(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
         let most = if names <= FEW_NAMES { LISTED_MAX } else { 1 };
         let before = self.0.listed.filter(|(last, since, _)| *last == dir && now < *since + LIST_AGAIN);
         let (since, times) = before.map_or((now, 0), |(_, since, times)| (since, times));
@@ -136,7 +136,7 @@ impl Order<'_> {
     }
 
     /// Counts a setattr that is about to go to the master. Returns whether there were many recently.
-    fn sets_many(&mut self, now: Duration) -> bool {
+    fn count_setattr(&mut self, now: Duration) -> bool {
         let before = self
             .0
             .sync_setattr_streak
@@ -196,15 +196,19 @@ impl Client {
 
 impl ClientState {
     /// Creates an inode in a directory asynchronously. None: only the master can decide the outcome.
-    pub(super) fn create_async(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
-        if what.anonymous || !self.allows_async(cred) || !may_make(cred, what) || !is_plain(&what.name) {
+    pub(super) fn create_async(&self, cred: &Cred, create: &v1::Create) -> Option<Attr> {
+        if create.anonymous
+            || !self.allows_async(cred)
+            || !may_create(cred, create)
+            || !is_plain(&create.name)
+        {
             return None;
         }
 
         let mut order = self.async_meta.order();
-        let parent = InodeNo(what.parent);
-        let mut dir = self.names_of(cred, parent)?;
-        if self.cache.name(parent, &what.name)?.0.is_some() {
+        let parent = InodeNo(create.parent);
+        let mut dir = self.changeable_dir(cred, parent)?;
+        if self.cache.name(parent, &create.name)?.0.is_some() {
             return None;
         }
 
@@ -215,21 +219,21 @@ impl ClientState {
         }
 
         let now = self.time_after(&[&dir]);
-        let attr = dir.newborn(cred, what, ino?, now);
+        let attr = dir.newborn(cred, create, ino?, now);
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
-        self.submit_async(cred, mutation::Op::Create(what.clone()), made, &dir, false)?;
+        self.submit_async(cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
         order.0.numbers.used();
 
         let ino = InodeNo(attr.ino);
         dir.gains_entry(is_dir(&attr), now);
         self.cache.apply_local(&dir);
         self.cache.apply_local(&attr);
-        self.cache.apply_local_names(parent, dir.version, None, Some((&what.name, &attr)));
+        self.cache.apply_local_names(parent, dir.version, None, Some((&create.name, &attr)));
         if is_dir(&attr) {
             self.cache.apply_local_mkdir(&attr);
         }
 
-        if !what.open {
+        if !create.open {
             order.0.idle_leases.add(parent, ino, |ino| self.session.leases().may_write(ino));
         }
         Some(attr)
@@ -248,9 +252,11 @@ impl ClientState {
         }
 
         let mut order = self.async_meta.order();
-        let mut dir = self.names_of(cred, parent)?;
-        let Named { attr: victim, bytes } = self.loses_name(self.cache.name(parent, name)?.0?)?;
-        if is_dir(&victim) != directory || (directory && victim.size > 0) || victim.has_snapshots {
+        let mut dir = self.changeable_dir(cred, parent)?;
+        let Operand { attr: victim, has_data } = self.loses_name(self.cache.name(parent, name)?.0?)?;
+        let may_be_refused =
+            is_dir(&victim) != directory || (directory && victim.size > 0) || victim.has_snapshots;
+        if may_be_refused {
             return None;
         }
 
@@ -258,7 +264,7 @@ impl ClientState {
         let change =
             v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
-        let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
         dir.loses_entry(directory, now);
         self.cache.apply_local(&dir);
         self.cache.apply_local_names(parent, dir.version, Some(name), None);
@@ -266,8 +272,8 @@ impl ClientState {
         if directory {
             order.0.idle_leases.take(InodeNo(victim.ino));
         }
-        self.did_lose_name(&victim, bytes, now);
-        self.follow(&victim, bytes, place);
+        self.apply_local_unlink(&victim, has_data, now);
+        self.follow(&victim, has_data, place);
         Some(())
     }
 
@@ -285,17 +291,17 @@ impl ClientState {
         }
 
         let mut order = self.async_meta.order();
-        let mut from = self.names_of(cred, parent)?;
-        let mut to = self.names_of(cred, new_parent)?;
-        let Named { attr: moved, bytes } = self.named(self.cache.name(parent, name)?.0?)?;
+        let mut from = self.changeable_dir(cred, parent)?;
+        let mut to = self.changeable_dir(cred, new_parent)?;
+        let Operand { attr: moved, has_data } = self.operand(self.cache.name(parent, name)?.0?)?;
         let target = self.cache.name(new_parent, new_name)?.0;
         let replaced = match target {
             Some(_) if no_replace => return None,
-            Some(ino) => Some(self.loses_name(ino).filter(|replaced| !replaced.bytes)?.attr),
+            Some(ino) => Some(self.loses_name(ino).filter(|replaced| !replaced.has_data)?.attr),
             None => None,
         };
 
-        if bytes && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
+        if has_data && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
             // The target's buffered data would be dropped before the data that replaces it is certain to be
             // committed.
             return None;
@@ -303,21 +309,19 @@ impl ClientState {
 
         // Checking that a directory does not move below itself needs all its new ancestors.
         let moves_dir = is_dir(&moved) && parent != new_parent;
-        let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
+        let has_special_target =
+            replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
 
         // The master decides which versions a file has after it replaces another, or moves in.
         let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
         // Workers claim jobs by rename. If the network failed now, another client could win the same name. So
         // only the rename that publishes a new file may return early.
         let publishes =
-            self.session.leases().is_unpublished(InodeNo(moved.ino)) && (parent == new_parent || bytes);
-        if !publishes
-            || moves_dir
-            || same
-            || adopts_versions
-            || (parent != new_parent && !self.may_move(moved))
-            || (replaced.is_some() && is_dir(&moved))
-        {
+            self.session.leases().is_unpublished(InodeNo(moved.ino)) && (parent == new_parent || has_data);
+        let needs_master = !publishes || moves_dir || has_special_target || adopts_versions;
+        let needs_quota_check = || parent != new_parent && !self.may_move(moved);
+        let dir_replaces_file = replaced.is_some() && is_dir(&moved);
+        if needs_master || needs_quota_check() || dir_replaces_file {
             return None;
         }
 
@@ -340,7 +344,7 @@ impl ClientState {
             needs: 0,
         };
 
-        let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, has_data)?;
         self.session.leases().renamed(InodeNo(moved.ino));
         if parent == new_parent {
             from.size -= u64::from(replaced.is_some());
@@ -364,11 +368,11 @@ impl ClientState {
                 .add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
 
-        self.cache.apply_local_after_data(&moved, bytes, |attr| attr.changed(now));
+        self.cache.apply_local_after_data(&moved, has_data, |attr| attr.changed(now));
         if let Some(replaced) = replaced {
-            self.did_lose_name(&replaced, false, now);
+            self.apply_local_unlink(&replaced, false, now);
         }
-        self.follow(&moved, bytes, place);
+        self.follow(&moved, has_data, place);
         Some(())
     }
 
@@ -380,13 +384,11 @@ impl ClientState {
         }
 
         let _order = self.async_meta.order();
-        let mut dir = self.names_of(cred, parent)?;
-        let Named { attr, bytes } = self.named(ino)?;
-        if self.cache.name(parent, name)?.0.is_some()
-            || is_dir(&attr)
-            || attr.nlink >= LINK_MAX
-            || !self.may_move(attr)
-        {
+        let mut dir = self.changeable_dir(cred, parent)?;
+        let Operand { attr, has_data } = self.operand(ino)?;
+        let name_exists = self.cache.name(parent, name)?.0.is_some();
+        let is_linkable = !is_dir(&attr) && attr.nlink < LINK_MAX;
+        if name_exists || !is_linkable || !self.may_move(attr) {
             return None;
         }
 
@@ -394,7 +396,7 @@ impl ClientState {
         let new_name = bytes::Bytes::copy_from_slice(name);
         let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let place = self.submit_async(cred, mutation::Op::Link(change), made, &attr, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Link(change), made, &attr, has_data)?;
         dir.gains_entry(false, now);
 
         let gains_name = |attr: &mut Attr| {
@@ -404,8 +406,8 @@ impl ClientState {
         self.cache.apply_local(&dir);
         self.cache.apply_local_names(parent, dir.version, None, Some((&new_name, &attr)));
 
-        let linked = self.cache.apply_local_after_data(&attr, bytes, gains_name);
-        self.follow(&attr, bytes, place);
+        let linked = self.cache.apply_local_after_data(&attr, has_data, gains_name);
+        self.follow(&attr, has_data, place);
         Some(linked)
     }
 
@@ -417,7 +419,7 @@ impl ClientState {
         }
 
         let _order = self.async_meta.order();
-        let mut attr = self.at_rest(InodeNo(change.ino))?;
+        let mut attr = self.clean_leased_attr(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now)?;
         let no_mode = attr.kind() == Kind::Symlink && set.mode.is_some();
@@ -447,7 +449,7 @@ impl ClientState {
 
         let names = self.cache.attr(dir).map(|(attr, _)| attr.size);
         let small = names.filter(|names| *names < ENTRIES_LEARNED_MAX as u64);
-        if !small.is_some_and(|names| self.async_meta.order().lists(dir, names, leases.now())) {
+        if !small.is_some_and(|names| self.async_meta.order().should_list(dir, names, leases.now())) {
             return false;
         }
 
@@ -537,7 +539,7 @@ impl ClientState {
             if self.files.is_written(InodeNo(made.ino)) {
                 self.data.keep_error(InodeNo(made.ino), error.clone());
             }
-            let_go(&self.session, &self.data, InodeNo(made.ino));
+            return_unused_lease(&self.session, &self.data, InodeNo(made.ino));
         }
 
         if let Some(ino) = tracker::resized(change).map(InodeNo) {
@@ -576,20 +578,20 @@ impl ClientState {
         }
 
         let _order = self.async_meta.order();
-        let Named { attr, bytes } = self.named(ino)?;
+        let Operand { attr, has_data } = self.operand(ino)?;
         // A later chmod may reach the master first, together with the data.
-        let may = self.overlaid(attr).surely_lets_label(cred, name) && (!bytes || cred.is_root());
-        let term = self.session.leases().term(ino).filter(|_| may)?;
+        let is_permitted = self.overlaid(attr).surely_lets_label(cred, name) && (!has_data || cred.is_root());
+        let term = self.session.leases().term(ino).filter(|_| is_permitted)?;
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let submit = || self.submit_async(cred, change.clone(), made, &attr, bytes);
+        let submit = || self.submit_async(cred, change.clone(), made, &attr, has_data);
         let place = self.xattrs.change(&attr, term, change, submit)?;
 
-        self.cache.apply_local_after_data(&attr, bytes, |attr| {
+        self.cache.apply_local_after_data(&attr, has_data, |attr| {
             attr.bare = false;
             attr.changed(now);
         });
-        self.follow(&attr, bytes, place);
+        self.follow(&attr, has_data, place);
         Some(())
     }
 
@@ -659,35 +661,35 @@ impl ClientState {
     }
 
     /// The attributes of a write-leased directory whose entries `cred` may certainly change.
-    fn names_of(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
+    fn changeable_dir(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
         let (attr, _) = self.cache.attr(dir).filter(|_| self.session.leases().may_write(dir))?;
         attr.surely_lets_change_names(cred).then_some(attr)
     }
 
     /// The attributes of a write-leased, cached inode that has no uncommitted data.
-    fn at_rest(&self, ino: InodeNo) -> Option<Attr> {
-        self.named(ino).filter(|named| !named.bytes).map(|named| named.attr)
+    fn clean_leased_attr(&self, ino: InodeNo) -> Option<Attr> {
+        self.operand(ino).filter(|named| !named.has_data).map(|named| named.attr)
     }
 
     /// A write-leased, cached inode whose data is either all committed, or all uncommitted and certain to be
     /// committed soon.
-    fn named(&self, ino: InodeNo) -> Option<Named> {
+    fn operand(&self, ino: InodeNo) -> Option<Operand> {
         // Check this first: the cached attributes already cover any data that has left the buffer.
-        let bytes = self.data.dirty(ino).is_some();
+        let has_data = self.data.dirty(ino).is_some();
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
         // On a hard mount, data may wait forever, so no operation that frees space for it may be queued
         // behind it.
         let may_wait = attr.size == 0 && self.config.operation_timeout.is_some();
-        let certain = (!bytes || may_wait) && self.data.may_be_followed(ino);
-        (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Named { attr, bytes })
+        let certain = (!has_data || may_wait) && self.data.may_be_followed(ino);
+        (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Operand { attr, has_data })
     }
 
     /// An inode that may lose a name. If that is its last name and the file is not open here, the operation
     /// need not follow its data. The data is stored only for other clients that have the file open, if any.
-    fn loses_name(&self, ino: InodeNo) -> Option<Named> {
+    fn loses_name(&self, ino: InodeNo) -> Option<Operand> {
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
-        let ends = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
-        if ends { Some(Named { attr, bytes: false }) } else { self.named(ino) }
+        let is_last_use = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
+        if is_last_use { Some(Operand { attr, has_data: false }) } else { self.operand(ino) }
     }
 
     /// The master's current time, but no earlier than the ctime of any of these inodes.
@@ -712,13 +714,13 @@ fn is_plain(name: &[u8]) -> bool {
 }
 
 /// Whether `cred` may certainly create an inode of this kind.
-fn may_make(cred: &Cred, what: &v1::Create) -> bool {
-    match what.kind() {
+fn may_create(cred: &Cred, create: &v1::Create) -> bool {
+    match create.kind() {
         Kind::File | Kind::Dir | Kind::Fifo | Kind::Socket => true,
         Kind::Symlink => {
-            !what.target.is_empty()
-                && what.target.len() < dfs_proto::limits::PATH_MAX
-                && !what.target.contains(&0)
+            !create.target.is_empty()
+                && create.target.len() < dfs_proto::limits::PATH_MAX
+                && !create.target.contains(&0)
         }
         Kind::Char | Kind::Block => cred.is_root(),
         Kind::Unspecified => false,

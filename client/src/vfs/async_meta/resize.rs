@@ -32,8 +32,9 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
                 mtime_now,
                 ..v1::SetAttr::default()
             };
-            (set == plain && (size > file.size || (size == 0 && file.size <= EMPTIED_MAX)))
-                .then_some((size, 0))
+            let grows = size > file.size;
+            let empties = size == 0 && file.size <= EMPTIED_MAX;
+            (set == plain && (grows || empties)).then_some((size, 0))
         }
         mutation::Op::Fallocate(v1::Fallocate {
             offset,
@@ -58,13 +59,11 @@ impl ClientState {
     /// master.
     pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
         let _order = self.async_meta.order();
-        let attr = self.at_rest(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
+        let attr =
+            self.clean_leased_attr(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
         // For a user identity the master also checks the file's path, which pending operations may change.
-        (!open.exec
-            && self.session.user().is_none()
-            && self.allows_async(cred)
-            && self.session.open_async(cred, open))
-        .then_some(attr)
+        let may_be_async = !open.exec && self.session.user().is_none() && self.allows_async(cred);
+        (may_be_async && self.session.open_async(cred, open)).then_some(attr)
     }
 
     /// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the

@@ -17,13 +17,13 @@ impl Client {
     pub async fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
         check_name(name)?;
         // The kernel looks a name up before it changes it.
-        self.inner.take_turn(cred, parent).await;
+        self.inner.lease_contended_dir(cred, parent).await;
 
         match self.cached_lookup(parent, name) {
             Some(Ok((attr, _))) => Ok(attr),
             // Other users may lack the permission to learn that the name is absent.
-            Some(Err(error)) if self.knows_all(cred) => Err(error),
-            None if self.knows_all(cred) && self.inner.learn_names(parent).await => {
+            Some(Err(error)) if self.may_search_everywhere(cred) => Err(error),
+            None if self.may_search_everywhere(cred) && self.inner.learn_names(parent).await => {
                 match self.cached_lookup(parent, name) {
                     Some(known) => known.map(|(attr, _)| attr),
                     None => self.inner.lookup_at_master(cred, parent, name).await,
@@ -33,7 +33,7 @@ impl Client {
         }
     }
 
-    fn knows_all(&self, cred: &Cred) -> bool {
+    fn may_search_everywhere(&self, cred: &Cred) -> bool {
         cred.uid == 0 && !self.inner.session.squashes_root()
     }
 
@@ -158,7 +158,9 @@ impl Client {
         match self.cached_attr(ino) {
             Some((attr, _)) => Ok(attr),
             None => match self.inner.fetch_attr(ino).await {
-                Err(error) if error.code == ErrorCode::ErrorStale => self.inner.left_of(ino).ok_or(error),
+                Err(error) if error.code == ErrorCode::ErrorStale => {
+                    self.inner.removed_attr(ino).ok_or(error)
+                }
                 result => result,
             },
         }
@@ -178,8 +180,8 @@ impl Client {
         let attr = self.getattr(ino).await?;
         // For the master, a closed file stays open until its data is stored. For any other inode that a
         // program still holds, the kernel has the inode and does not ask.
-        let is_left = attr.nlink == 0 && !self.inner.files.is_open(ino);
-        if is_left { Err(ErrorCode::ErrorStale.into()) } else { Ok(attr) }
+        let is_removed = attr.nlink == 0 && !self.inner.files.is_open(ino);
+        if is_removed { Err(ErrorCode::ErrorStale.into()) } else { Ok(attr) }
     }
 
     /// Changes attributes; a size cuts or extends the file. Mode, owner and times of a file with bytes that
@@ -204,13 +206,13 @@ impl Client {
             self.inner.mark_modified(ino);
         }
 
-        let lighter = self.inner.without_size(&change).unwrap_or(change);
-        if let Some(attr) = self.inner.set_with_bytes(cred, &lighter) {
+        let reduced = self.inner.without_size(&change).unwrap_or(change);
+        if let Some(attr) = self.inner.set_with_data(cred, &reduced) {
             return Ok(attr);
         }
 
         self.inner.session.before_change(&[], change.size.is_some()).await?;
-        let mut async_result = self.inner.set_async(cred, &lighter);
+        let mut async_result = self.inner.set_async(cred, &reduced);
         let may_be_async = || AttrSet::of(&change, self.inner.master.now()).is_some();
         if async_result.is_none() && may_be_async() && self.inner.lease_siblings(cred, ino).await {
             async_result = self.inner.set_async(cred, &change);
@@ -235,7 +237,7 @@ impl Client {
 
         let resized = change.size.is_some();
         let policy = change.sets_policy();
-        let (made, answer) =
+        let (finished, answer) =
             self.inner.change(cred, mutation::Op::SetAttr(change), Touched::inode(ino)).await;
         if resized {
             self.inner.data.forget_layout(ino);
@@ -243,7 +245,7 @@ impl Client {
 
         match answer.and_then(entry) {
             Ok(attr) => {
-                self.inner.cache.learn(&made.ticket, &attr);
+                self.inner.cache.learn(&finished.ticket, &attr);
                 // If the inode is removed but not freed yet, these are its last attributes.
                 self.inner.removed.keep(&attr);
                 if policy {
@@ -253,8 +255,9 @@ impl Client {
             }
             Err(error) => {
                 self.inner.cache.forget_attr(ino);
-                let is_left = error.code == ErrorCode::ErrorStale && self.inner.left_of(ino).is_some();
-                let changed = if is_left {
+                let is_removed =
+                    error.code == ErrorCode::ErrorStale && self.inner.removed_attr(ino).is_some();
+                let changed = if is_removed {
                     self.inner.removed.change(cred, &change, self.inner.master.now())
                 } else {
                     None
@@ -304,7 +307,7 @@ impl ClientState {
 
     /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the
     /// master will certainly accept it. Returns the resulting attributes.
-    pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+    pub(in crate::vfs) fn set_with_data(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let ino = InodeNo(change.ino);
         let set = AttrSet::of(change, self.master.now())?;
         if self.is_squashed(cred) {
@@ -416,7 +419,7 @@ impl ClientState {
     }
 
     /// Caches the attributes of a write-leased directory, which asynchronous operations in it need.
-    pub async fn know_dir(&self, dir: InodeNo) {
+    pub async fn cache_dir_attr(&self, dir: InodeNo) {
         if self.session.leases().may_write(dir)
             && self.cache.attr(dir).is_none()
             && let Err(error) = self.fetch_attr(dir).await
@@ -427,7 +430,7 @@ impl ClientState {
 
     /// The last attributes of a removed directory, FIFO, socket or device, which a program may still hold. If
     /// another client removed it, these are the attributes last cached here.
-    fn left_of(&self, ino: InodeNo) -> Option<Attr> {
+    fn removed_attr(&self, ino: InodeNo) -> Option<Attr> {
         self.removed.attr(ino).or_else(|| {
             let last = Attr { nlink: 0, ..self.cache.last_attr(ino)? };
             self.removed.keep(&last);

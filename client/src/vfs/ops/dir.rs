@@ -44,7 +44,7 @@ impl Client {
         let inner = &self.inner;
         let max = max.clamp(1, limits::DIR_PAGE_MAX);
         if cookie == 0 {
-            inner.statahead.arrives(ino).await;
+            inner.statahead.await_prefetch(ino).await;
         }
 
         // Read the edition before the page is validated, so that the page is of this edition or a later one.
@@ -151,8 +151,8 @@ impl ClientState {
     /// Statahead: a program has listed a directory, so prefetch those that it will probably list next.
     fn prefetch_subdirectories(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
         let is_dir = |entry: &&v1::DirEntry| entry.kind == v1::Kind::Dir as i32;
-        let within = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();
-        for (next, coming) in self.statahead.listed(InodeNo(dir.ino), InodeNo(dir.parent), within) {
+        let subdirs = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();
+        for (next, prefetch_done) in self.statahead.listed(InodeNo(dir.ino), InodeNo(dir.parent), subdirs) {
             // What is known already is answered from the cache.
             if self.cache.page(next, 0, 1).is_some() {
                 continue;
@@ -160,13 +160,13 @@ impl ClientState {
 
             let inner = Arc::clone(self);
             let cred = cred.clone();
-            let asks = async move {
-                let _coming = coming;
+            let prefetch = async move {
+                let _prefetch_done = prefetch_done;
                 if let Err(error) = inner.fetch_page(&cred, next, 0, max, true).await {
                     tracing::debug!(dir = %next, %error, "statahead of a directory failed");
                 }
             };
-            dfs_env::begin(&Handle::current(), asks, || ());
+            dfs_env::begin(&Handle::current(), prefetch, || ());
         }
     }
 }

@@ -19,11 +19,11 @@ use std::time::Duration;
 /// How many times a read restarts because another client changed the file meanwhile.
 const READ_ATTEMPTS: u32 = 8;
 /// Close does not wait while fewer closed files than this are still being stored.
-const LEFT_MAX: usize = 1024;
+const BACKGROUND_CLOSES_MAX: usize = 1024;
 /// How often the client checks whether a closed file is stored, and the maximum number of checks while the
 /// file is still open here. Other writers may continue forever, and their own close waits for their data.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOKS: u32 = 8;
+const STORED_POLL: Duration = Duration::from_millis(50);
+const STORED_POLLS_MAX: u32 = 8;
 
 /// A file that is being opened. If its last name is removed meanwhile, its data is kept, as for an open file.
 struct Opening<'i> {
@@ -76,7 +76,7 @@ impl Client {
         let inner = &self.inner;
         let to_read = OpenFlags { read: true, ..OpenFlags::default() };
         if flags == to_read
-            && let Some(state) = inner.open_unasked(cred, ino)
+            && let Some(state) = inner.open_delegated(cred, ino)
         {
             inner.session.report_open(cred, ino).await;
             return Ok(OpenFile::new(state, flags, cred.uid, &inner.fences));
@@ -143,12 +143,12 @@ impl Client {
     /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has
     /// the open.
     async fn truncate_opened(&self, cred: &Cred, ino: InodeNo, may_write: bool) -> FsResult<()> {
-        let cut = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
-        if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(cut)).await?.is_some() {
+        let truncate = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
+        if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(truncate)).await?.is_some() {
             return Ok(());
         }
         self.inner.lease_for_overwrite(cred, ino).await?;
-        self.setattr(cred, v1::SetAttr { by_handle: true, ..cut }).await.map(drop)
+        self.setattr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
     }
 
     /// Reads; fewer bytes than asked only at the end of the file.
@@ -216,11 +216,9 @@ impl Client {
         privileges: &Privileges,
     ) -> Option<FsResult<()>> {
         let inner = &self.inner;
-        let waits = file.flags.append || file.flags.sync || inner.was_fixed(file.ino);
-        if waits
-            || !file.state.has_credit(offset.saturating_add(data.len() as u64))
-            || inner.loses_privileges(file, privileges)
-        {
+        let waits = file.flags.append || file.flags.sync || inner.was_protected(file.ino);
+        let end = offset.saturating_add(data.len() as u64);
+        if waits || !file.state.has_credit(end) || inner.loses_privileges(file, privileges) {
             return None;
         }
 
@@ -418,7 +416,7 @@ impl Client {
 
         let may_leave = !inner.config.flush_on_close
             && !file.state.is_near_quota()
-            && inner.background.count() < LEFT_MAX;
+            && inner.background.count() < BACKGROUND_CLOSES_MAX;
         if may_leave && inner.session.is_connected() {
             let dirty = inner.data.dirty(file.ino);
             // A program that knows a file's final size may extend the file first and then fill it.
@@ -545,14 +543,14 @@ impl Client {
 
         inner.background.spawn(async move {
             // An error is kept for the next caller, because no caller waits here.
-            for look in 0.. {
+            for poll in 0.. {
                 // An unanswered open does not keep the file open at the master, which accepts data only for
                 // open files.
-                let others_write = look >= LOOKS && files.is_opened(ino);
+                let others_write = poll >= STORED_POLLS_MAX && files.is_opened(ino);
                 if data.dirty(ino).is_none() || others_write || session.fatal_error().is_some() {
                     break;
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(STORED_POLL).await;
             }
 
             if !files.is_open(ino) && data.dirty(ino).is_none() {
@@ -575,15 +573,15 @@ impl Client {
 
 impl ClientState {
     /// Opens a fully cached file for reading as a delegated open. None: ask the master.
-    fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
+    fn open_delegated(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // An asynchronous removal of the last name either precedes this or sees that the file is open.
         let _order = self.async_meta.order();
-        let opens = self.may_read_unasked(cred, ino) && self.session.open_delegated(cred, ino);
+        let opens = self.may_read_from_cache(cred, ino) && self.session.open_delegated(cred, ino);
         opens.then(|| self.files.opened(ino))
     }
 
     /// Whether a file is fully cached and `cred` may certainly read it.
-    fn may_read_unasked(&self, cred: &Cred, ino: InodeNo) -> bool {
+    fn may_read_from_cache(&self, cred: &Cred, ino: InodeNo) -> bool {
         let known = self.cache.attr(ino).filter(|(attr, _)| attr.nlink > 0 && self.data.knows_layout(attr));
         !self.is_squashed(cred) && known.is_some_and(|(attr, _)| self.overlaid(attr).surely_lets_read(cred))
     }
@@ -611,7 +609,7 @@ impl ClientState {
             return Ok(());
         }
         // The cleared bits must show at once, not when the bytes happen to be committed.
-        self.data.writer.settle_write(file.ino, loses_privileges, self.plain(file.ino)).await
+        self.data.writer.settle_write(file.ino, loses_privileges, self.size_for_prepare(file.ino)).await
     }
 
     /// Reports an inode's result to a program. Returns whether the program received it.
@@ -631,12 +629,12 @@ impl ClientState {
 
     /// Returns when the bytes of an inode are durable.
     async fn sync(&self, ino: InodeNo) -> Result<(), WriteBackError> {
-        self.data.sync(ino, self.plain(ino)).await
+        self.data.sync(ino, self.size_for_prepare(ino)).await
     }
 
     /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from
     /// seeing it.
-    fn plain(&self, ino: InodeNo) -> Option<u64> {
+    fn size_for_prepare(&self, ino: InodeNo) -> Option<u64> {
         let may_prepare = self.session.leases().may_write(ino)
             && self.session.may_prepare()
             && !self.files.state(ino).is_some_and(|file| file.is_near_quota());
@@ -682,7 +680,7 @@ impl ClientState {
     /// append-only file. The masters would refuse the data later, when no caller waits. Stale flags refuse
     /// nothing, because another client may have cleared them.
     pub async fn check_mutable(&self, ino: InodeNo, offset: u64) -> FsResult<()> {
-        if !self.was_fixed(ino) {
+        if !self.was_protected(ino) {
             return Ok(());
         }
         let attr = self.attr_now(ino).await?;
@@ -697,7 +695,7 @@ impl ClientState {
     }
 
     /// Whether the last known attributes of an inode have the immutable or the append-only flag.
-    fn was_fixed(&self, ino: InodeNo) -> bool {
+    fn was_protected(&self, ino: InodeNo) -> bool {
         self.cache.last_attr(ino).is_some_and(|attr| attr.flags & (FLAG_IMMUTABLE | FLAG_APPEND) != 0)
     }
 
@@ -717,7 +715,9 @@ impl ClientState {
     /// first write through each open, because the cached attributes may be stale.
     fn mark_written(&self, file: &OpenFile, privileges: &Privileges, loses: bool) {
         file.state.modified.store(true, Ordering::Relaxed);
-        if self.ends_privileges(privileges) && (!file.dropped.swap(true, Ordering::Relaxed) || loses) {
+        if self.ends_privileges(privileges)
+            && (!file.has_cleared_privileges.swap(true, Ordering::Relaxed) || loses)
+        {
             let writer = match privileges {
                 Privileges::Keep => Cred::nobody(),
                 Privileges::EndedBy(writer) => self.taken_for(writer),

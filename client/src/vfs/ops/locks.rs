@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How long a close that the kernel sent before this attempt may take to pass through this process.
-const CLOSE_UNDER_WAY: Duration = Duration::from_millis(1);
+const CLOSE_DELAY_MAX: Duration = Duration::from_millis(1);
 /// The retry interval of a blocking lock request while too many requests wait for locks.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an attempt is repeated because files were closed meanwhile.
@@ -28,7 +28,7 @@ pub(in crate::vfs) struct Closings {
 
 #[derive(Default)]
 struct ClosingState {
-    under_way: HashMap<InodeNo, u32>,
+    in_progress: HashMap<InodeNo, u32>,
     /// How many have ended so far.
     ended: u64,
 }
@@ -49,7 +49,7 @@ impl Closings {
             let notified = self.ended.notified();
             {
                 let state = self.state();
-                if !state.under_way.contains_key(&ino) {
+                if !state.in_progress.contains_key(&ino) {
                     return state.ended != ended;
                 }
             }
@@ -68,10 +68,10 @@ pub struct Closing {
 impl Drop for Closing {
     fn drop(&mut self) {
         let mut state = self.closings.state();
-        if let Some(count) = state.under_way.get_mut(&self.ino) {
+        if let Some(count) = state.in_progress.get_mut(&self.ino) {
             *count -= 1;
             if *count == 0 {
-                state.under_way.remove(&self.ino);
+                state.in_progress.remove(&self.ino);
             }
         }
         state.ended += 1;
@@ -143,7 +143,7 @@ impl Client {
     /// and lock requests; [`Client::close_locks`] does the release.
     #[must_use]
     pub fn closing(&self, ino: InodeNo, owner: u64) -> Closing {
-        *self.inner.closings.state().under_way.entry(ino).or_default() += 1;
+        *self.inner.closings.state().in_progress.entry(ino).or_default() += 1;
         Closing { closings: Arc::clone(&self.inner.closings), ino, owner }
     }
 
@@ -187,7 +187,7 @@ impl ClientState {
         if freed || !self.session.has_locks_on(ino) {
             return freed;
         }
-        tokio::time::sleep(CLOSE_UNDER_WAY).await;
+        tokio::time::sleep(CLOSE_DELAY_MAX).await;
         self.closings.settle(ino, ended).await
     }
 

@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(500);
 const DEFERRED_TICK: Duration = Duration::from_millis(20);
 
 /// Reports lost locks and sends deferred unlocks, for as long as the client lives.
-pub(in crate::vfs) async fn attend(client: Weak<ClientState>, fences: Arc<Fences>) {
+pub(in crate::vfs) async fn run(client: Weak<ClientState>, fences: Arc<Fences>) {
     let mut pause = TICK;
     loop {
         let _notified = tokio::time::timeout(pause, fences.attention.notified()).await;

@@ -23,69 +23,69 @@ impl Client {
     ///
     /// # Errors
     /// ErrorExists, ErrorAccess, ErrorNotDir, ErrorNameTooLong, ErrorNoSpace …, and the session's.
-    pub async fn create(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
-        if !what.anonymous {
-            check_name(&what.name)?;
+    pub async fn create(&self, cred: &Cred, create: v1::Create) -> FsResult<Entry> {
+        if !create.anonymous {
+            check_name(&create.name)?;
         }
 
-        let parent = InodeNo(what.parent);
-        self.inner.take_turn(cred, parent).await;
+        let parent = InodeNo(create.parent);
+        self.inner.lease_contended_dir(cred, parent).await;
         self.inner.session.before_change(&[parent], false).await?;
 
-        let mut made = self.inner.create_async(cred, &what);
-        if made.is_none() && self.inner.learn_names(parent).await {
-            made = self.inner.create_async(cred, &what);
+        let mut entry = self.inner.create_async(cred, &create);
+        if entry.is_none() && self.inner.learn_names(parent).await {
+            entry = self.inner.create_async(cred, &create);
         }
-        if let Some(attr) = made {
+        if let Some(attr) = entry {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
         }
 
         let began = self.inner.session.leases().now();
-        let made = self.create_sync(cred, what).await;
+        let entry = self.create_sync(cred, create).await;
         self.inner.changed_synchronously(parent, began).await;
-        made
+        entry
     }
 
     /// Does what [`Client::create`] does, if that needs no waiting. None: call that method.
     #[must_use]
-    pub fn create_at_once(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
-        check_name(&what.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(what.parent)))?;
-        self.inner.create_async(cred, what).map(|attr| self.inner.overlaid(attr))
+    pub fn create_at_once(&self, cred: &Cred, create: &v1::Create) -> Option<Attr> {
+        check_name(&create.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(create.parent)))?;
+        self.inner.create_async(cred, create).map(|attr| self.inner.overlaid(attr))
     }
 
-    pub(in crate::vfs) async fn create_sync(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
-        let parent = InodeNo(what.parent);
-        let name = what.name.clone();
-        let anonymous = what.anonymous;
+    pub(in crate::vfs) async fn create_sync(&self, cred: &Cred, create: v1::Create) -> FsResult<Entry> {
+        let parent = InodeNo(create.parent);
+        let name = create.name.clone();
+        let anonymous = create.anonymous;
         let cache = &self.inner.cache;
         let touched = if anonymous { Touched::default() } else { Touched::name(parent, &name) };
-        let (change, answer) = self.inner.change(cred, mutation::Op::Create(what), touched).await;
+        let (change, answer) = self.inner.change(cred, mutation::Op::Create(create), touched).await;
         let ticket = change.ticket;
 
-        let made = answer.and_then(|body| match body {
-            answer::Body::Entry(made) => {
-                let attr = attr_of(made.attr)?;
-                if made.created && !anonymous {
-                    cache.made_name(parent, &name, &attr, made.dir_version);
+        let entry = answer.and_then(|body| match body {
+            answer::Body::Entry(entry) => {
+                let attr = attr_of(entry.attr)?;
+                if entry.created && !anonymous {
+                    cache.made_name(parent, &name, &attr, entry.dir_version);
                 }
-                if made.created && is_dir(&attr) {
+                if entry.created && is_dir(&attr) {
                     cache.made_dir(&ticket, &attr);
                 }
-                Ok(Entry { attr, created: made.created })
+                Ok(Entry { attr, created: entry.created })
             }
             other => Err(unexpected(&other)),
         });
 
-        match made {
-            Ok(made) => {
-                cache.learn(&ticket, &made.attr);
-                if made.created && !anonymous {
-                    cache.dir_changed(parent, made.attr.ctime, 1, i32::from(is_dir(&made.attr)));
+        match entry {
+            Ok(entry) => {
+                cache.learn(&ticket, &entry.attr);
+                if entry.created && !anonymous {
+                    cache.dir_changed(parent, entry.attr.ctime, 1, i32::from(is_dir(&entry.attr)));
                 }
                 if !anonymous {
-                    cache.set_name(&ticket, parent, &name, Some(InodeNo(made.attr.ino)));
+                    cache.set_name(&ticket, parent, &name, Some(InodeNo(entry.attr.ino)));
                 }
-                Ok(Entry { attr: self.inner.overlaid(made.attr), ..made })
+                Ok(Entry { attr: self.inner.overlaid(entry.attr), ..entry })
             }
             Err(error) => {
                 cache.forget_name(parent, &name);
@@ -102,31 +102,31 @@ impl Client {
     pub async fn create_open(
         &self,
         cred: &Cred,
-        what: v1::Create,
+        create: v1::Create,
         flags: OpenFlags,
     ) -> FsResult<(Entry, Arc<OpenFile>)> {
-        let home = InodeNo(what.parent);
-        let made = self.create(cred, v1::Create { open: true, ..what }).await?;
-        let ino = InodeNo(made.attr.ino);
-        if made.created {
+        let home = InodeNo(create.parent);
+        let entry = self.create(cred, v1::Create { open: true, ..create }).await?;
+        let ino = InodeNo(entry.attr.ino);
+        if entry.created {
             let state = self.inner.files.opened(ino);
-            state.made_in(home);
-            state.keeps_versions.store(made.attr.versions > 0, Ordering::Relaxed);
-            if made.attr.nlink == 0 {
+            state.created_in(home);
+            state.keeps_versions.store(entry.attr.versions > 0, Ordering::Relaxed);
+            if entry.attr.nlink == 0 {
                 self.inner.files.unlinked(ino);
                 self.inner.session.leases().mark_unshared(ino);
             }
 
             // A new file has no slices, so its first read needs no query. The exception is a file that
             // another local program has already written to, which the attributes show.
-            if made.attr.size == 0 {
+            if entry.attr.size == 0 {
                 let layout =
-                    v1::Layout { complete_to: u64::MAX, attr: Some(made.attr), ..v1::Layout::default() };
+                    v1::Layout { complete_to: u64::MAX, attr: Some(entry.attr), ..v1::Layout::default() };
                 self.inner.data.learn_layout(ino, &layout, self.inner.data.asking());
             }
 
-            self.inner.follow_policy(&made.attr);
-            return Ok((made, OpenFile::new(state, flags, cred.uid, &self.inner.fences)));
+            self.inner.follow_policy(&entry.attr);
+            return Ok((entry, OpenFile::new(state, flags, cred.uid, &self.inner.fences)));
         }
 
         // The file existed, and the create did not check the permission to open it. The open that the create
@@ -186,7 +186,7 @@ impl Client {
         check_name(new_name)?;
         let inner = &self.inner;
         if parent == new_parent {
-            inner.take_turn(cred, parent).await;
+            inner.lease_contended_dir(cred, parent).await;
         }
         inner.session.before_change(&[parent, new_parent], true).await?;
 
@@ -241,7 +241,7 @@ impl Client {
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.missed_entry();
         self.inner.changed_synchronously(InodeNo(change.parent), began).await;
-        self.inner.know_dir(InodeNo(change.new_parent)).await;
+        self.inner.cache_dir_attr(InodeNo(change.new_parent)).await;
         renamed
     }
 
@@ -252,7 +252,7 @@ impl Client {
         let moved = known(parent, name);
         let replaced = known(new_parent, new_name);
         let touched = Touched::name(parent, name).and_name(new_parent, new_name).and(moved).and(replaced);
-        let (made, answer) = self.inner.change(cred, mutation::Op::Rename(change.clone()), touched).await;
+        let (finished, answer) = self.inner.change(cred, mutation::Op::Rename(change.clone()), touched).await;
 
         for dir in [parent, new_parent] {
             cache.forget_attr(dir);
@@ -260,7 +260,7 @@ impl Client {
         }
         match answer {
             Ok(answer::Body::Renamed(renamed)) => {
-                self.inner.renamed(&made.ticket, change, &renamed);
+                self.inner.renamed(&finished.ticket, change, &renamed);
                 Ok(())
             }
             Ok(other) => Err(unexpected(&other)),
@@ -289,11 +289,11 @@ impl Client {
         self.inner.files.linked(ino);
         self.inner.session.before_change(&[new_parent], false).await?;
 
-        let mut made = self.inner.link_async(cred, ino, new_parent, new_name);
-        if made.is_none() && self.inner.flush_for_names(ino).await? {
-            made = self.inner.link_async(cred, ino, new_parent, new_name);
+        let mut linked = self.inner.link_async(cred, ino, new_parent, new_name);
+        if linked.is_none() && self.inner.flush_for_names(ino).await? {
+            linked = self.inner.link_async(cred, ino, new_parent, new_name);
         }
-        if let Some(attr) = made {
+        if let Some(attr) = linked {
             return Ok(self.inner.overlaid(attr));
         }
 
@@ -306,14 +306,14 @@ impl Client {
 
         let cache = &self.inner.cache;
         let touched = Touched::name(new_parent, new_name).and(Some(ino));
-        let (made, answer) = self.inner.change(cred, mutation::Op::Link(change), touched).await;
+        let (finished, answer) = self.inner.change(cred, mutation::Op::Link(change), touched).await;
         cache.changed_names(new_parent);
 
         match answer.and_then(entry) {
             Ok(attr) => {
                 cache.dir_changed(new_parent, attr.ctime, 1, 0);
-                cache.set_name(&made.ticket, new_parent, new_name, Some(ino));
-                cache.learn(&made.ticket, &attr);
+                cache.set_name(&finished.ticket, new_parent, new_name, Some(ino));
+                cache.learn(&finished.ticket, &attr);
                 self.inner.files.linked(ino);
                 Ok(self.inner.overlaid(attr))
             }
@@ -342,7 +342,7 @@ impl Client {
 impl ClientState {
     async fn remove(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
         check_name(name)?;
-        self.take_turn(cred, parent).await;
+        self.lease_contended_dir(cred, parent).await;
         self.session.before_change(&[parent], true).await?;
 
         let mut removed = self.remove_async(cred, parent, name, directory);
@@ -384,16 +384,16 @@ impl ClientState {
         let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
-        let (made, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;
+        let (finished, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;
         self.cache.changed_names(parent);
 
         match answer {
             Ok(answer::Body::Unlinked(v1::Unlinked { attr })) => {
-                self.cache.set_name(&made.ticket, parent, name, None);
+                self.cache.set_name(&finished.ticket, parent, name, None);
                 let time = attr.as_ref().and_then(|attr| attr.ctime);
                 self.cache.dir_changed(parent, time, -1, -i32::from(directory));
                 if let Some(attr) = attr {
-                    self.learn_linked(&made.ticket, &attr);
+                    self.learn_linked(&finished.ticket, &attr);
                 }
                 Ok(())
             }
@@ -451,7 +451,7 @@ impl ClientState {
 
     /// The same for a write-leased inode, given its previous attributes. `after_bytes`: see
     /// [`crate::cache::Cache::apply_local_after_data`].
-    pub(in crate::vfs) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
+    pub(in crate::vfs) fn apply_local_unlink(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
         let attr = self.cache.apply_local_after_data(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);
     }

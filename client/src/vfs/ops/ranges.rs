@@ -13,7 +13,7 @@ use std::time::Duration;
 const COPIED_MAX: usize = 64 << 10;
 
 /// Smaller allocations skip the free space check, so only the write reports a lack of space.
-const ALLOCATED_UNASKED: u64 = 1 << 20;
+const UNCHECKED_ALLOCATION_MAX: u64 = 1 << 20;
 /// Within this time, every chunk daemon has reported to the leader, including its space.
 const SPACE_REPORT_PERIOD: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
 
@@ -67,12 +67,12 @@ impl Client {
 
         inner.flush_if_dirty(file.ino).await?;
         let touched = Touched::inode(file.ino);
-        let (made, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
+        let (finished, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
         inner.data.forget_layout(file.ino);
 
         match answer.and_then(entry) {
             Ok(attr) => {
-                inner.cache.learn(&made.ticket, &attr);
+                inner.cache.learn(&finished.ticket, &attr);
                 Ok(())
             }
             Err(error) => {
@@ -85,7 +85,7 @@ impl Client {
     /// Refuses an allocation that certainly exceeds the free space. Nothing is reserved, but a program that
     /// allocates first gets the error early.
     async fn check_free_space(&self, ino: InodeNo, length: u64) -> FsResult<()> {
-        if length < ALLOCATED_UNASKED {
+        if length < UNCHECKED_ALLOCATION_MAX {
             return Ok(());
         }
 
@@ -225,13 +225,13 @@ impl Client {
         };
 
         let touched = Touched::inode(to.ino);
-        let (made, answer) = inner.change(cred, mutation::Op::CopyRange(change), touched).await;
+        let (finished, answer) = inner.change(cred, mutation::Op::CopyRange(change), touched).await;
         inner.data.forget_layout(to.ino);
 
         match answer {
             Ok(answer::Body::Copied(copied)) => {
                 match &copied.attr {
-                    Some(attr) => inner.cache.learn(&made.ticket, attr),
+                    Some(attr) => inner.cache.learn(&finished.ticket, attr),
                     None => inner.cache.forget_attr(to.ino),
                 }
                 Ok(copied.length)

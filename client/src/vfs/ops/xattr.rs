@@ -115,13 +115,13 @@ impl Client {
         }
 
         self.inner.settle_attrs(ino).await?;
-        let (made, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
+        let (finished, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
         // While this mutation is in flight, no other xattr change of the inode is asynchronous.
         self.inner.xattrs.forget(ino);
 
         match answer.and_then(entry) {
             Ok(attr) => {
-                self.inner.cache.learn(&made.ticket, &attr);
+                self.inner.cache.learn(&finished.ticket, &attr);
                 self.inner.removed.keep(&attr);
                 // The change may have been one of replicas or chunk size.
                 self.inner.follow_policy(&attr);
@@ -147,7 +147,7 @@ impl ClientState {
                 // Another thread may be about to change the other bits.
                 let mode = (attr.mode & !0o777 == 0).then(|| list.mode())?;
                 let chmod = v1::SetAttr { ino: ino.get(), mode: Some(mode), ..v1::SetAttr::default() };
-                self.set_with_bytes(cred, &chmod).or_else(|| self.set_async(cred, &chmod)).map(drop)
+                self.set_with_data(cred, &chmod).or_else(|| self.set_async(cred, &chmod)).map(drop)
             }
             mutation::Op::RemoveXattr(remove) if [acl::ACCESS, acl::DEFAULT].contains(&&remove.name[..]) => {
                 let may = !self.is_squashed(cred) && (cred.is_root() || cred.uid == attr.uid);
