@@ -60,16 +60,16 @@ impl MountState {
             .any(|file| file.open.ino == ino && file.open.flags.write && !file.open.fence().is_raised());
 
         // The thread may also have descriptors from after the loss: its own, or one with a new lock.
-        let sound = Cell::new(0);
+        let unfenced = Cell::new(0);
         self.files.each(|file| {
             let may_be_its = || is_thread_of(thread, file.opener) || !file.lockers.save().is_empty();
             if file.open.ino == ino && !file.open.fence().is_raised() && may_be_its() {
-                sound.set(sound.get() + 1);
+                unfenced.set(unfenced.get() + 1);
             }
         });
 
         let is_open = |node: fuser::INodeNo| {
-            procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).count() > sound.get()
+            procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).count() > unfenced.get()
         };
         !is_reopened && self.inodes.node(ino).is_ok_and(is_open)
     }
@@ -93,9 +93,14 @@ impl MountState {
 
         // The lock's next holder may have put another file in its place.
         let has_lost = |ino: &InodeNo| aliases.had_name(*ino, key) && self.is_former_holder(caller, *ino);
-        let lost = self.client.files_with_former_holders().into_iter().find(has_lost);
-        let locked = || aliases.inode_of(key).filter(|ino| self.client.relies_on_locks(Some(*ino)));
-        lost.or_else(locked).map(|ino| self.fence_for(caller, ino))
+        if let Some(lost) = self.client.files_with_former_holders().into_iter().find(has_lost) {
+            let fence = self.client.fence(lost);
+            fence.backdate();
+            return Some(fence);
+        }
+
+        let locked = aliases.inode_of(key).filter(|ino| self.client.relies_on_locks(Some(*ino)))?;
+        Some(self.fence_for(caller, locked))
     }
 
     /// Runs a rename or a removal under the fence of one of its names: a raised one, or else the last.
@@ -183,16 +188,16 @@ impl MountState {
     pub async fn create_unless_fenced(
         &self,
         caller: Caller,
-        what: v1::Create,
+        create: v1::Create,
         flags: OpenFlags,
     ) -> FsResult<(Entry, Arc<OpenFile>)> {
         let cred = caller.cred(self);
-        match self.journal(caller, &cred, InodeNo(what.parent), &what.name).await? {
+        match self.journal(caller, &cred, InodeNo(create.parent), &create.name).await? {
             Some(journal) => {
-                Box::pin(self.client.open_journal(&journal, self.client.create_open(&cred, what, flags)))
+                Box::pin(self.client.open_journal(&journal, self.client.create_open(&cred, create, flags)))
                     .await
             }
-            None => self.client.create_open(&cred, what, flags).await,
+            None => self.client.create_open(&cred, create, flags).await,
         }
     }
 

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// How long a request for a file's size waits until the size may be reported to the kernel.
-const END_SETTLED: Duration = Duration::from_secs(1);
+const SIZE_WAIT: Duration = Duration::from_secs(1);
 
 /// How long after its reply a size recipient is waited for.
 const RECIPIENT_WAIT: Duration = Duration::from_millis(500);
@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 const RECIPIENTS_MAX: usize = 64;
 
 /// Marks a file as being extended by a program while this lives; see
-/// [`crate::kernel_cache::inflight_io::InflightIo::outgrows`].
+/// [`crate::kernel_cache::inflight_io::InflightIo::begin_growth`].
 pub struct GrowthGuard {
     fs: Arc<MountState>,
     ino: InodeNo,
@@ -39,14 +39,14 @@ pub struct GrowthGuard {
 
 impl GrowthGuard {
     pub fn new(fs: &Arc<MountState>, ino: InodeNo) -> Self {
-        fs.requests.outgrows(ino);
+        fs.requests.begin_growth(ino);
         Self { fs: Arc::clone(fs), ino }
     }
 }
 
 impl Drop for GrowthGuard {
     fn drop(&mut self) {
-        self.fs.requests.has_dropped(self.ino);
+        self.fs.requests.end_growth(self.ino);
     }
 }
 
@@ -125,7 +125,7 @@ impl MountState {
     /// that the kernel stored, even from another program's reply; under a lease, no stored size predates the
     /// last write elsewhere. Returns the attributes to report, because newer ones may have a size that cannot
     /// be reported yet. None: there was nothing to settle.
-    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
+    pub async fn settle_size(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
         if !self.client.is_open(ino) {
             return None;
         }
@@ -138,8 +138,8 @@ impl MountState {
             self.client.read_lease(ino).await;
             let attr = self.client.getattr(ino).await;
             let ended = self.requests.next_end();
-            let left = END_SETTLED.saturating_sub(began.get_or_insert_with(Instant::now).elapsed());
-            if left.is_zero() || !attr.as_ref().is_ok_and(|attr| self.ends_too_early(attr)) {
+            let left = SIZE_WAIT.saturating_sub(began.get_or_insert_with(Instant::now).elapsed());
+            if left.is_zero() || !attr.as_ref().is_ok_and(|attr| self.is_size_unsettled(attr)) {
                 return Some((attr, settled));
             }
             let _in_time = tokio::time::timeout(left, ended).await;
@@ -147,13 +147,14 @@ impl MountState {
     }
 
     /// Whether it is too early to report a new size; see
-    /// [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
-    pub fn ends_too_early(&self, attr: &Attr) -> bool {
+    /// [`crate::kernel_cache::inflight_io::InflightIo::must_delay_size`].
+    pub fn is_size_unsettled(&self, attr: &Attr) -> bool {
         let ino = InodeNo(attr.ino);
         let end = attr.size;
         // What the kernel does not know it has no pages of. The requests have one lock for all files: they
         // are asked last.
-        self.inodes.reported_size(ino).is_some_and(|size| size != end) && self.requests.has_no_end(ino, end)
+        self.inodes.reported_size(ino).is_some_and(|size| size != end)
+            && self.requests.must_delay_size(ino, end)
     }
 
     /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these
@@ -200,11 +201,11 @@ impl MountState {
             let left = self.size_recipients.of(ino);
             let is_read = self.requests.has_reads(ino);
             awaited.retain_mut(|(recipient, ran_before)| {
-                let goes_on = left.contains(recipient) && may_still_clear(recipient, ran_before, is_read);
-                if !goes_on {
+                let is_awaited = left.contains(recipient) && may_still_clear(recipient, ran_before, is_read);
+                if !is_awaited {
                     self.size_recipients.remove(|other| other == recipient);
                 }
-                goes_on
+                is_awaited
             });
 
             if awaited.is_empty() {
@@ -218,7 +219,7 @@ impl MountState {
 /// Whether a recipient's current activity suggests that it may still zero the page. `is_read`: a read
 /// keeps pages of the file locked.
 fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>, is_read: bool) -> bool {
-    match procfs::doing(recipient.thread) {
+    match procfs::activity(recipient.thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
         ThreadActivity::Runs { ran: None } => recipient.replied_at.elapsed() < 10 * RAN,
         ThreadActivity::WaitsForPage => true,

@@ -123,7 +123,7 @@ impl Filesystem for Dfs {
         let _measured = measure("readlink");
         let ino = self.inode(node);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            answer.give(fs.client.readlink(ino).await, |reply, target| reply.data(&target));
+            answer.send_result(fs.client.readlink(ino).await, |reply, target| reply.data(&target));
         });
     }
 
@@ -139,7 +139,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _measured = measure("mknod");
-        let what = kind_of_mode(mode).map(|kind| v1::Create {
+        let create = kind_of_mode(mode).map(|kind| v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: kind.into(),
@@ -149,7 +149,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         });
-        self.make(request, owner, what, reply);
+        self.serve_mknod(request, owner, create, reply);
     }
 
     fn mkdir(
@@ -163,7 +163,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _measured = measure("mkdir");
-        let what = v1::Create {
+        let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: Kind::Dir.into(),
@@ -172,7 +172,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         };
-        self.make(request, owner, Ok(what), reply);
+        self.serve_mknod(request, owner, Ok(create), reply);
     }
 
     fn unlink(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
@@ -195,7 +195,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _measured = measure("symlink");
-        let what = v1::Create {
+        let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: Kind::Symlink.into(),
@@ -204,7 +204,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         };
-        self.make(request, owner, Ok(what), reply);
+        self.serve_mknod(request, owner, Ok(create), reply);
     }
 
     fn rename(
@@ -263,7 +263,7 @@ impl Filesystem for Dfs {
         reply: ReplyCreate,
     ) {
         let _measured = measure("create");
-        let what = v1::Create {
+        let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: Kind::File.into(),
@@ -273,7 +273,7 @@ impl Filesystem for Dfs {
             open: true,
             ..v1::Create::default()
         };
-        self.serve_create(request, owner, what, flags, reply);
+        self.serve_create(request, owner, create, flags, reply);
     }
 
     fn tmpfile(
@@ -289,7 +289,7 @@ impl Filesystem for Dfs {
     ) {
         let _measured = measure("tmpfile");
         // With O_EXCL the kernel itself refuses a later link.
-        let what = v1::Create {
+        let create = v1::Create {
             parent: self.inode(parent).get(),
             kind: Kind::File.into(),
             mode: mode & 0o7777,
@@ -298,7 +298,7 @@ impl Filesystem for Dfs {
             anonymous: true,
             ..v1::Create::default()
         };
-        self.serve_create(request, owner, what, flags, reply);
+        self.serve_create(request, owner, create, flags, reply);
     }
 
     fn read(
@@ -484,7 +484,7 @@ impl Filesystem for Dfs {
     ) {
         let _measured = measure("releasedir");
         if let Some(dir) = self.0.dirs.remove(handle) {
-            dir.closes(&self.0.listings);
+            dir.record_close(&self.0.listings);
             self.0.atime.dir_closed(handle);
         }
         reply.ok();

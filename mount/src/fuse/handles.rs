@@ -18,9 +18,9 @@ impl<T> Default for Handles<T> {
 }
 
 impl<T> Handles<T> {
-    pub fn insert(&self, thing: T) -> fuser::FileHandle {
+    pub fn insert(&self, object: T) -> fuser::FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.write().insert(number, Arc::new(thing));
+        self.open.write().insert(number, Arc::new(object));
         fuser::FileHandle(number)
     }
 
@@ -30,27 +30,30 @@ impl<T> Handles<T> {
 
     /// The latest moment that any of them names.
     pub fn latest(&self, moment: impl Fn(&T) -> Option<std::time::Instant>) -> Option<std::time::Instant> {
-        self.open.read().values().filter_map(|thing| moment(thing)).max()
+        self.open.read().values().filter_map(|object| moment(object)).max()
     }
 
     pub fn any(&self, wanted: impl Fn(&T) -> bool) -> bool {
-        self.open.read().values().any(|thing| wanted(thing))
+        self.open.read().values().any(|object| wanted(object))
     }
 
-    pub fn each(&self, what: impl Fn(&T)) {
-        self.open.read().values().for_each(|thing| what(thing));
+    pub fn each(&self, visit: impl Fn(&T)) {
+        self.open.read().values().for_each(|object| visit(object));
     }
 
     /// Converts every open object, given its number. Also returns the next number.
     pub fn save<S>(&self, save: impl Fn(u64, &T) -> S) -> (Vec<S>, u64) {
         let open = self.open.read();
-        (open.iter().map(|(number, thing)| save(*number, thing)).collect(), self.next.load(Ordering::Relaxed))
+        (
+            open.iter().map(|(number, object)| save(*number, object)).collect(),
+            self.next.load(Ordering::Relaxed),
+        )
     }
 
     /// Adds objects under the numbers that another process gave them.
     pub fn restore(&self, saved: impl Iterator<Item = (u64, T)>, next: u64) {
         self.next.store(next, Ordering::Relaxed);
-        let saved = saved.map(|(number, thing)| (number, Arc::new(thing)));
+        let saved = saved.map(|(number, object)| (number, Arc::new(object)));
         self.open.write().extend(saved);
     }
 
@@ -72,6 +75,6 @@ mod tests {
         assert_ne!(first, second);
         assert!(handles.get(first).is_none());
         assert_eq!(handles.get(second).as_deref(), Some(&'b'));
-        assert!(handles.any(|thing| *thing == 'b') && !handles.any(|thing| *thing == 'a'));
+        assert!(handles.any(|object| *object == 'b') && !handles.any(|object| *object == 'a'));
     }
 }

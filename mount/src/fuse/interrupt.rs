@@ -43,7 +43,7 @@ pub enum InterruptPolicy {
     /// SIGKILL, for a request that the kernel may send in the background (readahead), without FUSE_INTERRUPT.
     /// The thread may be waiting for the request's pages.
     KilledInBackground,
-    /// SIGKILL; and an exit or execve(2) that closes the file, as [`procfs::dying`] decides.
+    /// SIGKILL; and an exit or execve(2) that closes the file, as [`procfs::is_dying`] decides.
     KilledOrDying,
     /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply
     /// itself.
@@ -228,12 +228,12 @@ impl PendingRequests {
     pub fn watch(self: &Arc<Self>) -> std::io::Result<std::thread::JoinHandle<()>> {
         let registry = Arc::clone(self);
         std::thread::Builder::new().name("killable".to_owned()).spawn(move || {
-            while registry.wait_for_some() {
+            while registry.wait_for_requests() {
                 let before = Instant::now();
                 std::thread::sleep(INTERVAL);
                 let now = Instant::now();
-                registry.was_away((now - before).saturating_sub(LATE), now);
-                registry.sweep(now, procfs::is_killed, procfs::dying);
+                registry.discount_pause((now - before).saturating_sub(LATE), now);
+                registry.sweep(now, procfs::is_killed, procfs::is_dying);
             }
         })
     }
@@ -245,14 +245,14 @@ impl PendingRequests {
     }
 
     /// False: stopped.
-    fn wait_for_some(&self) -> bool {
+    fn wait_for_requests(&self) -> bool {
         let mut table = self.lock();
         self.changed.wait_while(&mut table, |table| table.waiting.is_empty() && !table.stopped);
         !table.stopped
     }
 
     /// This process did not run for so long, as when it was frozen: no request is older for that.
-    fn was_away(&self, away: Duration, now: Instant) {
+    fn discount_pause(&self, away: Duration, now: Instant) {
         if !away.is_zero() {
             for waiting in self.lock().waiting.values_mut() {
                 waiting.since = (waiting.since + away).min(now);
@@ -261,7 +261,7 @@ impl PendingRequests {
     }
 
     /// Applies the timeout and the interrupt policy to every request that is at least [`AGE`] old.
-    fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, dying: impl Fn(u32, bool) -> bool) {
+    fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, is_dying: impl Fn(u32, bool) -> bool) {
         let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
         let old: Vec<_> =
             self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
@@ -284,7 +284,7 @@ impl PendingRequests {
                 }
                 InterruptPolicy::Killed if signalled && killed(thread) => request.interrupt(),
                 InterruptPolicy::KilledInBackground if killed(thread) => request.interrupt(),
-                InterruptPolicy::KilledOrDying if killed(thread) || dying(thread, is_overdue) => {
+                InterruptPolicy::KilledOrDying if killed(thread) || is_dying(thread, is_overdue) => {
                     request.interrupt();
                 }
                 _ => {}
@@ -425,7 +425,7 @@ mod tests {
         let alive = |_| false;
         let hour = Duration::from_secs(3600);
         let woken = Instant::now() + hour;
-        registry.was_away(hour - LATE, woken);
+        registry.discount_pause(hour - LATE, woken);
         registry.sweep(woken, alive, |_, _| false);
         assert!(answers.try_recv().is_err(), "the cluster had no time to answer");
         registry.sweep(woken + limit, alive, |_, _| false);

@@ -26,10 +26,10 @@ use std::time::Duration;
 
 /// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A
 /// panic fails only that request, because the mount ends with this thread.
-pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, respond: impl FnOnce(R, T)) -> Option<R> {
+pub fn at_once<R, T>(reply: R, look_up: impl FnOnce() -> Option<T>, respond: impl FnOnce(R, T)) -> Option<R> {
     let mut reply = Some(reply);
     let answering = AssertUnwindSafe(|| {
-        if let Some(known) = know()
+        if let Some(known) = look_up()
             && let Some(reply) = reply.take()
         {
             respond(reply, known);
@@ -58,8 +58,8 @@ impl<R: ErrorReply> Responder<R> {
         self.slot.take().map(with).is_some()
     }
 
-    /// Answers with a result, `with` says how when it is a good one.
-    pub fn give<T>(&self, result: FsResult<T>, with: impl FnOnce(R, T)) {
+    /// Replies with the error, or calls `with` to send the value.
+    pub fn send_result<T>(&self, result: FsResult<T>, with: impl FnOnce(R, T)) {
         match result {
             Ok(value) => {
                 self.send(|reply| with(reply, value));
@@ -92,7 +92,7 @@ impl<R: ErrorReply> Responder<R> {
 
 impl Responder<ReplyEmpty> {
     pub fn empty(&self, result: FsResult<()>) {
-        self.give(result, |reply, ()| reply.ok());
+        self.send_result(result, |reply, ()| reply.ok());
     }
 
     /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its
@@ -146,7 +146,7 @@ impl Responder<ReplyEntry> {
             Ok(attr) => attr,
             Err(error) => return self.fail(&error),
         };
-        match fs.shown(&attr) {
+        match fs.kernel_attr(&attr) {
             Ok(shown) => {
                 let ino = InodeNo(attr.ino);
                 let delivery = NameReply::to(self.thread);
@@ -166,7 +166,7 @@ impl Responder<ReplyEntry> {
 
 /// A reply that carries the attributes of an inode.
 pub trait AttrReply: ErrorReply {
-    /// `shown` is `attr` as converted by [`MountState::shown`].
+    /// `shown` is `attr` as converted by [`MountState::kernel_attr`].
     fn send_attr(self, ttl: Duration, attr: &Attr, shown: FileAttr);
 }
 
@@ -197,7 +197,7 @@ impl<R: AttrReply> Responder<R> {
     }
 
     fn attr_for(&self, fs: &MountState, attr: &Attr, ttl: Duration) {
-        match fs.shown(attr) {
+        match fs.kernel_attr(attr) {
             Ok(shown) => {
                 fs.record_attr_reply(self.thread, attr, ttl);
                 self.send(|reply| reply.send_attr(ttl, attr, shown));
@@ -240,7 +240,7 @@ impl MountState {
     }
 
     /// Attributes for the kernel.
-    pub fn shown(&self, attr: &Attr) -> FsResult<FileAttr> {
+    pub fn kernel_attr(&self, attr: &Attr) -> FsResult<FileAttr> {
         let mut shown = file_attr(attr, self.inodes.node(InodeNo(attr.ino))?)?;
         if self.may_be_filled(attr) {
             shown.blocks = 1;
@@ -248,8 +248,7 @@ impl MountState {
         Ok(shown)
     }
 
-    /// Whether the blocks that a file shows may be others soon, although no program does anything to it: the
-    /// kernel is to ask again.
+    /// Whether a file's block count may change without any call, so that the kernel must not cache it.
     fn is_guess(&self, attr: &Attr) -> bool {
         let is_file = attr.kind() == Kind::File;
         is_file && (self.may_be_filled(attr) || self.client.guesses_blocks(InodeNo(attr.ino)))

@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The most directories that are tracked. Beyond that, those without unsettled handles are evicted.
-const MOST: usize = 65_536;
+const DIRS_MAX: usize = 65_536;
 
 /// How a directory's handle uses the kernel's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -91,7 +91,7 @@ impl DirCache {
     pub fn open(&self, dir: InodeNo, edition: Option<Edition>, now: u32) -> (DirReader, DirCacheMode) {
         let Some(edition) = edition else { return Default::default() };
         let mut all = self.lock();
-        if all.len() >= MOST {
+        if all.len() >= DIRS_MAX {
             all.retain(|_, cached| cached.unsettled > 0);
         }
 
@@ -112,7 +112,7 @@ impl DirCache {
 
     /// A handle asks for more: what it was answered before is taken in, and what it had the kernel drop is
     /// gone.
-    pub fn reads(&self, dir: InodeNo, reader: &mut DirReader) {
+    pub fn record_request(&self, dir: InodeNo, reader: &mut DirReader) {
         let mut all = self.lock();
         let Some(cached) = all.get_mut(&dir) else { return };
         settle(cached, reader);
@@ -122,7 +122,7 @@ impl DirCache {
     }
 
     /// A handle is about to be answered with entries of this edition.
-    pub fn answers(&self, dir: InodeNo, reader: &mut DirReader, edition: Option<Edition>) {
+    pub fn record_reply(&self, dir: InodeNo, reader: &mut DirReader, edition: Option<Edition>) {
         if reader.mode == DirCacheMode::Off {
             return;
         }
@@ -144,7 +144,7 @@ impl DirCache {
     }
 
     /// A handle is closed, or was not answered after all.
-    pub fn closes(&self, dir: InodeNo, reader: &mut DirReader) {
+    pub fn record_close(&self, dir: InodeNo, reader: &mut DirReader) {
         if let Some(cached) = self.lock().get_mut(&dir) {
             settle(cached, reader);
         }
@@ -183,11 +183,11 @@ mod tests {
     fn list(all: &DirCache, now: Option<Edition>) -> DirCacheMode {
         let (mut reader, mode) = all.open(DIR, now, 0);
         for _ in 0..2 {
-            all.reads(DIR, &mut reader);
-            all.answers(DIR, &mut reader, now);
+            all.record_request(DIR, &mut reader);
+            all.record_reply(DIR, &mut reader, now);
         }
         all.set_names_expiry(DIR, 18);
-        all.closes(DIR, &mut reader);
+        all.record_close(DIR, &mut reader);
         mode
     }
 
@@ -211,12 +211,12 @@ mod tests {
         let one = edition(1, 1);
         let two = edition(1, 2);
         let (mut slow, _) = all.open(DIR, one, 0);
-        all.reads(DIR, &mut slow);
-        all.answers(DIR, &mut slow, one);
+        all.record_request(DIR, &mut slow);
+        all.record_reply(DIR, &mut slow, one);
         assert_eq!([list(&all, two), list(&all, two)], [DirCacheMode::Off, DirCacheMode::Off]);
         all.dropped(DIR);
         assert_eq!(list(&all, two), DirCacheMode::Off, "a recall does not make it take the answer in");
-        all.closes(DIR, &mut slow);
+        all.record_close(DIR, &mut slow);
         assert_eq!([list(&all, two), list(&all, two)], [DirCacheMode::Fill, DirCacheMode::Keep]);
     }
 
@@ -228,7 +228,7 @@ mod tests {
         list(&all, one);
         let (mut first, mode) = all.open(DIR, two, 0);
         assert_eq!((mode, all.open(DIR, two, 0).1), (DirCacheMode::Fill, DirCacheMode::Fill));
-        all.reads(DIR, &mut first);
+        all.record_request(DIR, &mut first);
         all.set_names_expiry(DIR, 18);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Keep);
     }
@@ -239,18 +239,18 @@ mod tests {
         let one = edition(1, 1);
         let two = edition(1, 2);
         let (mut reader, _) = all.open(DIR, one, 0);
-        all.reads(DIR, &mut reader);
-        all.answers(DIR, &mut reader, two);
-        all.reads(DIR, &mut reader);
+        all.record_request(DIR, &mut reader);
+        all.record_reply(DIR, &mut reader, two);
+        all.record_request(DIR, &mut reader);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
 
         // That handle's purge says nothing of what came after.
         let (mut early, _) = all.open(DIR, two, 0);
-        all.answers(DIR, &mut reader, one);
-        all.reads(DIR, &mut reader);
+        all.record_reply(DIR, &mut reader, one);
+        all.record_request(DIR, &mut reader);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
 
-        all.reads(DIR, &mut early);
+        all.record_request(DIR, &mut early);
         all.set_names_expiry(DIR, 18);
         assert_eq!(
             all.open(DIR, two, 0).1,

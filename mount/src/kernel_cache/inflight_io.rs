@@ -45,10 +45,10 @@ struct InflightRequest {
     /// Of a read: it was left out when pages were dropped. None: it is a write.
     left_out: Option<bool>,
     /// Of a write: a read of its pages has ended since it began.
-    passed: bool,
+    is_overtaken: bool,
     /// For a write: whether the kernel keeps a partly written last page locked. A page that was already
     /// cached is not locked, and can be read meanwhile. None: not probed yet.
-    holds: Option<bool>,
+    locks_last_page: Option<bool>,
 }
 
 /// Whether some page is in both ranges of bytes.
@@ -76,7 +76,7 @@ impl InflightRequest {
         let last = end.saturating_sub(1);
         match self.left_out {
             Some(_) => first..end,
-            None if self.holds == Some(false) => end..end,
+            None if self.locks_last_page == Some(false) => end..end,
             // To write it whole takes more than to write up to its end.
             None if self.range.start <= last * page_size() && self.range.end == end * page_size() => end..end,
             None => last..end,
@@ -87,10 +87,10 @@ impl InflightRequest {
 /// The reads and writes in flight.
 #[derive(Default)]
 pub struct InflightIo {
-    known: Mutex<InflightTable>,
+    table: Mutex<InflightTable>,
     /// Files that a local program is extending, until their old last page is invalidated. Never locked
-    /// together with `known`.
-    outgrown: Mutex<Vec<InodeNo>>,
+    /// together with `table`.
+    growing: Mutex<Vec<InodeNo>>,
     /// One has begun.
     begun: Notify,
     /// One has ended.
@@ -120,11 +120,11 @@ impl InflightTable {
                     .iter_mut()
                     .filter(|other| other.is_write() && share_a_page(&other.range, &ended.range))
                 {
-                    write.passed = true;
+                    write.is_overtaken = true;
                     // Else the kernel would not have read it. A read from before the write may have been
                     // given up, and the page be held for the write by now.
                     if id > write.id && share_a_page(&write.last_page(), &ended.range) {
-                        write.holds = Some(false);
+                        write.locks_last_page = Some(false);
                     }
                 }
 
@@ -140,7 +140,7 @@ impl InflightTable {
 
     /// Whether a read of its pages may have ended already that the kernel began when it had the program's
     /// bytes in them.
-    fn is_passed(&mut self, ino: InodeNo, id: u64, range: &Range<u64>) -> bool {
+    fn was_overtaken(&mut self, ino: InodeNo, id: u64, range: &Range<u64>) -> bool {
         // It takes them page by page, and asks for the write when it has all: if pages were dropped
         // meanwhile, it may have asked for a read of the first ones before that.
         let at = self.dropped.iter().position(|of| *of == ino);
@@ -150,7 +150,7 @@ impl InflightTable {
     }
 
     /// A write has been made: reads of its pages that are under way begin again.
-    fn read_again(&mut self, ino: InodeNo, range: &Range<u64>) {
+    fn restart_reads(&mut self, ino: InodeNo, range: &Range<u64>) {
         for read in self.of(ino).filter(|other| share_a_page(&other.range, range)) {
             read.left_out = read.left_out.map(|_| true);
         }
@@ -159,33 +159,47 @@ impl InflightTable {
 
 impl InflightIo {
     fn lock(&self) -> MutexGuard<'_, InflightTable> {
-        self.known.lock()
+        self.table.lock()
     }
 
     /// The kernel is about to drop pages of a file to which a program may be writing.
     pub fn pages_dropped(&self, ino: InodeNo) {
-        let mut known = self.lock();
-        if !known.dropped.contains(&ino) {
-            known.dropped.truncate(DROPPED - 1);
-            known.dropped.push_front(ino);
+        let mut table = self.lock();
+        if !table.dropped.contains(&ino) {
+            table.dropped.truncate(DROPPED - 1);
+            table.dropped.push_front(ino);
         }
     }
 
     /// A write begins to wait; `id` is its request's number.
     pub fn begin_write(&self, ino: InodeNo, id: u64, range: Range<u64>) {
-        let mut known = self.lock();
-        let passed = known.is_passed(ino, id, &range);
-        let write = InflightRequest { id, began: Instant::now(), range, left_out: None, passed, holds: None };
-        known.waiting.entry(ino).or_default().push(write);
-        drop(known);
+        let mut table = self.lock();
+        let is_overtaken = table.was_overtaken(ino, id, &range);
+        let write = InflightRequest {
+            id,
+            began: Instant::now(),
+            range,
+            left_out: None,
+            is_overtaken,
+            locks_last_page: None,
+        };
+        table.waiting.entry(ino).or_default().push(write);
+        drop(table);
         self.begun.notify_waiters();
     }
 
     /// A read begins.
     pub fn begin_read(&self, ino: InodeNo, id: u64, range: Range<u64>) {
         let left_out = Some(false);
-        let passed = false;
-        let read = InflightRequest { id, began: Instant::now(), range, left_out, passed, holds: None };
+        let is_overtaken = false;
+        let read = InflightRequest {
+            id,
+            began: Instant::now(),
+            range,
+            left_out,
+            is_overtaken,
+            locks_last_page: None,
+        };
         self.lock().waiting.entry(ino).or_default().push(read);
         self.begun.notify_waiters();
     }
@@ -209,14 +223,14 @@ impl InflightIo {
     /// Whether this size must not be reported yet. Either the kernel's old last page is about to be
     /// invalidated, or the kernel is reading the page with the new end. It would then zero the rest of that
     /// page, including data appended meanwhile (`truncate_pagecache`).
-    pub fn has_no_end(&self, ino: InodeNo, end: u64) -> bool {
-        let mut known = self.lock();
+    pub fn must_delay_size(&self, ino: InodeNo, end: u64) -> bool {
+        let mut table = self.lock();
         let page = end..end + 1;
         let reads =
             |request: &mut InflightRequest| !request.is_write() && share_a_page(&request.range, &page);
-        let is_being_read = !end.is_multiple_of(page_size()) && known.of(ino).any(reads);
-        drop(known);
-        is_being_read || self.outgrown().contains(&ino)
+        let is_being_read = !end.is_multiple_of(page_size()) && table.of(ino).any(reads);
+        drop(table);
+        is_being_read || self.growing().contains(&ino)
     }
 
     /// Whether a read of a file is in flight.
@@ -224,35 +238,35 @@ impl InflightIo {
         self.lock().of(ino).any(|request| !request.is_write())
     }
 
-    fn outgrown(&self) -> MutexGuard<'_, Vec<InodeNo>> {
-        self.outgrown.lock()
+    fn growing(&self) -> MutexGuard<'_, Vec<InodeNo>> {
+        self.growing.lock()
     }
 
-    /// Marks a file as being extended, until [`InflightIo::has_dropped`].
-    pub fn outgrows(&self, ino: InodeNo) {
-        self.outgrown().push(ino);
+    /// Marks a file as being extended, until [`InflightIo::end_growth`].
+    pub fn begin_growth(&self, ino: InodeNo) {
+        self.growing().push(ino);
     }
 
     /// The old last page of a file is gone.
-    pub fn has_dropped(&self, ino: InodeNo) {
-        let mut outgrown = self.outgrown();
-        if let Some(at) = outgrown.iter().position(|other| *other == ino) {
-            outgrown.swap_remove(at);
+    pub fn end_growth(&self, ino: InodeNo) {
+        let mut growing = self.growing();
+        if let Some(at) = growing.iter().position(|other| *other == ino) {
+            growing.swap_remove(at);
         }
-        drop(outgrown);
+        drop(growing);
         self.ended.notify_waiters();
     }
 
-    /// A read has its data. True: the data is `good` and the reply follows, so page invalidation now waits
+    /// A read has its data. True: the data is `is_valid` and the reply follows, so page invalidation now waits
     /// for that reply. False: the read must restart.
-    pub fn end_read_if(&self, ino: InodeNo, id: u64, good: impl FnOnce() -> bool) -> bool {
-        let mut known = self.lock();
-        let left_out = known.of(ino).find(|other| other.id == id).and_then(|read| read.left_out.as_mut());
-        if left_out.is_some_and(std::mem::take) || !good() {
+    pub fn end_read_if(&self, ino: InodeNo, id: u64, is_valid: impl FnOnce() -> bool) -> bool {
+        let mut table = self.lock();
+        let left_out = table.of(ino).find(|other| other.id == id).and_then(|read| read.left_out.as_mut());
+        if left_out.is_some_and(std::mem::take) || !is_valid() {
             return false;
         }
-        known.end(ino, id);
-        drop(known);
+        table.end(ino, id);
+        drop(table);
         self.ended.notify_waiters();
         true
     }
@@ -261,24 +275,25 @@ impl InflightIo {
     /// asked for it. The program's bytes were in the kernel's pages by then, so these must have been dropped,
     /// and the read has brought old ones.
     pub fn written(&self, ino: InodeNo, id: u64) -> bool {
-        let mut known = self.lock();
-        let Some(write) = known.of(ino).find(|other| other.id == id) else { return false };
+        let mut table = self.lock();
+        let Some(write) = table.of(ino).find(|other| other.id == id) else { return false };
         let range = write.range.clone();
-        let passed = write.passed;
-        known.read_again(ino, &range);
-        passed
+        let is_overtaken = write.is_overtaken;
+        table.restart_reads(ino, &range);
+        is_overtaken
     }
 
     /// The same of a write that did not wait.
     pub fn written_at_once(&self, ino: InodeNo, id: u64, range: &Range<u64>) -> bool {
-        let mut known = self.lock();
-        known.read_again(ino, range);
-        known.is_passed(ino, id, range)
+        let mut table = self.lock();
+        table.restart_reads(ino, range);
+        table.was_overtaken(ino, id, range)
     }
 
-    pub fn tried(&self, ino: InodeNo, id: u64, holds: bool) {
+    /// Records whether the kernel keeps a write's last page locked.
+    pub fn record_probe(&self, ino: InodeNo, id: u64, locks_last_page: bool) {
         if let Some(write) = self.lock().of(ino).find(|other| other.id == id) {
-            write.holds = Some(holds);
+            write.locks_last_page = Some(locks_last_page);
         }
     }
 
@@ -289,16 +304,16 @@ impl InflightIo {
     /// Writes of which it is to be found out first whether the kernel holds a page for them, and where that
     /// page is. Not those that are stuck: the thread that tries would be, too, with the device open, and the
     /// mount could not even be ended with SIGKILL.
-    pub fn leave_out(&self, ino: InodeNo) -> Result<Vec<Range<u64>>, Vec<(u64, u64)>> {
-        let mut known = self.lock();
-        let writes = known.of(ino).filter(|other| other.is_write() && other.holds.is_none());
+    pub fn locked_pages(&self, ino: InodeNo) -> Result<Vec<Range<u64>>, Vec<(u64, u64)>> {
+        let mut table = self.lock();
+        let writes = table.of(ino).filter(|other| other.is_write() && other.locks_last_page.is_none());
         let untried = writes.filter(|write| write.began.elapsed() < STUCK && !write.pages().is_empty());
         let untried: Vec<_> = untried.map(|write| (write.id, write.pages().start * page_size())).collect();
         if !untried.is_empty() {
             return Err(untried);
         }
 
-        let requests = known.of(ino).map(|request| {
+        let requests = table.of(ino).map(|request| {
             request.left_out = request.left_out.map(|_| true);
             request.pages()
         });
@@ -346,19 +361,19 @@ mod tests {
     fn pages_of_requests_that_wait_are_left_out() {
         let requests = InflightIo::default();
         let ino = InodeNo(3);
-        assert_eq!(without(&all_pages(), &requests.leave_out(ino).unwrap()), [(0, 0)]);
+        assert_eq!(without(&all_pages(), &requests.locked_pages(ino).unwrap()), [(0, 0)]);
         requests.begin_write(ino, 1, 100..200);
         requests.begin_write(ino, 2, 0..2 * page_size());
         requests.begin_write(ino, 3, page_size()..3 * page_size() + 1);
         assert_eq!(
-            requests.leave_out(ino),
+            requests.locked_pages(ino),
             Err(vec![(1, 0), (3, 3 * page_size())]),
             "the kernel may have had their pages before"
         );
 
-        requests.tried(ino, 1, true);
-        requests.tried(ino, 3, true);
-        assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..4]));
+        requests.record_probe(ino, 1, true);
+        requests.record_probe(ino, 3, true);
+        assert_eq!(requests.locked_pages(ino), Ok(vec![0..1, 3..4]));
         assert_eq!(
             without(&all_pages(), &[0..1, 3..4]),
             [(page_size(), 2 * page_size()), (4 * page_size(), 0)]
@@ -370,12 +385,12 @@ mod tests {
         assert_eq!(without(&(2..6), &[0..3, 5..9]), [(3 * page_size(), 2 * page_size())]);
 
         requests.begin_read(ino, 4, 3 * page_size()..10 * page_size());
-        assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
+        assert_eq!(requests.locked_pages(ino), Ok(vec![0..1, 3..10]));
         requests.begin_write(ino, 5, 12 * page_size() - 512..12 * page_size());
-        assert_eq!(requests.leave_out(ino), Err(vec![(5, 11 * page_size())]), "one that came since");
+        assert_eq!(requests.locked_pages(ino), Err(vec![(5, 11 * page_size())]), "one that came since");
 
-        requests.tried(ino, 5, false);
-        assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
+        requests.record_probe(ino, 5, false);
+        assert_eq!(requests.locked_pages(ino), Ok(vec![0..1, 3..10]));
         for id in 1..=5 {
             requests.end(ino, id);
         }
@@ -388,7 +403,7 @@ mod tests {
         let ino = InodeNo(3);
         requests.begin_read(ino, 1, page_size()..2 * page_size());
 
-        let has_none = |end| requests.has_no_end(ino, end);
+        let has_none = |end| requests.must_delay_size(ino, end);
         assert_eq!(
             [page_size() - 1, page_size(), page_size() + 1, 2 * page_size()].map(has_none),
             [false, false, true, false]
@@ -397,12 +412,12 @@ mod tests {
         requests.end(ino, 1);
         requests.begin_write(ino, 2, page_size()..page_size() + 1);
         assert!(!has_none(page_size() + 1));
-        requests.outgrows(ino);
-        requests.outgrows(ino);
-        requests.has_dropped(ino);
+        requests.begin_growth(ino);
+        requests.begin_growth(ino);
+        requests.end_growth(ino);
         assert!(has_none(page_size() + 1), "another one is not done");
 
-        requests.has_dropped(ino);
+        requests.end_growth(ino);
         assert!(!has_none(page_size() + 1));
     }
 
@@ -412,10 +427,10 @@ mod tests {
         let ino = InodeNo(3);
         requests.begin_read(ino, 1, 0..page_size());
         assert!(!requests.end_read_if(ino, 1, || false), "its lease has ended");
-        requests.leave_out(ino).unwrap();
+        requests.locked_pages(ino).unwrap();
         assert!(!requests.end_read_if(ino, 1, || true), "what it has may be old");
         assert!(requests.end_read_if(ino, 1, || true));
-        assert_eq!(requests.leave_out(ino), Ok(vec![]), "an invalidation now waits for its reply");
+        assert_eq!(requests.locked_pages(ino), Ok(vec![]), "an invalidation now waits for its reply");
     }
 
     #[test]
@@ -423,9 +438,9 @@ mod tests {
         let requests = InflightIo::default();
         let ino = InodeNo(3);
         requests.begin_write(ino, 1, 0..100);
-        assert_eq!(requests.leave_out(ino), Err(vec![(1, 0)]));
+        assert_eq!(requests.locked_pages(ino), Err(vec![(1, 0)]));
         requests.lock().of(ino).next().unwrap().began -= STUCK;
-        assert_eq!(requests.leave_out(ino).map(|pages| pages.len()), Ok(1), "the kernel may hold it");
+        assert_eq!(requests.locked_pages(ino).map(|pages| pages.len()), Ok(1), "the kernel may hold it");
     }
 
     #[test]
@@ -441,7 +456,7 @@ mod tests {
         assert!(!requests.end_read_if(ino, 3, || true), "what it has may be from before the write");
         assert!(requests.end_read_if(ino, 3, || true));
         assert!(requests.written(ino, 1), "the kernel keeps what it brought");
-        assert_eq!(requests.leave_out(ino), Ok(vec![]), "a page that was read is not held for the write");
+        assert_eq!(requests.locked_pages(ino), Ok(vec![]), "a page that was read is not held for the write");
     }
 
     #[test]
@@ -451,7 +466,7 @@ mod tests {
         requests.begin_read(ino, 1, 0..page_size());
         requests.begin_write(ino, 2, 0..100);
         requests.end(ino, 1);
-        assert_eq!(requests.leave_out(ino), Err(vec![(2, 0)]));
+        assert_eq!(requests.locked_pages(ino), Err(vec![(2, 0)]));
     }
 
     #[test]

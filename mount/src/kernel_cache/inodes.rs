@@ -20,7 +20,7 @@ const FUSE_ROOT: u64 = 1;
 const SHARDS: usize = 16;
 /// Within this time a thread that received a reply has been scheduled and has stored it in the kernel's
 /// cache.
-const TAKEN_IN: Duration = Duration::from_millis(250);
+const REPLY_STORED_WITHIN: Duration = Duration::from_millis(250);
 
 /// The inodes that the kernel references.
 pub struct InodeTable {
@@ -223,31 +223,31 @@ impl InodeTable {
             return false;
         };
         let recipients = std::mem::take(&mut known.recipients);
-        let may_come = now < Duration::from_millis(known.replied_at) + TAKEN_IN;
+        let may_come = now < Duration::from_millis(known.replied_at) + REPLY_STORED_WITHIN;
         may_come && recipients != AttrRecipients::None && recipients != AttrRecipients::One(thread)
     }
 
     /// Records a name and attributes that the kernel may cache for these times.
-    pub fn record_entry(&self, what: &Attr, name: Duration, attr: Duration) {
+    pub fn record_entry(&self, reported: &Attr, name: Duration, attr: Duration) {
         let passed = self.began.elapsed();
         let name = seconds(passed + name);
         let attr = seconds(passed + attr);
-        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
-            known.gives_rights |= gives_rights(what);
-            known.report_owner(what.uid, seconds(passed));
+        if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
+            known.gives_rights |= gives_rights(reported);
+            known.report_owner(reported.uid, seconds(passed));
             // Another name of the inode may be cached for longer.
             (known.name, known.attr) = (name.max(known.name), attr);
-            known.size = what.size;
+            known.size = reported.size;
         }
     }
 
     /// Records attributes that the kernel may cache for this time.
-    pub fn record_attr(&self, what: &Attr, attr: Duration) {
+    pub fn record_attr(&self, reported: &Attr, attr: Duration) {
         let passed = self.began.elapsed();
-        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
-            known.gives_rights |= gives_rights(what);
-            known.report_owner(what.uid, seconds(passed));
-            (known.attr, known.size) = (seconds(passed + attr), what.size);
+        if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
+            known.gives_rights |= gives_rights(reported);
+            known.report_owner(reported.uid, seconds(passed));
+            (known.attr, known.size) = (seconds(passed + attr), reported.size);
         }
     }
 
@@ -258,17 +258,17 @@ impl InodeTable {
     }
 
     /// Records attributes that the kernel must not cache. It still uses them to execute the file.
-    pub fn attr_shown(&self, what: &Attr) {
-        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
-            known.gives_rights |= gives_rights(what);
-            known.report_owner(what.uid, self.now());
+    pub fn attr_shown(&self, reported: &Attr) {
+        if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
+            known.gives_rights |= gives_rights(reported);
+            known.report_owner(reported.uid, self.now());
         }
     }
 
     /// Records a change of owner through this mount, which the kernel stores under the inode's lock.
-    pub fn chowned(&self, what: &Attr) {
-        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
-            known.owner = Some((what.uid, 0));
+    pub fn chowned(&self, reported: &Attr) {
+        if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
+            known.owner = Some((reported.uid, 0));
         }
     }
 
@@ -355,14 +355,14 @@ impl InodeTable {
         }
     }
 
-    /// What [`InodeTable::has_read_pages`] would answer, which is still to be asked.
+    /// As [`InodeTable::take_has_read_pages`], but leaves the flag set.
     #[must_use]
     pub fn is_read(&self, ino: InodeNo) -> bool {
         self.shard(ino).get(&ino).is_some_and(|known| known.reads_pages)
     }
 
     /// Whether the kernel has begun to read pages of a file since this was last asked.
-    pub fn has_read_pages(&self, ino: InodeNo) -> bool {
+    pub fn take_has_read_pages(&self, ino: InodeNo) -> bool {
         self.shard(ino).get_mut(&ino).is_some_and(|known| std::mem::take(&mut known.reads_pages))
     }
 
@@ -534,7 +534,7 @@ mod tests {
 
         // The thread has been scheduled by now.
         inodes.attr_asked(INO, 1);
-        inodes.began = inodes.began.checked_sub(TAKEN_IN).expect("the machine has run for longer");
+        inodes.began = inodes.began.checked_sub(REPLY_STORED_WITHIN).expect("the machine has run for longer");
         assert!(!inodes.changed(INO, 2));
 
         // A reply that decides a permission check must not be discarded.

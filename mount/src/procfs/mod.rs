@@ -182,7 +182,7 @@ pub fn user(thread: u32) -> Option<u32> {
 /// Whether a thread must not wait for its closes: a signal is ending it, it is in execve(2), or it exits and
 /// `is_overdue`. While it waits, no signal reaches it, and no program sees the result.
 #[must_use]
-pub fn dying(thread: u32, is_overdue: bool) -> bool {
+pub fn is_dying(thread: u32, is_overdue: bool) -> bool {
     match implicit_close(thread) {
         Some(ImplicitClose::Execs) => true,
         Some(ImplicitClose::Exits(code)) => {
@@ -216,19 +216,20 @@ pub enum ThreadActivity {
 
 /// What a thread does now. Nothing that is read for it waits for the thread.
 #[must_use]
-pub fn doing(thread: u32) -> ThreadActivity {
-    let says = |what: &str| text(thread, what);
+pub fn activity(thread: u32) -> ThreadActivity {
+    let read_proc = |file: &str| text(thread, file);
     let is_about_pages = |function: &str| PAGE_WAITS.iter().any(|name| function.starts_with(name));
     // Before its state and after it: it may be woken, or fall asleep, in between.
-    let waits_in = says("wchan").unwrap_or_default();
+    let waits_in = read_proc("wchan").unwrap_or_default();
     match status(thread).and_then(|status| field(&status, "State:")?.chars().next()) {
         Some('R') => {
-            let nanos = says("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
+            let nanos =
+                read_proc("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
             ThreadActivity::Runs { ran: nanos.map(Duration::from_nanos) }
         }
-        Some('D') if waits_in == "0" && says("wchan").as_deref() == Some("0") => ThreadActivity::Blocked,
+        Some('D') if waits_in == "0" && read_proc("wchan").as_deref() == Some("0") => ThreadActivity::Blocked,
         Some('D')
-            if [waits_in, says("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
+            if [waits_in, read_proc("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
         {
             ThreadActivity::WaitsForPage
         }
@@ -359,7 +360,7 @@ mod tests {
     fn the_own_process_is_readable() {
         let own = std::process::id();
         assert!(user(own).is_some() && !is_killed(own));
-        assert!(!dying(own, true));
+        assert!(!is_dying(own, true));
         assert!(!is_killed(u32::MAX));
     }
 }

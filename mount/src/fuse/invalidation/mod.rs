@@ -33,12 +33,12 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// How long an inode may be on its way to the kernel.
-const ON_ITS_WAY: Duration = Duration::from_secs(5);
+const FIRST_REPLY_WAIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_micros(200);
 /// How long the kernel may take to store a listing after the reply.
 pub const LISTING: Duration = Duration::from_millis(20);
 /// How long a thread that is to drop a page may take to begin.
-const NO_PROCESSOR: Duration = Duration::from_secs(5);
+const SCHEDULING_WAIT: Duration = Duration::from_secs(5);
 
 /// Invalidates the kernel's caches at the client's request.
 pub struct Invalidator(pub Weak<MountState>);
@@ -70,7 +70,7 @@ impl MountState {
         };
 
         while invalidate_attr() == Some(NotifyOutcome::Unknown) {
-            if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
+            if self.inodes.known(ino).is_none() || began.elapsed() > FIRST_REPLY_WAIT {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
@@ -140,12 +140,12 @@ impl MountState {
     async fn invalidate_page_range(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo, pages: &Range<u64>) {
         loop {
             let mut begun = pin!(self.requests.next_begin());
-            let left_out = match self.requests.leave_out(ino) {
+            let left_out = match self.requests.locked_pages(ino) {
                 Ok(left_out) => left_out,
                 Err(untried) => {
                     for (id, offset) in untried {
                         let holds = !self.drop_unless_held(node, offset).await;
-                        self.requests.tried(ino, id, holds);
+                        self.requests.record_probe(ino, id, holds);
                     }
                     continue;
                 }
@@ -168,7 +168,7 @@ impl MountState {
                     () = &mut begun => begun.set(self.requests.next_begin()),
                 }
 
-                if self.requests.leave_out(ino).as_ref() != Ok(&left_out) {
+                if self.requests.locked_pages(ino).as_ref() != Ok(&left_out) {
                     // A request that began since may hold it up. The thread ends with that, and has done no
                     // harm.
                     break;
@@ -177,15 +177,20 @@ impl MountState {
         }
     }
 
-    /// Before a write is answered whose pages in the kernel may hold what was there before it: else programs
-    /// would read that for as long as the lease lasts. `id`: of the write, which is known to wait.
-    pub(super) async fn show_written(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) {
+    /// Call before the reply to a write whose cached pages may hold older data. Programs would otherwise read
+    /// that for as long as the lease lasts. `id`: the write, which must be registered as in flight.
+    pub(super) async fn invalidate_written_pages(
+        self: &Arc<Self>,
+        ino: InodeNo,
+        id: u64,
+        range: &Range<u64>,
+    ) {
         let Ok(node) = self.inodes.node(ino) else { return };
         let last = range.end.saturating_sub(1) / page_size();
         // If the page is locked for this write, no program has read it. If it is locked for a read, that read
         // restarts.
         let holds = !self.drop_unless_held(node, last * page_size()).await;
-        self.requests.tried(ino, id, holds);
+        self.requests.record_probe(ino, id, holds);
         if range.start / page_size() < last {
             // Without waiting for reads: they may wait for a lease, and that for this write.
             self.invalidate_page_range(ino, node, &(range.start / page_size()..last)).await;
@@ -206,7 +211,7 @@ impl MountState {
         let began = Instant::now();
 
         // A thread that is neither asleep nor done is waiting for a CPU.
-        while began.elapsed() < NO_PROCESSOR {
+        while began.elapsed() < SCHEDULING_WAIT {
             if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {
                 return true;
             }

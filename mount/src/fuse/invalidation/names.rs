@@ -221,7 +221,7 @@ impl MountState {
             task.progress.send_replace(Progress::Running);
             for name in &stale {
                 for delivery in &name.cached.deliveries {
-                    stored(delivery).await;
+                    wait_until_stored(delivery).await;
                 }
             }
 
@@ -279,7 +279,7 @@ fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], ex
 
 /// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its
 /// reply after the notification would renew the time-out (`fuse_dentry_revalidate` in fs/fuse/dir.c).
-async fn stored(delivery: &Delivery) {
+async fn wait_until_stored(delivery: &Delivery) {
     let began = Instant::now();
     let mut ran_before = None;
     while began.elapsed() < DELIVERY_MAX {
@@ -297,7 +297,7 @@ fn has_run(thread: u32, age: Duration, ran_before: &mut Option<Duration>) -> boo
     if thread == 0 {
         return age >= UNOBSERVED;
     }
-    match procfs::doing(thread) {
+    match procfs::activity(thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) >= RAN,
         ThreadActivity::Runs { ran: None } | ThreadActivity::WaitsForPage | ThreadActivity::Blocked => {
             age >= UNOBSERVED

@@ -34,7 +34,7 @@ impl WrittenPages {
 
         fs.runtime.clone().spawn(async move {
             let invalidation = async {
-                fs.show_written(ino, id, &range).await;
+                fs.invalidate_written_pages(ino, id, &range).await;
                 fs.invalidate_dropped_data(ino, errno).await;
             };
             let end = || {

@@ -72,12 +72,11 @@ impl Syscall {
             let flags =
                 fields.nth(2).and_then(|flags| i64::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
             let creates = |flags| flags & i64::from(libc::O_CREAT) != 0;
-            return Some(
-                flags.map_or(
-                    Self::Other,
-                    |flags| if creates(flags) { Self::ChangesNames } else { Self::Opens },
-                ),
-            );
+            return Some(match flags {
+                Some(flags) if creates(flags) => Self::ChangesNames,
+                Some(_) => Self::Opens,
+                None => Self::Other,
+            });
         }
 
         let changes_names = CHANGES_NAMES.contains(&number) || LEGACY.contains(&number);

@@ -92,7 +92,7 @@ impl WriteReply {
         }
 
         let refused = file.refusal.begin(to.offset);
-        // Whose locks count the kernel says of direct writes only.
+        // The kernel names a lock owner only for direct writes.
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
             return Some(Self { reply, direct: Some((Arc::clone(file), to.offset)), pages: None });
         }
@@ -134,7 +134,12 @@ impl ErrorReply for WriteReply {
 impl MountState {
     /// The reply to a truncation through a handle, if the kernel may have issued it. None: the program issued
     /// it.
-    pub async fn spare(&self, caller: Caller, file: &File, size: u64) -> FsResult<Option<Attr>> {
+    pub async fn intercept_kernel_truncate(
+        &self,
+        caller: Caller,
+        file: &File,
+        size: u64,
+    ) -> FsResult<Option<Attr>> {
         // Its last write may never have come here.
         if caller.is_killed() {
             return Err(ErrorCode::ErrorInterrupted.into());

@@ -63,7 +63,7 @@ struct Page {
     /// The kernel asks for attributes beyond the beginning: it does when names have been looked up since the
     /// last piece, as `ls -l` does after every few hundred entries. What it does not ask for in between is
     /// looked up next.
-    looks: bool,
+    wants_attrs: bool,
 }
 
 impl Page {
@@ -100,8 +100,8 @@ impl Dir {
     }
 
     /// The kernel has closed it.
-    pub fn closes(&self, listings: &DirCache) {
-        listings.closes(self.ino, &mut self.reader());
+    pub fn record_close(&self, listings: &DirCache) {
+        listings.record_close(self.ino, &mut self.reader());
     }
 
     /// When it was last answered with what the kernel keeps, if it is this directory.
@@ -155,9 +155,9 @@ impl MountState {
         let _locked = self.inodes.names.request_in(dir.ino);
         let mut page = dir.page.lock().await;
         let caches = dir.reader().caches();
-        self.listings.reads(dir.ino, &mut dir.reader());
+        self.listings.record_request(dir.ino, &mut dir.reader());
 
-        match self.turn_to::<L>(dir, &mut page, position).await {
+        match self.load_page::<L>(dir, &mut page, position).await {
             Ok(()) => {}
             // Another client has removed the directory. The kernel returns ENOENT after a local removal too.
             Err(error) if error.code == ErrorCode::ErrorStale => return answer.refuse(Errno::ENOENT),
@@ -172,7 +172,7 @@ impl MountState {
 
         if L::PLUS
             && page.plus
-            && let Err(error) = self.complete(&mut page).await
+            && let Err(error) = self.fetch_missing_attrs(&mut page).await
         {
             return answer.fail(&error);
         }
@@ -183,22 +183,22 @@ impl MountState {
         let inos = looked_at.iter().take(REPLY_MAX).map(|entry| InodeNo(entry.ino));
         let open: Vec<InodeNo> = inos.filter(|ino| self.client.is_open(*ino)).collect();
         // Each may wait for what another mount has to store first.
-        let _settled = join_all(open.into_iter().map(|ino| self.settle_end(ino))).await;
+        let _settled = join_all(open.into_iter().map(|ino| self.settle_size(ino))).await;
         let mut count = 0;
 
         // Called before the reply is built, and again when it is in flight.
-        let listing = || {
+        let record_listing_time = || {
             if caches {
                 *dir.listed.lock() = Some(Instant::now());
             }
         };
-        listing();
-        self.listings.answers(dir.ino, &mut dir.reader(), page.edition);
+        record_listing_time();
+        self.listings.record_reply(dir.ino, &mut dir.reader(), page.edition);
 
         let sent = answer.send(|mut reply| {
             let delivery = NameReply::to(answer.thread);
             count = self.fill(&mut reply, dir, rest, &dots, &delivery);
-            listing();
+            record_listing_time();
             if L::PLUS && position == 0 {
                 let shown = if rest.is_empty() { &page.entries[..] } else { &rest[..count] };
                 let until = self.seen_until(dir, shown).filter(|_| rest.is_empty() || count > 0);
@@ -208,7 +208,7 @@ impl MountState {
         });
 
         if !sent {
-            self.listings.closes(dir.ino, &mut dir.reader());
+            self.listings.record_close(dir.ino, &mut dir.reader());
         } else if caches && page.edition.is_none() && self.client.lease_term(dir.ino).is_none() {
             self.drop_soon(dir.ino);
         }
@@ -230,17 +230,18 @@ impl MountState {
     }
 
     /// Makes `page` hold what follows `position`.
-    async fn turn_to<L: Listing>(&self, dir: &Dir, page: &mut Page, position: u64) -> FsResult<()> {
+    async fn load_page<L: Listing>(&self, dir: &Dir, page: &mut Page, position: u64) -> FsResult<()> {
         // The dots stand before the first entry.
         let cookie = if position <= DOT_DOT { 0 } else { position };
         // Rewinding shows what is there now, not what was.
-        page.looks |= L::PLUS && position != 0;
+        page.wants_attrs |= L::PLUS && position != 0;
 
         let caches = dir.reader().caches();
         // Entries that the kernel caches for other readers must not predate another client's change.
-        let good =
+        let is_current =
             !caches || page.edition.is_some_and(|old| self.client.lease_term(dir.ino) == Some(old.term));
-        if position != 0 && good && (page.plus || !L::PLUS) && page.seek(cookie) {
+        let has_needed_attrs = page.plus || !L::PLUS;
+        if position != 0 && is_current && has_needed_attrs && page.seek(cookie) {
             return Ok(());
         }
 
@@ -253,14 +254,14 @@ impl MountState {
         // An empty directory has nothing to save, and the client must see that it was listed.
         let known = known
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
-        let plus = known.is_none() && (L::PLUS || page.looks);
+        let plus = known.is_none() && (L::PLUS || page.wants_attrs);
         let (fetched, edition) = match known {
             Some(known) => known,
             None => {
                 let list = || self.client.list_dir(&dir.cred, dir.ino, cookie, limits::DIR_PAGE_MAX, plus);
                 let mut listed = list().await?;
                 if caches && listed.1.is_none() && self.client.lease_term(dir.ino).is_none() {
-                    // Others want it. In its turn it is to be had.
+                    // The directory is contended, so queue for its lease.
                     self.client.read_lease(dir.ino).await;
                     listed = list().await?;
                 }
@@ -277,7 +278,7 @@ impl MountState {
             position: cookie,
             plus,
             edition,
-            looks: page.looks,
+            wants_attrs: page.wants_attrs,
         };
 
         Ok(())
@@ -285,7 +286,7 @@ impl MountState {
 
     /// Fetches the attributes missing from the next entries, as when the reader may list the directory but
     /// not search it. The kernel requires attributes with each entry, and enforces access itself.
-    async fn complete(&self, page: &mut Page) -> FsResult<()> {
+    async fn fetch_missing_attrs(&self, page: &mut Page) -> FsResult<()> {
         let next = page.next;
         if page.entries.iter().skip(next).take(REPLY_MAX).all(|entry| entry.attr.is_some()) {
             return Ok(());
@@ -377,7 +378,7 @@ impl MountState {
             }
 
             let attr = if L::PLUS { self.entry_attr(dir, entry, delivery) } else { None };
-            let added = self.line(entry, attr.as_ref()).map(|line| {
+            let added = self.listed_entry(entry, attr.as_ref()).map(|line| {
                 let full = reply.add(&line);
                 if full && L::PLUS {
                     self.inodes.forget(ino, 1);
@@ -402,14 +403,14 @@ impl MountState {
         count
     }
 
-    fn line<'a>(
+    fn listed_entry<'a>(
         &self,
         entry: &'a DirEntry,
         attr: Option<&(Attr, Duration)>,
     ) -> Result<ListedEntry<'a>, FsError> {
         let node = self.inodes.node(InodeNo(entry.ino))?;
         let attr = match attr {
-            Some((attr, ttl)) => Some((self.shown(attr)?, attr.generation, *ttl)),
+            Some((attr, ttl)) => Some((self.kernel_attr(attr)?, attr.generation, *ttl)),
             None => None,
         };
         let name = OsStr::from_bytes(&entry.name);

@@ -31,7 +31,7 @@ use std::time::Duration;
 const COPY_MAX: u64 = 1 << 31;
 
 /// How often a read begins again because its lease was wanted elsewhere.
-const READS: usize = 4;
+const READ_ATTEMPTS: usize = 4;
 
 /// An open file.
 pub struct File {
@@ -83,13 +83,13 @@ impl Dfs {
         &self,
         request: &Request,
         owner: Owner,
-        what: v1::Create,
+        create: v1::Create,
         flags: i32,
         reply: ReplyCreate,
     ) {
         let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            fs.create(caller, what, flags, answer).await;
+            fs.create(caller, create, flags, answer).await;
         });
     }
 }
@@ -108,12 +108,12 @@ impl MountState {
         answer: Responder<ReplyOpen>,
     ) {
         let wanted = open_flags(flags);
-        let looks = !wanted.write && !wanted.truncate && !wanted.exec;
+        let only_reads = !wanted.write && !wanted.truncate && !wanted.exec;
         // Before any wait: the thread id of a killed caller can pass to another program.
-        let cred = if looks { caller.reader(self) } else { caller.cred(self) };
+        let cred = if only_reads { caller.reader(self) } else { caller.cred(self) };
         if flags & libc::O_TRUNC != 0 {
             // Else the kernel could bring them back into the emptied file.
-            self.bring_mapped(ino).await;
+            self.write_back_mapped_pages(ino).await;
         }
 
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
@@ -124,14 +124,14 @@ impl MountState {
                 }
 
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
-                let (handle, how) = self.opened(Arc::clone(&open), flags, caller.thread);
+                let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller.thread);
                 if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the
                     // first page.
                     self.drop_pages_of(ino, 0..1).await;
                 }
 
-                if !answer.send(|reply| reply.opened(handle, how)) {
+                if !answer.send(|reply| reply.opened(handle, open_mode)) {
                     self.close_unused(handle).await;
                 }
             }
@@ -139,39 +139,39 @@ impl MountState {
         }
     }
 
-    async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
-        let parent = InodeNo(what.parent);
-        let name = what.name.clone();
-        let anonymous = what.anonymous;
+    async fn create(&self, caller: Caller, create: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
+        let parent = InodeNo(create.parent);
+        let name = create.name.clone();
+        let anonymous = create.anonymous;
         let _locked = self.inodes.names.request_in(parent);
-        let made = self.create_unless_fenced(caller, what, open_flags(flags)).await;
+        let entry = self.create_unless_fenced(caller, create, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
 
-        let (made, open) = match made {
-            Ok(made) => made,
+        let (entry, open) = match entry {
+            Ok(entry) => entry,
             Err(error) => return answer.fail(&error),
         };
-        let (handle, how) = self.opened(open, flags, caller.thread);
+        let (handle, open_mode) = self.opened(open, flags, caller.thread);
 
-        match self.shown(&made.attr) {
+        match self.kernel_attr(&entry.attr) {
             Ok(shown) => {
-                let ino = InodeNo(made.attr.ino);
+                let ino = InodeNo(entry.attr.ino);
                 self.inodes.looked_up(ino, false, caller.thread);
                 // One time-out for both.
                 let delivery = NameReply::to(caller.thread);
 
-                let mut ttl = self.ttl(&made.attr);
+                let mut ttl = self.ttl(&entry.attr);
                 if !anonymous {
-                    let name = self.created_name(parent, &name, &made.attr);
-                    ttl = ttl.min(self.name_ttl(&delivery, name, &made.attr));
+                    let name = self.created_name(parent, &name, &entry.attr);
+                    ttl = ttl.min(self.name_ttl(&delivery, name, &entry.attr));
                 }
 
                 // As with a link: what was there before, the kernel may know better by now.
-                let ttl = if made.created { ttl } else { Duration::ZERO };
-                self.record_entry_reply(caller.thread, &made.attr, ttl, ttl);
+                let ttl = if entry.created { ttl } else { Duration::ZERO };
+                self.record_entry_reply(caller.thread, &entry.attr, ttl, ttl);
 
-                let generation = Generation(made.attr.generation);
-                if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, how)) {
+                let generation = Generation(entry.attr.generation);
+                if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, open_mode)) {
                     self.inodes.forget(ino, 1);
                     self.close_unused(handle).await;
                 }
@@ -199,7 +199,7 @@ impl MountState {
             self.requests.pages_dropped(open.ino);
         }
 
-        let how = match (append, keep) {
+        let open_mode = match (append, keep) {
             // The kernel's idea of the end is not asked for: every write comes here, and lands where the end
             // is.
             (true, _) => FopenFlags::FOPEN_DIRECT_IO,
@@ -210,7 +210,7 @@ impl MountState {
         let lockers = LockOwners::default();
         let refusal = FailedDirectWrite::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
-        (self.files.insert(File { open, opener, append, writes_directly, lockers, refusal }), how)
+        (self.files.insert(File { open, opener, append, writes_directly, lockers, refusal }), open_mode)
     }
 
     /// Closes a file whose handle never reached the kernel.
@@ -263,14 +263,14 @@ impl MountState {
                         return reply.written(written);
                     }
 
-                    let waiting = self.write_waits(ino, id, &range);
+                    let waiting = self.register_write(ino, id, &range);
                     let term = self.client.lease_term(ino);
                     return self.serve(
                         request,
                         reply,
                         InterruptPolicy::Killed,
                         move |fs, answer| async move {
-                            fs.show_written(ino, id, &range).await;
+                            fs.invalidate_written_pages(ino, id, &range).await;
                             drop(waiting);
                             answer.send(|reply| reply.written(written));
                             fs.drop_pages_unless_leased(ino, term, range).await;
@@ -296,7 +296,7 @@ impl MountState {
         // only for memory, and must be buffered before the lease ends: later it would overwrite other
         // clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
-        let waiting = (!direct && !has_lease).then(|| self.write_waits(ino, id, &range));
+        let waiting = (!direct && !has_lease).then(|| self.register_write(ino, id, &range));
 
         self.serve(request, reply, policy, move |fs, answer| async move {
             let before = fs.client.lease_term(ino);
@@ -311,31 +311,31 @@ impl MountState {
                 }
             };
 
-            let mut given_up = false;
+            let mut was_interrupted = false;
             let done = tokio::select! {
                 biased;
                 // What still waits when it is given up is never written: it would come over what others write
                 // from here on.
                 () = answer.interrupted(), if !write_back => {
-                    given_up = true;
+                    was_interrupted = true;
                     Err(ErrorCode::ErrorInterrupted.into())
                 }
                 done = write => done,
             };
 
             if !direct && !write_back && fs.requests.written(ino, id) {
-                fs.show_written(ino, id, &range).await;
+                fs.invalidate_written_pages(ino, id, &range).await;
             }
             drop(waiting);
             if ends_privileges {
                 fs.invalidate_privileges(ino);
             }
 
-            answer.give(done, |reply, ()| reply.written(written));
+            answer.send_result(done, |reply, ()| reply.written(written));
             // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
             // all pages.
             if direct
-                && given_up
+                && was_interrupted
                 && let Ok(node) = fs.inodes.node(ino)
             {
                 fs.drop_pages(node, 0, 0).await;
@@ -355,7 +355,7 @@ impl MountState {
         }
     }
 
-    fn write_waits(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
+    fn register_write(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
         self.requests.begin_write(ino, id, range.clone());
         InflightGuard { fs: Arc::clone(self), ino, id }
     }
@@ -384,7 +384,7 @@ impl MountState {
     /// Reads what does not stay in the kernel, which holds no pages for it.
     pub async fn read_directly(&self, file: &File, offset: u64, size: u32, answer: Responder<ReplyData>) {
         let read = self.client.read(&file.open, offset, size as usize).await;
-        answer.give(read, |reply, bytes| reply.data(&bytes));
+        answer.send_result(read, |reply, bytes| reply.data(&bytes));
     }
 
     async fn read_under_lease(
@@ -398,7 +398,7 @@ impl MountState {
         let id = waiting.id;
         let offset = range.start;
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-        for _ in 0..READS {
+        for _ in 0..READ_ATTEMPTS {
             let term = self.client.read_lease(ino).await;
             let read = self.client.read(&file.open, offset, length).await;
             let lasts = || term.is_some() && self.client.lease_term(ino) == term;
@@ -406,13 +406,13 @@ impl MountState {
             self.client.has_read(ino);
             if stays || read.is_err() {
                 drop(waiting);
-                return answer.give(read, |reply, bytes| reply.data(&bytes));
+                return answer.send_result(read, |reply, bytes| reply.data(&bytes));
             }
         }
 
         let read = self.client.read(&file.open, offset, length).await;
         drop(waiting);
-        answer.give(read, |reply, bytes| reply.data(&bytes));
+        answer.send_result(read, |reply, bytes| reply.data(&bytes));
         self.inodes.pages_dropped(ino);
         self.drop_pages_of(ino, range).await;
     }
@@ -444,7 +444,7 @@ impl MountState {
             }
         }
 
-        let (offset, mut until_it_is_gone) = if to.open_flags & libc::O_APPEND == 0 {
+        let (offset, mut growth_guard) = if to.open_flags & libc::O_APPEND == 0 {
             if self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
                 return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
             }
@@ -461,18 +461,18 @@ impl MountState {
             self.invalidate_attr(ino);
         }
         if self.size_recipients.has(ino) {
-            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.wait_for_size_recipients(ino).await;
         }
 
-        if self.inodes.has_read_pages(ino) {
+        if self.inodes.take_has_read_pages(ino) {
             // The kernel invalidated the range that it expected, and did so before the write. Other threads
             // may have read the old last page since, which has zeroes after the old end.
             let end = offset.max(to.offset).saturating_add(data.len() as u64);
-            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.drop_pages_of(ino, offset.min(to.offset)..end).await;
         }
-        drop(until_it_is_gone);
+        drop(growth_guard);
 
         if to.open_flags & libc::O_DSYNC != 0 {
             // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
@@ -485,8 +485,7 @@ impl MountState {
         Ok(())
     }
 
-    /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and
-    /// durable unless it is little and all goes well.
+    /// Serves close(2): releases the closing process's locks, and flushes as the client's close policy says.
     pub async fn flush(
         self: &Arc<Self>,
         thread: u32,
@@ -506,7 +505,7 @@ impl MountState {
         if file.open.flags.write {
             let respond = |flushed: DataResult<()>| {
                 if let Err(error) = &flushed {
-                    self.has_closed_with(ino, error);
+                    self.record_close_error(ino, error);
                 }
                 file.open
                     .errors()
@@ -520,7 +519,7 @@ impl MountState {
     }
 
     /// Records the error on every handle that has the file open for writing, for its next close or fsync.
-    fn has_closed_with(&self, ino: InodeNo, error: &DataError) {
+    fn record_close_error(&self, ino: InodeNo, error: &DataError) {
         self.files.each(|file| {
             if file.open.ino == ino && file.open.flags.write {
                 file.open.errors().record(error);
@@ -575,7 +574,8 @@ impl MountState {
         let has = |flag: i32| mode & flag != 0;
         let punch = has(libc::FALLOC_FL_PUNCH_HOLE);
         let zero = has(libc::FALLOC_FL_ZERO_RANGE);
-        if mode & !known != 0 || (punch && (zero || !has(libc::FALLOC_FL_KEEP_SIZE))) {
+        let is_invalid_punch = punch && (zero || !has(libc::FALLOC_FL_KEEP_SIZE));
+        if mode & !known != 0 || is_invalid_punch {
             return Err(FsError::new(ErrorCode::ErrorNotSupported, format!("fallocate mode {mode:#x}")));
         }
 
@@ -590,9 +590,8 @@ impl MountState {
         done
     }
 
-    /// What a program has written through a mapping is data, too. The kernel may not have brought it yet, and
-    /// looks at no mapping itself.
-    pub(in crate::fuse) async fn bring_mapped(self: &Arc<Self>, ino: InodeNo) {
+    /// Makes the kernel write back the pages that programs have changed through shared mappings.
+    pub(in crate::fuse) async fn write_back_mapped_pages(self: &Arc<Self>, ino: InodeNo) {
         let may_be_mapped =
             |file: &File| file.open.ino == ino && file.open.flags.read && file.open.flags.write;
         if self.client.is_written(ino)
@@ -630,14 +629,14 @@ impl MountState {
             };
 
             if !is_certain {
-                self.bring_mapped(ino).await;
+                self.write_back_mapped_pages(ino).await;
                 found = self.client.seek(&file.open, from, kind).await;
             }
 
             let found = found?;
             i64::try_from(found).map_err(|_| ErrorCode::ErrorOverflow.into())
         };
-        answer.give(found.await, ReplyLseek::offset);
+        answer.send_result(found.await, ReplyLseek::offset);
     }
 
     pub async fn copy_file_range(
@@ -662,6 +661,6 @@ impl MountState {
             }
             Ok(u32::try_from(copied?).expect("not more than was asked for"))
         };
-        answer.give(copied.await, ReplyWrite::written);
+        answer.send_result(copied.await, ReplyWrite::written);
     }
 }

@@ -23,8 +23,8 @@ impl Dfs {
         if !is_retry
             && !fs.has_barrier(ino)
             && let Some((attr, left)) =
-                fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
-            && let Ok(shown) = fs.shown(&attr)
+                fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.is_size_unsettled(attr))
+            && let Ok(shown) = fs.kernel_attr(&attr)
         {
             let ttl = if fs.is_cacheable(&attr) { left } else { Duration::ZERO };
             fs.record_attr_reply(request.pid(), &attr, ttl);
@@ -34,7 +34,7 @@ impl Dfs {
         let caller = Caller::of(request);
         if !is_retry
             && let Some(attr) = fs.shared_attr(ino, caller)
-            && let Ok(shown) = fs.shown(&attr)
+            && let Ok(shown) = fs.kernel_attr(&attr)
         {
             fs.record_attr_reply(request.pid(), &attr, Duration::ZERO);
             METADATA_CACHE.count(true);
@@ -55,7 +55,7 @@ impl Dfs {
             }
             fs.forget_shared(ino);
 
-            let (attr, _settled) = match fs.settle_end(ino).await {
+            let (attr, _settled) = match fs.settle_size(ino).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
             };

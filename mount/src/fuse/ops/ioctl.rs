@@ -88,11 +88,11 @@ impl MountState {
 
         let result = match Command::parse(number, &input) {
             None => return answer.refuse(Errno::ENOTTY),
-            Some(Ok(command)) => self.carry_out(caller, ino, command).await,
+            Some(Ok(command)) => self.execute_ioctl(caller, ino, command).await,
             Some(Err(error)) => Err(error),
         };
 
-        answer.give(result, |reply, mut bytes| {
+        answer.send_result(result, |reply, mut bytes| {
             // The kernel's own calls pass an int buffer although the ioctl number says long
             // (fs/fuse/ioctl.c).
             bytes.truncate(buffer_size as usize);
@@ -100,7 +100,7 @@ impl MountState {
         });
     }
 
-    async fn carry_out(
+    async fn execute_ioctl(
         self: &Arc<Self>,
         caller: Caller,
         ino: InodeNo,
@@ -124,21 +124,15 @@ impl MountState {
                 // The masters give uid 0 every capability, even if it has dropped them or is in a user
                 // namespace.
                 let changed = flags ^ self.client.getattr(ino).await?.flags;
-                if changed & (FLAG_IMMUTABLE | FLAG_APPEND) != 0
-                    && procfs::lacks_linux_immutable(caller.thread)
-                {
+                let changes_protection = changed & (FLAG_IMMUTABLE | FLAG_APPEND) != 0;
+                if changes_protection && procfs::lacks_linux_immutable(caller.thread) {
                     return Err(ErrorCode::ErrorNotPermitted.into());
                 }
 
                 let change = v1::SetAttr { ino: ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
                 self.setattr(caller, change, None).await?;
                 // The kernel does not know that this changes ctime.
-                if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
-                    self.inodes.attr_dropped(ino);
-                    if let Err(error) = kernel.invalidate_attr(node) {
-                        tracing::debug!(%error, "kernel cache invalidation failed");
-                    }
-                }
+                self.invalidate_attr(ino);
                 Ok(Vec::new())
             }
         }

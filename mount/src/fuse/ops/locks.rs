@@ -14,9 +14,8 @@ use dfs_proto::{FsResult, InodeNo};
 use fuser::{FileHandle, LockOwner, ReplyEmpty, ReplyLock, Request};
 use std::time::Duration;
 
-/// How often, and after how long, it is looked again at a thread that has not begun to wait for the answer to
-/// its request.
-const LOOKS: u32 = 100;
+/// How often, and at which interval, a thread is polled until it sleeps in its request.
+const POLLS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The system call that requested a lock.
@@ -143,7 +142,7 @@ impl MountState {
 
 /// Whether a thread whose request is here has made one of these system calls.
 pub async fn in_call(thread: u32, calls: &[libc::c_long]) -> bool {
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS_MAX {
         if let Some(known) = procfs::in_call(thread, calls) {
             return known;
         }

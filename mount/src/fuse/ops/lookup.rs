@@ -23,7 +23,7 @@ impl Dfs {
 
         let known = || {
             let (found, left) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
-            let waits = found.is_some_and(|attr| fs.is_moved(&lookup, &attr) || fs.ends_too_early(&attr));
+            let waits = found.is_some_and(|attr| fs.is_moved(&lookup, &attr) || fs.is_size_unsettled(&attr));
             (!waits).then_some((found, left))
         };
         let respond = |reply: ReplyEntry, (known, left): (Option<Attr>, _)| {
@@ -39,7 +39,9 @@ impl Dfs {
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let client = &fs.client;
             // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.
-            if &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root()) {
+            let names_parent_itself =
+                &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root());
+            if names_parent_itself {
                 return answer.entry(&fs, client.getattr_by_handle(parent).await, None);
             }
             // The kernel asks for attributes if it wants them, but it decides who may remove and change a
@@ -59,7 +61,7 @@ impl Dfs {
             let _locked = fs.inodes.names.request_in(parent);
             let mut found = client.lookup(&caller.reader(&fs), parent, &child).await;
             let settled = match &found {
-                Ok(attr) => fs.settle_end(InodeNo(attr.ino)).await,
+                Ok(attr) => fs.settle_size(InodeNo(attr.ino)).await,
                 Err(_) => None,
             };
             if let Some((attr, _)) = &settled {
@@ -76,8 +78,9 @@ impl Dfs {
             }
 
             let is_checked = |attr: &Attr| found.as_ref().is_ok_and(|found| found.ino == attr.ino);
-            let may_be_reported =
-                |attr: &Attr| !fs.ends_too_early(attr) && (is_checked(attr) || !fs.is_moved(&lookup, attr));
+            let may_be_reported = |attr: &Attr| {
+                !fs.is_size_unsettled(attr) && (is_checked(attr) || !fs.is_moved(&lookup, attr))
+            };
             match client
                 .looked_up(parent, &child)
                 .filter(|(attr, _)| attr.as_ref().is_none_or(may_be_reported))

@@ -75,35 +75,41 @@ impl Dfs {
     }
 
     /// Makes an inode that is not opened.
-    pub fn make(&self, request: &Request, owner: Owner, what: FsResult<v1::Create>, reply: ReplyEntry) {
-        let made = || {
-            let what = what.as_ref().ok()?;
-            let make = |client: &Client, cred: &Cred| client.create_at_once(cred, what);
-            self.change_at_once(request, InodeNo(what.parent), make)
+    pub fn serve_mknod(
+        &self,
+        request: &Request,
+        owner: Owner,
+        create: FsResult<v1::Create>,
+        reply: ReplyEntry,
+    ) {
+        let create_at_once = || {
+            let create = create.as_ref().ok()?;
+            let make = |client: &Client, cred: &Cred| client.create_at_once(cred, create);
+            self.change_at_once(request, InodeNo(create.parent), make)
         };
 
-        let respond = |reply, made: FsResult<v1::Attr>| {
-            let created = what.as_ref().ok().zip(made.as_ref().ok());
+        let respond = |reply, result: FsResult<v1::Attr>| {
+            let created = create.as_ref().ok().zip(result.as_ref().ok());
             let name =
-                created.map(|(what, attr)| self.0.created_name(InodeNo(what.parent), &what.name, attr));
-            Responder::at_once(request, reply).entry(&self.0, made, name);
+                created.map(|(create, attr)| self.0.created_name(InodeNo(create.parent), &create.name, attr));
+            Responder::at_once(request, reply).entry(&self.0, result, name);
         };
-        let Some(reply) = at_once(reply, made, respond) else { return };
+        let Some(reply) = at_once(reply, create_at_once, respond) else { return };
 
         let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            let what = match what {
-                Ok(what) => what,
+            let create = match create {
+                Ok(create) => create,
                 Err(error) => return answer.fail(&error),
             };
-            let parent = InodeNo(what.parent);
-            let name = what.name.clone();
+            let parent = InodeNo(create.parent);
+            let name = create.name.clone();
             let _locked = fs.inodes.names.request_in(parent);
-            let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
+            let result = fs.client.create(&caller.cred(&fs), create).await.map(|entry| entry.attr);
 
             fs.changed_by(caller.thread, [parent]);
-            let name = made.as_ref().ok().map(|attr| fs.created_name(parent, &name, attr));
-            answer.entry(&fs, made, name);
+            let name = result.as_ref().ok().map(|attr| fs.created_name(parent, &name, attr));
+            answer.entry(&fs, result, name);
         });
     }
 

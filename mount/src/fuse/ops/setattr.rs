@@ -65,22 +65,23 @@ impl MountState {
         let cred = self.setattr_cred(caller, &change)?;
         let _locked = self.inodes.names.request_in(InodeNo(change.ino));
         if let (Some(file), Some(size)) = (file, change.size)
-            && let Some(attr) = self.spare(caller, file, size).await?
+            && let Some(attr) = self.intercept_kernel_truncate(caller, file, size).await?
         {
             return Ok(attr);
         }
-        if change.kill_priv && self.goes_before_a_write(caller, &change).await? {
+        if change.kill_priv && self.precedes_write(caller, &change).await? {
             return self.client.getattr(InodeNo(change.ino)).await;
         }
 
         // The kernel holds pages back as long as a size is being set.
-        if change.size.is_none() && (change.mtime.is_some() || change.flags.is_some_and(|flags| flags != 0)) {
+        let must_follow_writes = change.mtime.is_some() || change.flags.is_some_and(|flags| flags != 0);
+        if change.size.is_none() && must_follow_writes {
             // Else the kernel could bring them later: the file would have the time of that, or be immutable
             // by then.
-            self.bring_mapped(InodeNo(change.ino)).await;
+            self.write_back_mapped_pages(InodeNo(change.ino)).await;
         }
 
-        if let Some(privileged) = self.is_copied_up(caller, &cred, &change).await {
+        if let Some(privileged) = self.detect_copy_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
 
@@ -132,7 +133,7 @@ impl MountState {
     /// Detects a copy-up by overlayfs, which sets a file's capability, its mode and then its owner. The
     /// request looks like chown(2), which would clear the first two; only the system call distinguishes them.
     /// Returns the attributes of a file that would lose privileges.
-    async fn is_copied_up(&self, caller: Caller, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+    async fn detect_copy_up(&self, caller: Caller, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let owner = change.uid.is_some() && change.gid.is_some();
         if !owner || change.mode.is_some() || change.size.is_some() {
             return None;
@@ -168,10 +169,9 @@ impl MountState {
         resized
     }
 
-    /// Before a write that ends privileges the kernel says so in words that it also has for chown(2) with -1
-    /// twice, which on a file with such privileges is the owner's. The write does it by itself: nothing is to
-    /// be done for it here.
-    async fn goes_before_a_write(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<bool> {
+    /// Whether the kernel sent this request before a write that clears privileges. It looks like chown(2)
+    /// with -1 twice, which only the owner may do. The write clears the privileges itself.
+    async fn precedes_write(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<bool> {
         let cred = if caller.has_ids() { caller.without_groups() } else { caller.cred(self) };
         let uid = self.client.taken_for(&cred).uid;
         let ino = InodeNo(change.ino);

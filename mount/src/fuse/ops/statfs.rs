@@ -12,7 +12,7 @@ impl Dfs {
     pub fn serve_statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {
         let ino = self.inode(node);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            answer.give(fs.client.statfs_at(ino).await, |reply, stats| {
+            answer.send_result(fs.client.statfs_at(ino).await, |reply, stats| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK);
                 let free = blocks(stats.free_bytes);
                 let total = blocks(stats.total_bytes).max(1);

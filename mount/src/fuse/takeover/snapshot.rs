@@ -123,7 +123,7 @@ impl MountState {
         let ino = InodeNo(saved.ino);
         let mut reader = DirReader::inherited();
         // The kernel may still add entries of the old process's last reply to its cache.
-        self.listings.answers(ino, &mut reader, None);
+        self.listings.record_reply(ino, &mut reader, None);
         self.atime
             .dir_opened(fuser::FileHandle(saved.handle), if saved.noatime { libc::O_NOATIME } else { 0 });
 
