@@ -87,7 +87,8 @@ mod tests {
             assert_eq!(next, Some(made), "it ran out");
             numbers.used();
             if more.is_some() {
-                (wanted, due) = (more, made + (end - made) * 3 / 4);
+                wanted = more;
+                due = made + (end - made) * 3 / 4;
             }
         }
     }

@@ -21,12 +21,12 @@ use tokio::time::Instant;
 /// power is silent.
 const RECENT_FRAME: Duration = Duration::from_millis(200);
 /// After a refusal, operations are synchronous for this long, so that programs get the next error directly.
-const CAREFUL: Duration = Duration::from_secs(10);
+const SYNCHRONOUS_AFTER_REFUSAL: Duration = Duration::from_secs(10);
 /// At the limit, callers wait for this many operations. The master works on the rest while programs submit
 /// new ones.
 const DRAIN_BATCH: usize = BEHIND_MAX / 4;
 /// The maximum number of failed creates whose cause is remembered.
-const UNBORN_MAX: usize = 4096;
+const FAILED_CREATES_MAX: usize = 4096;
 /// The size of the inode index above which stale entries are pruned.
 const STALE_MAX: usize = 4 * BEHIND_MAX;
 
@@ -71,7 +71,7 @@ pub(crate) struct OpTracker {
     pub failures: FailureLog,
     pub refused_resizes: RefusedResizes,
     /// Inodes whose create failed, with the cause.
-    unborn: HashMap<u64, FsError>,
+    failed_creates: HashMap<u64, FsError>,
 }
 
 impl OpTracker {
@@ -92,10 +92,10 @@ impl OpTracker {
 
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
-        let careful = self.refused.is_some_and(|at| now < at + CAREFUL);
-        let made_up =
+        let follows_refusal = self.refused.is_some_and(|at| now < at + SYNCHRONOUS_AFTER_REFUSAL);
+        let all_are_leased =
             self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from) && self.revoked.is_empty();
-        self.unanswered.len() < BEHIND_MAX && self.has_recent_frame(now) && !careful && made_up
+        self.unanswered.len() < BEHIND_MAX && self.has_recent_frame(now) && !follows_refusal && all_are_leased
     }
 
     /// The session has ended. `next` is the next position.
@@ -112,7 +112,7 @@ impl OpTracker {
 
     /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the
     /// limit.
-    pub fn crowd(&self) -> Barrier {
+    pub fn backpressure(&self) -> Barrier {
         if self.unanswered.len() < BEHIND_MAX {
             return Barrier::Nothing;
         }
@@ -160,10 +160,10 @@ impl OpTracker {
     /// An operation on these inodes failed.
     pub fn refused(&mut self, touched: &[u64], born: Option<u64>, error: &FsError, now: Instant) {
         self.refused = Some(now);
-        if self.unborn.len() >= UNBORN_MAX {
-            self.unborn.clear();
+        if self.failed_creates.len() >= FAILED_CREATES_MAX {
+            self.failed_creates.clear();
         }
-        self.unborn.extend(born.map(|ino| (ino, error.clone())));
+        self.failed_creates.extend(born.map(|ino| (ino, error.clone())));
         let all: Vec<u64> = touched.iter().copied().chain(born).collect();
         self.deferred_errors.add(&all, error);
         for ino in all {
@@ -251,11 +251,13 @@ impl OpTracker {
     }
 
     /// The cause, if a request refers to an inode whose acknowledged create failed.
-    pub fn unborn(&self, op: &request::Op) -> Option<&FsError> {
+    pub fn failed_create(&self, op: &request::Op) -> Option<&FsError> {
         match Needs::of(op) {
-            _ if self.unborn.is_empty() => None,
-            Needs::Born(ino) | Needs::Opened(ino) => self.unborn.get(&ino),
-            Needs::Settled(inos) | Needs::All(inos) => inos.iter().find_map(|ino| self.unborn.get(ino)),
+            _ if self.failed_creates.is_empty() => None,
+            Needs::Born(ino) | Needs::Opened(ino) => self.failed_creates.get(&ino),
+            Needs::Settled(inos) | Needs::All(inos) => {
+                inos.iter().find_map(|ino| self.failed_creates.get(ino))
+            }
             Needs::Nothing => None,
         }
     }
@@ -457,26 +459,26 @@ mod tests {
         assert!(tracker.is_allowed(now) && !tracker.is_allowed(now + RECENT_FRAME));
 
         tracker.refused(&[3, 4], Some(6), &ErrorCode::ErrorNoSpace.into(), now);
-        assert!(tracker.unborn(&commit(6)).is_some() && tracker.unborn(&commit(3)).is_none());
+        assert!(tracker.failed_create(&commit(6)).is_some() && tracker.failed_create(&commit(3)).is_none());
         assert!(tracker.deferred_errors.report_to_mutation(4).is_err());
 
-        let later = now + CAREFUL / 2;
+        let later = now + SYNCHRONOUS_AFTER_REFUSAL / 2;
         tracker.frame_received(later);
         assert!(!tracker.is_allowed(later));
-        tracker.frame_received(now + CAREFUL);
-        assert!(tracker.is_allowed(now + CAREFUL));
+        tracker.frame_received(now + SYNCHRONOUS_AFTER_REFUSAL);
+        assert!(tracker.is_allowed(now + SYNCHRONOUS_AFTER_REFUSAL));
         for seq in 0..BEHIND_MAX as u64 {
             tracker.add(QueuePosition(seq), [seq], None);
         }
 
-        assert!(!tracker.is_allowed(now + CAREFUL));
-        let crowd = tracker.crowd();
-        assert_eq!(crowd, Barrier::All(QueuePosition(DRAIN_BATCH as u64)));
+        assert!(!tracker.is_allowed(now + SYNCHRONOUS_AFTER_REFUSAL));
+        let backpressure = tracker.backpressure();
+        assert_eq!(backpressure, Barrier::All(QueuePosition(DRAIN_BATCH as u64)));
         tracker.ended(QueuePosition(3));
         assert!(
-            tracker.is_allowed(now + CAREFUL)
-                && tracker.crowd() == Barrier::Nothing
-                && !tracker.is_over(crowd)
+            tracker.is_allowed(now + SYNCHRONOUS_AFTER_REFUSAL)
+                && tracker.backpressure() == Barrier::Nothing
+                && !tracker.is_over(backpressure)
         );
     }
 }

@@ -86,7 +86,7 @@ impl DirEntries {
     }
 
     /// Records an empty directory that this client created.
-    pub fn made(&mut self, dir: InodeNo, version: u64, term: LeaseTerm) {
+    pub fn created(&mut self, dir: InodeNo, version: u64, term: LeaseTerm) {
         self.listed(dir, (version, term), 0, &DirPage { entries: Vec::new(), end: true });
     }
 
@@ -138,11 +138,11 @@ impl DirEntries {
         &mut self,
         dir: InodeNo,
         removed: Option<&[u8]>,
-        made: Option<(&Bytes, EntryTarget)>,
+        created: Option<(&Bytes, EntryTarget)>,
         version: u64,
     ) {
         let removed = removed.map(|name| (self.cookie(name), name));
-        let made = made.map(|(name, named)| ((self.cookie(name), name.clone()), named));
+        let created = created.map(|(name, named)| ((self.cookie(name), name.clone()), named));
         let Some(known) = self.dirs.get_mut(&dir) else { return };
         if version != known.version + 1 || known.entries.len() >= ENTRIES_OF_ONE_MAX {
             self.forget(dir);
@@ -154,7 +154,7 @@ impl DirEntries {
         if let Some(key) = removed.and_then(|(cookie, name)| known.key(cookie, name).cloned()) {
             known.entries.remove(&key);
         }
-        known.entries.extend(made);
+        known.entries.extend(created);
         self.weight = self.weight - before + known.weight();
         self.evict();
     }
@@ -334,7 +334,7 @@ mod tests {
     fn entries_that_share_a_cookie_are_on_one_page() {
         let term = LeaseTerm::new(1);
         let mut known = DirEntries::new(Some(KEY));
-        known.made(DIR, 1, term);
+        known.created(DIR, 1, term);
         let same = [b"a", b"b", b"c"].map(|name| ((5, Bytes::from_static(name)), file(1)));
         known.dirs.get_mut(&DIR).expect("made").entries.extend(same);
         let (page, _) = known.page(DIR, 0, 2).expect("known");
@@ -347,7 +347,7 @@ mod tests {
         let term = LeaseTerm::new(1);
         let mut known = DirEntries::new(Some(KEY));
         for dir in 1..=LATELY as u64 + 1 {
-            known.made(InodeNo(dir), 0, term);
+            known.created(InodeNo(dir), 0, term);
             known.changed(InodeNo(dir), None, Some((&name(dir), file(100 + dir))), 1);
         }
         let homes = [101, 102, 100 + LATELY as u64, 99].map(|ino| known.home_of(InodeNo(ino)));
@@ -358,7 +358,7 @@ mod tests {
     fn no_directory_lacks_its_dots() {
         let term = LeaseTerm::new(1);
         let mut known = DirEntries::new(Some(KEY));
-        known.made(DIR, 1, term);
+        known.created(DIR, 1, term);
         let lacks = [&b"a"[..], b".", b"..", b"..."].map(|name| known.lacks(DIR, name));
         assert_eq!(lacks, [Some(term), None, None, Some(term)]);
     }
@@ -367,7 +367,7 @@ mod tests {
     fn the_number_of_entries_is_bounded() {
         let term = LeaseTerm::new(1);
         let mut known = DirEntries::new(Some(KEY));
-        known.made(DIR, 0, term);
+        known.created(DIR, 0, term);
         for count in 1..=ENTRIES_OF_ONE_MAX as u64 + 1 {
             known.changed(DIR, None, Some((&name(count), file(count))), count);
         }

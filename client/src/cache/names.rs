@@ -18,23 +18,23 @@ impl Cache {
         dir: InodeNo,
         version: u64,
         removed: Option<&[u8]>,
-        made: Option<(&Bytes, &Attr)>,
+        created: Option<(&Bytes, &Attr)>,
     ) {
         self.changed(dir);
         let term = self.leases.term(dir);
         let removed_name = removed.map(|name| (Bytes::copy_from_slice(name), None));
-        let made_name = made.map(|(name, attr)| (name.clone(), Some(InodeNo(attr.ino))));
+        let made_name = created.map(|(name, attr)| (name.clone(), Some(InodeNo(attr.ino))));
         for (name, ino) in removed_name.into_iter().chain(made_name) {
             self.name_shard(dir, &name).put((dir.get(), name), CachedName { ino, term });
         }
-        self.entries().changed(dir, removed, made.map(|(name, attr)| (name, attr.into())), version);
+        self.entries().changed(dir, removed, created.map(|(name, attr)| (name, attr.into())), version);
     }
 
     /// Records the local creation of a directory under this client's write lease.
     pub fn apply_local_mkdir(&self, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.leases.term(ino) {
-            self.entries().made(ino, dir.version, term);
+            self.entries().created(ino, dir.version, term);
         }
     }
 
@@ -65,13 +65,13 @@ impl Cache {
     pub fn made_dir(&self, ticket: &Ticket, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.term_of(ticket, ino) {
-            self.entries().made(ino, dir.version, term);
+            self.entries().created(ino, dir.version, term);
         }
     }
 
     /// Records a name that this client created. `version`: the directory's new version.
-    pub fn made_name(&self, dir: InodeNo, name: &Bytes, made: &Attr, version: u64) {
-        self.entries().changed(dir, None, Some((name, made.into())), version);
+    pub fn made_name(&self, dir: InodeNo, name: &Bytes, created: &Attr, version: u64) {
+        self.entries().changed(dir, None, Some((name, created.into())), version);
     }
 
     /// Drops a directory's cached entries after this client changed them other than by creating a name.

@@ -75,7 +75,8 @@ impl Admin {
         Ok(self.call(v1::ListAlertsRequest::default()).await?.alerts)
     }
 
-    /// Closes an alert: expiry continues, and its identity can write again. This does not delete its snapshot.
+    /// Closes an alert: expiry continues, and its identity can write again. This does not delete its
+    /// snapshot.
     pub async fn clear_alert(&self, id: u64) -> FsResult<()> {
         self.call(v1::ClearAlertRequest { id, ..Default::default() }).await.map(drop)
     }

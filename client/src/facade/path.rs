@@ -119,8 +119,8 @@ fn directory(attr: &Attr) -> FsResult<()> {
 /// Validates a path and returns its names.
 fn split(path: &[u8]) -> FsResult<Vec<&[u8]>> {
     let invalid = |why| Err(FsError::new(ErrorCode::ErrorInvalid, why));
-    let too_long = |what, most| {
-        Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a {what} may have at most {most} bytes")))
+    let too_long = |part, most| {
+        Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a {part} may have at most {most} bytes")))
     };
     if path.len() > PATH_MAX {
         return too_long("path", PATH_MAX);

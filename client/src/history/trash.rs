@@ -79,7 +79,8 @@ impl Directories<'_> {
                 self.known.insert(target.path.clone(), InodeNo(attr.ino));
             }
 
-            (dir, walked) = (self.known[&target.path], target.path);
+            dir = self.known[&target.path];
+            walked = target.path;
         }
 
         Ok(dir)

@@ -103,7 +103,8 @@ struct HeldLease {
     /// The version after the last asynchronous resize.
     resized: u64,
     /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in
-    /// `deferred_recall`, with the kind to keep. Otherwise two clients would pass the lease back and forth forever.
+    /// `deferred_recall`, with the kind to keep. Otherwise two clients would pass the lease back and forth
+    /// forever.
     reserved: bool,
     deferred_recall: Option<Option<Kind>>,
     /// Set for a write lease that a caller waited for. It defers a recall as `reserved` does.
@@ -224,7 +225,10 @@ impl Leases {
         let mut shard = self.shard(ino);
         match shard.get_mut(&ino) {
             // A new grant continues the term, so the cached data stays valid.
-            Some(held) => (held.kind, held.grant) = (kind, grant),
+            Some(held) => {
+                held.kind = kind;
+                held.grant = grant;
+            }
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
 
@@ -613,7 +617,10 @@ impl Leases {
 
         let grant = held.grant;
         match keep {
-            Some(kind) => (held.kind, held.returning_to) = (held.kind.min(kind), None),
+            Some(kind) => {
+                held.kind = held.kind.min(kind);
+                held.returning_to = None;
+            }
             None => drop(shard.pop(&ino)),
         }
         Ok(Some(grant))
@@ -627,7 +634,9 @@ impl Leases {
         if held.kind != Kind::Write || held.returning_to.is_some() || held.reserved || !clean() {
             return None;
         }
-        (held.kind, held.is_unshared, held.slice) = (Kind::Read, false, None);
+        held.kind = Kind::Read;
+        held.is_unshared = false;
+        held.slice = None;
         Some(held.grant)
     }
 
@@ -637,7 +646,8 @@ impl Leases {
         let mut asserted = Asserted::default();
         for shard in &self.shards {
             for (ino, held) in shard.lock().iter_mut() {
-                (held.grant, held.since) = (0, begins);
+                held.grant = 0;
+                held.since = begins;
                 match held.kind {
                     Kind::Read => asserted.read.push(ino.get()),
                     Kind::Write => asserted.write.push(ino.get()),

@@ -57,7 +57,8 @@ impl TimeSlice {
         if self.uses == 0 {
             self.first_use = now;
         }
-        (self.last_use, self.uses) = (now, self.uses.saturating_add(1));
+        self.last_use = now;
+        self.uses = self.uses.saturating_add(1);
     }
 
     /// How long the slice lasts without a further use. None: it is over.

@@ -81,7 +81,7 @@ pub(super) fn is_wait(request: &Request) -> bool {
 }
 
 /// Turns a blocking lock request into a non-blocking one.
-pub(super) fn take_out_wait(op: &mut request::Op) {
+pub(super) fn make_non_blocking(op: &mut request::Op) {
     if let request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) = op {
         lock.wait = false;
     }
@@ -97,7 +97,7 @@ pub(super) fn is_bare_commit(request: &Request) -> bool {
 }
 
 /// Whether a request removes a name or data, which may be the only copy left.
-pub(super) fn takes_away(op: &request::Op) -> bool {
+pub(super) fn is_destructive(op: &request::Op) -> bool {
     let request::Op::Mutation(v1::Mutation { op: Some(change) }) = op else { return false };
     change.describe().destructive
 }
@@ -110,7 +110,7 @@ pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
 
 /// Whether a request is idempotent: it may be resent in a new session although the old one may have applied
 /// it.
-pub(super) fn harmless_twice(request: &Request) -> bool {
+pub(super) fn is_idempotent(request: &Request) -> bool {
     let Some(request::Op::Mutation(change)) = &request.op else { return true };
     // A commit cannot be applied twice, but the client must know its outcome before it moves appended data.
     change.op.as_ref().is_some_and(|op| op.describe().idempotent && !matches!(op, mutation::Op::Commit(_)))

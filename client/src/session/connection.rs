@@ -341,7 +341,8 @@ async fn serve(
                 if TICK * silent_ticks > SILENCE {
                     return End::Failed(format!("the master was silent for {:?}", last_frame_at.elapsed()));
                 }
-                if last_request_at.elapsed() >= shared.keep_alive_interval() || shared.monitoring.has_report() {
+                let is_due = last_request_at.elapsed() >= shared.keep_alive_interval();
+                if is_due || shared.monitoring.has_report() {
                     last_request_at = Instant::now();
                     shared.keep_alive();
                 }

@@ -407,26 +407,26 @@ impl Session {
     }
 
     /// Call this before an operation that may be asynchronous. It reports a deferred error of these
-    /// directories, once. Then it waits while too many asynchronous operations are unanswered. `takes_away`:
-    /// the operation may remove a name or data.
+    /// directories, once. Then it waits while too many asynchronous operations are unanswered.
+    /// `is_destructive`: the operation may remove a name or data.
     ///
     /// # Errors
     /// Why the change was not made. When the session is broken, or the master does not answer within the
     /// operation time-out. For what takes something away, too, why another change was not made meanwhile: the
     /// program may rely on that.
-    pub async fn before_change(&self, dirs: &[InodeNo], takes_away: bool) -> FsResult<()> {
-        let (crowd, error_count) = {
+    pub async fn before_change(&self, dirs: &[InodeNo], is_destructive: bool) -> FsResult<()> {
+        let (backpressure, error_count) = {
             let mut state = self.shared.state();
             dirs.iter()
                 .try_for_each(|dir| state.async_meta.tracker.deferred_errors.report_to_mutation(dir.get()))?;
-            (state.async_meta.tracker.crowd(), state.async_meta.tracker.deferred_errors.count())
+            (state.async_meta.tracker.backpressure(), state.async_meta.tracker.deferred_errors.count())
         };
-        if crowd == Barrier::Nothing {
+        if backpressure == Barrier::Nothing {
             return Ok(());
         }
 
-        self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
-        if takes_away {
+        self.shared.catch_up(|_| backpressure, self.shared.deadline()).await?;
+        if is_destructive {
             self.shared.state().async_meta.tracker.deferred_errors.since(error_count)
         } else {
             Ok(())
@@ -438,7 +438,7 @@ impl Session {
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
         state.async_meta.tracker.deferred_errors.lets_change(dir.get())
-            && state.async_meta.tracker.crowd() == Barrier::Nothing
+            && state.async_meta.tracker.backpressure() == Barrier::Nothing
     }
 
     /// Reports a deferred error, once, to a sync of an inode or of everything.
@@ -449,7 +449,8 @@ impl Session {
         self.shared.state().async_meta.tracker.deferred_errors.report_to_sync(ino.map(InodeNo::get))
     }
 
-    /// Defers the error again, because the program that [`Session::report_to_sync`] was for is no longer waiting.
+    /// Defers the error again, because the program that [`Session::report_to_sync`] was for is no longer
+    /// waiting.
     pub fn defer_error(&self, ino: InodeNo, error: &FsError) {
         self.shared.state().async_meta.tracker.deferred_errors.defer(&[ino.get()], error);
     }
@@ -583,11 +584,11 @@ impl Session {
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {
             let state = shared.state();
-            if let Some(error) = state.async_meta.tracker.unborn(&op) {
+            if let Some(error) = state.async_meta.tracker.failed_create(&op) {
                 return Err(error.clone());
             }
             // The request may rely on an operation that failed meanwhile, and may remove the only copy left.
-            if classify::takes_away(&op) {
+            if classify::is_destructive(&op) {
                 state.async_meta.tracker.deferred_errors.since(error_count)?;
             }
         }
@@ -601,7 +602,7 @@ impl Session {
         };
 
         if waits == Some(true) && shared.window.available_permits() < limits::SESSION_WINDOW_FREE {
-            classify::take_out_wait(&mut op);
+            classify::make_non_blocking(&mut op);
             waits = Some(false);
         }
 

@@ -16,7 +16,7 @@ pub(super) struct ReclaimSet {
     unwanted: Vec<Lock>,
     /// Locks granted to callers that may have stopped waiting, by sequence number, with the owner's previous
     /// state of the range.
-    handed: BTreeMap<u64, (Lock, Vec<Lock>)>,
+    unreceived: BTreeMap<u64, (Lock, Vec<Lock>)>,
 }
 
 /// Whether two locks of one owner have a byte in common.
@@ -87,7 +87,7 @@ impl ReclaimSet {
 
     /// Records a lock or an unlock. It replaces whatever its owner held in the range.
     pub fn set_lock(&mut self, lock: &Lock) {
-        for (_, before) in self.handed.values_mut() {
+        for (_, before) in self.unreceived.values_mut() {
             // This lock now supersedes the saved state of its range.
             let (under, others): (Vec<Lock>, Vec<Lock>) =
                 before.drain(..).partition(|old| overlap(old, lock));
@@ -124,24 +124,24 @@ impl ReclaimSet {
 
     pub fn release_locks(&mut self, ino: u64, owner: u64) {
         self.locks.remove(&(ino, owner));
-        self.handed.retain(|_, (lock, _)| (lock.ino, lock.owner) != (ino, owner));
+        self.unreceived.retain(|_, (lock, _)| (lock.ino, lock.owner) != (ino, owner));
     }
 
     /// Records a granted lock and the state that it replaced, in case the caller has stopped waiting:
-    /// [`Self::taken_back`].
+    /// [`Self::take_unreceived`].
     pub fn hand_over(&mut self, seq: u64, lock: Lock, before: Vec<Lock>) {
-        self.handed.insert(seq, (lock, before));
+        self.unreceived.insert(seq, (lock, before));
     }
 
     /// The caller received the lock.
     pub fn taken(&mut self, seq: u64) {
-        self.handed.remove(&seq);
+        self.unreceived.remove(&seq);
     }
 
     /// The caller had stopped waiting. Returns the lock and the state to restore, except where the owner has
     /// set other locks since. None: no lock was granted.
-    pub fn taken_back(&mut self, seq: u64) -> Option<(Lock, Vec<Lock>)> {
-        self.handed.remove(&seq)
+    pub fn take_unreceived(&mut self, seq: u64) -> Option<(Lock, Vec<Lock>)> {
+        self.unreceived.remove(&seq)
     }
 
     pub fn has_locks_on(&self, ino: u64) -> bool {
@@ -165,13 +165,12 @@ impl ReclaimSet {
 
         let write = Type::Write as i32;
         let others = self.on_file(lock.ino).filter(|(owner, _)| *owner != lock.owner);
-        let in_the_way = others.map(|(_, range)| range).filter(|range| {
-            range.start <= lock.end
-                && range.end >= lock.start
-                && (range.kind == write || lock.r#type == write)
+        let conflicting = others.map(|(_, range)| range).filter(|range| {
+            let overlaps = range.start <= lock.end && range.end >= lock.start;
+            overlaps && (range.kind == write || lock.r#type == write)
         });
 
-        in_the_way.min_by_key(|range| range.start).map(|range| LockState {
+        conflicting.min_by_key(|range| range.start).map(|range| LockState {
             held: true,
             start: range.start,
             end: range.end,
@@ -193,7 +192,7 @@ impl ReclaimSet {
 
     pub fn drop_locks_on(&mut self, ino: u64) {
         self.locks.retain(|(locked, _), _| *locked != ino);
-        self.handed.retain(|_, (lock, _)| lock.ino != ino);
+        self.unreceived.retain(|_, (lock, _)| lock.ino != ino);
     }
 
     /// Records a request that gives up locks.
@@ -220,7 +219,7 @@ impl ReclaimSet {
 
     /// Records a granted lock that no caller waits for. Its release waits for the outcome of another request
     /// in its range.
-    pub fn is_unwanted(&mut self, lock: Lock) {
+    pub fn mark_unwanted(&mut self, lock: Lock) {
         self.unwanted.push(lock);
     }
 

@@ -6,7 +6,7 @@
 
 use super::async_meta::replay::Replay;
 use super::classify::{
-    gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file,
+    gives_up_locks, is_bare_commit, is_cancel, is_idempotent, is_wait, lock_in, opens_file,
 };
 use super::delegation::opens::Opens;
 use super::requests::{Completion, Outcome, PendingRequest, Response};
@@ -78,7 +78,8 @@ impl SessionState {
                 callers.extend(pending.reply.take());
             } else if may_be_done && opens_file(&pending.request) {
                 // If the master still opens the file, the session closes it.
-                (pending.deadline, pending.cancelled) = (None, true);
+                pending.deadline = None;
+                pending.cancelled = true;
                 callers.extend(pending.reply.take());
             } else if may_be_done && lock_in(&pending.request).is_some() {
                 // If the master still grants the lock, the session releases it.
@@ -224,7 +225,7 @@ impl SessionState {
             // An asynchronous operation may use inode numbers of the old session, so it names that session,
             // sent or not.
             let is_acknowledged = pending.pending_op.is_some();
-            if !is_acknowledged && (!pending.sent || harmless_twice(&pending.request)) {
+            if !is_acknowledged && (!pending.sent || is_idempotent(&pending.request)) {
                 continue;
             }
 
@@ -261,7 +262,8 @@ impl SessionState {
             let Some(mut pending) = self.remove(seq, &mut outcome.freed) else { continue };
             let error = FsError::new(
                 ErrorCode::ErrorIo,
-                "sessions expired repeatedly before the response arrived: the change may or may not have been made",
+                "sessions expired repeatedly before the response arrived: the change may or may not have \
+                 been made",
             );
             self.async_meta.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {

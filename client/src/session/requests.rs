@@ -476,7 +476,7 @@ impl SessionState {
 
     fn complete(&mut self, mut pending: PendingRequest, mut response: Response, outcome: &mut Outcome) {
         if let (Err(error), Some(op)) = (&mut response.result, &pending.request.op)
-            && let Some(cause) = self.async_meta.tracker.unborn(op)
+            && let Some(cause) = self.async_meta.tracker.failed_create(op)
         {
             // The request directly followed the failed create of its inode.
             error.clone_from(cause);
@@ -495,8 +495,9 @@ impl SessionState {
             }
         }
 
-        if let (Err(_), Some(_), Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }))) =
-            (result, pending.place, &pending.request.op)
+        if result.is_err()
+            && pending.place.is_some()
+            && let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) })) = &pending.request.op
             && open.write
         {
             self.handles.refused_opens.open(open.ino, &Cred::default());
@@ -505,7 +506,10 @@ impl SessionState {
         let abandoned = pending.cancelled || pending.reply.as_ref().is_some_and(ReplySender::is_closed);
         let lock = lock_in(&pending.request).copied();
         let wanted = |lock: &v1::Lock| lock.r#type() != v1::lock::Type::Unlock;
-        if let (true, Ok(_), Some(lock)) = (abandoned, result, lock.filter(wanted)) {
+        if abandoned
+            && result.is_ok()
+            && let Some(lock) = lock.filter(wanted)
+        {
             self.lock_answered(&lock, false);
             self.take_back_lock(lock);
             return;
@@ -549,7 +553,7 @@ impl SessionState {
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
             let start = lock.start.max(later.start);
             let end = lock.end.min(later.end);
-            self.handles.reclaim.is_unwanted(v1::Lock { start, end, ..lock });
+            self.handles.reclaim.mark_unwanted(v1::Lock { start, end, ..lock });
             parts_outside(&lock, &later).for_each(|left| self.take_back_lock(left));
             return;
         }
@@ -561,7 +565,7 @@ impl SessionState {
     /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False:
     /// none was granted.
     pub fn undo_unreceived_lock(&mut self, seq: u64) -> bool {
-        let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
+        let Some((lock, before)) = self.handles.reclaim.take_unreceived(seq) else { return false };
         if !before.iter().all(|old| self.lock_locally(old).is_some()) {
             before.iter().for_each(|old| self.handles.reclaim.set_lock(old));
             self.take_back_lock(lock);
@@ -576,7 +580,9 @@ impl SessionState {
                 Some(request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Create(create)) })),
                 Ok(body),
             ) => {
-                if let (true, Body::Entry(v1::Entry { attr: Some(attr), .. })) = (create.open, body) {
+                if create.open
+                    && let Body::Entry(v1::Entry { attr: Some(attr), .. }) = body
+                {
                     self.handles.reclaim.opened(attr.ino, request.cred.as_ref(), request.cred.as_ref());
                     return Some(attr.ino);
                 }
@@ -601,9 +607,12 @@ impl SessionState {
                         self.begin_lock_delegation(lock.ino);
                     }
                 }
-                hold::Op::TakeLease(take) if matches!(result, Ok(Body::Leased(leased)) if leased.delegates_locks) =>
-                {
-                    self.begin_lock_delegation(take.ino);
+                hold::Op::TakeLease(take) => {
+                    if let Ok(Body::Leased(leased)) = result
+                        && leased.delegates_locks
+                    {
+                        self.begin_lock_delegation(take.ino);
+                    }
                 }
                 hold::Op::ReleaseLocks(release) if result.is_ok() => {
                     self.handles.reclaim.release_locks(release.ino, release.owner);

@@ -529,8 +529,8 @@ impl Shared {
 
         for completion in outcome.completions {
             // If the caller is gone, undo its lock. Any other cleanup was done under the mutex.
-            if let (Err(_), Some(seq)) = (completion.reply.send(completion.response), completion.granted_lock)
-            {
+            let is_caller_gone = completion.reply.send(completion.response).is_err();
+            if is_caller_gone && let Some(seq) = completion.granted_lock {
                 self.state().undo_unreceived_lock(seq);
             }
         }

@@ -101,7 +101,10 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
                 SessionEvent::Store => inner.data.start_batch(),
                 SessionEvent::Doubt(ino) => {
                     // Data of the inode was committed at the same moment, or this machine's clock is ahead.
-                    tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
+                    tracing::debug!(
+                        %ino,
+                        "an inode differs from the attributes that the client reported to applications"
+                    );
                     inner.cache.disown_attr(ino);
                 }
                 SessionEvent::Tell(v1::Ask { ask, ino: 0, version: patience_ms }) => {

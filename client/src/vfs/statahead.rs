@@ -96,7 +96,8 @@ impl Steps {
         if let Some(level) = self.levels.get_mut(&parent).filter(|_| parent != dir) {
             level.listed += usize::from(level.rest.contains(&dir));
             level.rest.retain(|other| *other != dir);
-            (deep, above) = (level.deep, Some(level.parent));
+            deep = level.deep;
+            above = Some(level.parent);
             if deep {
                 next.extend(&within);
             }

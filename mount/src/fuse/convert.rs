@@ -14,7 +14,7 @@ const BLOCK_SIZE: u32 = 4096;
 const FMODE_EXEC: i32 = 0x20;
 /// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX).
 const LOCK_TO_END: u64 = i64::MAX.unsigned_abs();
-/// The range that stands for an flock at the master. Clients of release 9fe006f lock up to `u64::MAX` for
+/// The range that stands for an flock at the master. Clients of release 0.1.0 lock up to `u64::MAX` for
 /// both kinds, so they conflict with it. It cannot begin higher: their F_GETLK would pass that start to the
 /// kernel, which returns EIO.
 const FLOCK_RANGE: (u64, u64) = (LOCK_TO_END, u64::MAX);

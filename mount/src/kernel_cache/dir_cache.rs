@@ -100,7 +100,8 @@ impl DirCache {
             true if cached.good && cached.names_expiry > now + 1 => DirCacheMode::Keep,
             true => DirCacheMode::Fill,
             false if cached.unsettled == 0 => {
-                (cached.edition, cached.good) = (Some(edition), false);
+                cached.edition = Some(edition);
+                cached.good = false;
                 // The number is never reused, even if this entry is recreated.
                 cached.filling = self.fillings.fetch_add(1, Ordering::Relaxed) + 1;
                 DirCacheMode::Fill
@@ -129,7 +130,8 @@ impl DirCache {
         let mut all = self.lock();
         let cached = all.entry(dir).or_default();
         if cached.edition != edition {
-            (cached.edition, cached.good) = (None, false);
+            cached.edition = None;
+            cached.good = false;
         }
         if !std::mem::replace(&mut reader.unsettled, true) {
             cached.unsettled += 1;
@@ -154,7 +156,8 @@ impl DirCache {
     pub fn dropped(&self, dir: InodeNo) -> bool {
         let mut all = self.lock();
         let Some(cached) = all.get_mut(&dir) else { return false };
-        (cached.edition, cached.good) = (None, false);
+        cached.edition = None;
+        cached.good = false;
         if cached.unsettled == 0 {
             all.remove(&dir);
         }

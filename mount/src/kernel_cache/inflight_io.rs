@@ -257,8 +257,8 @@ impl InflightIo {
         self.ended.notify_waiters();
     }
 
-    /// A read has its data. True: the data is `is_valid` and the reply follows, so page invalidation now waits
-    /// for that reply. False: the read must restart.
+    /// A read has its data. True: the data is `is_valid` and the reply follows, so page invalidation now
+    /// waits for that reply. False: the read must restart.
     pub fn end_read_if(&self, ino: InodeNo, id: u64, is_valid: impl FnOnce() -> bool) -> bool {
         let mut table = self.lock();
         let left_out = table.of(ino).find(|other| other.id == id).and_then(|read| read.left_out.as_mut());

@@ -236,7 +236,8 @@ impl InodeTable {
             known.gives_rights |= gives_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
             // Another name of the inode may be cached for longer.
-            (known.name, known.attr) = (name.max(known.name), attr);
+            known.name = name.max(known.name);
+            known.attr = attr;
             known.size = reported.size;
         }
     }
@@ -247,7 +248,8 @@ impl InodeTable {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.gives_rights |= gives_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
-            (known.attr, known.size) = (seconds(passed + attr), reported.size);
+            known.attr = seconds(passed + attr);
+            known.size = reported.size;
         }
     }
 
@@ -344,7 +346,8 @@ impl InodeTable {
         let mut shard = self.shard(ino);
         let known = shard.entry(ino).or_default();
         let keep = known.has_pages && term.is_some() && known.pages == term;
-        (known.has_pages, known.pages) = (true, term);
+        known.has_pages = true;
+        known.pages = term;
         keep
     }
 

@@ -238,7 +238,9 @@ impl NameTable {
             cached.deliveries.retain(|old| old.sent.get().is_none_or(|sent| now < *sent + DELIVERY_MAX));
             cached.deliveries.retain(|old| old.thread != delivery.thread || old.sent.get().is_none());
             cached.deliveries.push(delivery);
-            (cached.owner, cached.until, dir.until) = (owner, cached.until.max(until), dir.until.max(until));
+            cached.owner = owner;
+            cached.until = cached.until.max(until);
+            dir.until = dir.until.max(until);
             return true;
         }
 

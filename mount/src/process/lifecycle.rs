@@ -116,34 +116,38 @@ pub fn serve(
         Ok(client) => client,
         Err(error) => return fail(startup, &Failure::operation(error)),
     };
-    let served = Served::new(namespace, place, client, runtime, config);
+    let process = MountProcess::new(namespace, place, client, runtime, config);
 
     // Install the handlers before mounting, so that a signal cannot leave a dead mount.
-    let mut shutdown_requests = match ShutdownRequests::listen(&served.runtime) {
+    let mut shutdown_requests = match ShutdownRequests::listen(&process.runtime) {
         Ok(shutdown_requests) => shutdown_requests,
         Err(error) => {
             return fail(startup, &Failure::operation(format!("cannot install a signal handler: {error}")));
         }
     };
 
-    served.start_telemetry(telemetry);
-    let outcome = match served.start(request) {
+    process.start_telemetry(telemetry);
+    let outcome = match process.start(request) {
         Ok(running) => {
-            tracing::info!(place = %served.place.display(), cluster = %served.client.cluster_id(), "mounted");
+            tracing::info!(
+                place = %process.place.display(),
+                cluster = %process.client.cluster_id(),
+                "mounted"
+            );
             if let Err(error) = startup.ready(request.log_file.as_ref()) {
                 tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
             }
-            served.run(running, request, &mut shutdown_requests)
+            process.run(running, request, &mut shutdown_requests)
         }
         Err(failure) => {
             // The FUSE library does not remove a mount that it did not make.
             let dfs_mount =
-                served.topmost_mount().ok().flatten().filter(|mount| mount.fs_type == mountpoint::FS_TYPE);
-            served.remove_dead_mount(dfs_mount.as_ref(), true);
+                process.topmost_mount().ok().flatten().filter(|mount| mount.fs_type == mountpoint::FS_TYPE);
+            process.remove_dead_mount(dfs_mount.as_ref(), true);
             Outcome::Ended { status: fail(startup, &failure), flush_timeout: Duration::MAX }
         }
     };
-    served.finish(outcome, &mut shutdown_requests)
+    process.finish(outcome, &mut shutdown_requests)
 }
 
 /// Takes a mount over from its old process, and then serves it as [`serve`] does.
@@ -166,11 +170,11 @@ pub fn take_over(
     let mut shutdown_requests = ShutdownRequests::listen(&runtime)?;
     let client = Client::restore(Env::real(), config.clone(), snapshot.client.take().unwrap_or_default());
     let client = runtime.block_on(client).map_err(io::Error::other)?;
-    let served = Served::new(namespace, request.place.clone(), client, runtime, config);
+    let process = MountProcess::new(namespace, request.place.clone(), client, runtime, config);
 
-    let fs = served.file_system(InodeNo(snapshot.root), &request.options);
+    let fs = process.file_system(InodeNo(snapshot.root), &request.options);
     let state = fs.shared();
-    let config = kernel_config(&request.options, &served.client.cluster_id(), is_root());
+    let config = kernel_config(&request.options, &process.client.cluster_id(), is_root());
     let connection = snapshot.connection;
     let lock_waits = std::mem::take(&mut snapshot.lock_waits);
     state.restore(snapshot);
@@ -181,12 +185,17 @@ pub fn take_over(
 
     running.control = Some(successor.commit()?);
     replay.finish(&running.state, &running.device)?;
-    served.start_telemetry(telemetry);
+    process.start_telemetry(telemetry);
     running.watchdog = Watchdog::start(minor);
-    (running.mount, running.pid_file) = (mount, request.pid_file.clone().map(PidFile::adopt));
-    tracing::info!(place = %served.place.display(), version = env!("CARGO_PKG_VERSION"), "took the mount over");
-    let outcome = served.run(running, request, &mut shutdown_requests);
-    Ok(served.finish(outcome, &mut shutdown_requests))
+    running.mount = mount;
+    running.pid_file = request.pid_file.clone().map(PidFile::adopt);
+    tracing::info!(
+        place = %process.place.display(),
+        version = env!("CARGO_PKG_VERSION"),
+        "took the mount over"
+    );
+    let outcome = process.run(running, request, &mut shutdown_requests);
+    Ok(process.finish(outcome, &mut shutdown_requests))
 }
 
 /// How serving a mount ended.
@@ -245,7 +254,8 @@ fn fail(startup: StartupNotifier, failure: &Failure) -> u8 {
     failure.status
 }
 
-struct Served {
+/// What a process needs to serve a mount, from before it exists until after it is gone.
+struct MountProcess {
     namespace: Arc<MountNamespace>,
     place: PathBuf,
     client: Client,
@@ -253,9 +263,9 @@ struct Served {
     authority_file: Option<PathBuf>,
     runtime: Runtime,
     /// How long flushing may take at the end.
-    bound: Duration,
+    final_flush_timeout: Duration,
     /// How long any request may take; `None`: as long as it does.
-    limit: Option<Duration>,
+    request_timeout: Option<Duration>,
 }
 
 /// An established mount.
@@ -292,7 +302,7 @@ impl ActiveMount {
     }
 }
 
-impl Served {
+impl MountProcess {
     fn new(
         namespace: MountNamespace,
         place: PathBuf,
@@ -301,9 +311,18 @@ impl Served {
         config: ClientConfig,
     ) -> Self {
         let ClientConfig { operation_timeout, authority_file, .. } = config;
-        let limit = operation_timeout.map(|limit| limit + Duration::from_millis(limits::OPERATION_SLACK_MS));
-        let bound = operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
-        Self { namespace: Arc::new(namespace), place, client, authority_file, runtime, bound, limit }
+        let request_timeout =
+            operation_timeout.map(|timeout| timeout + Duration::from_millis(limits::OPERATION_SLACK_MS));
+        let final_flush_timeout = operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
+        Self {
+            namespace: Arc::new(namespace),
+            place,
+            client,
+            authority_file,
+            runtime,
+            final_flush_timeout,
+            request_timeout,
+        }
     }
 
     fn start_telemetry(&self, settings: &Telemetry) {
@@ -312,7 +331,7 @@ impl Served {
     }
 
     fn file_system(&self, root: InodeNo, options: &Options) -> Dfs {
-        let registry = Arc::new(PendingRequests::new(self.limit));
+        let registry = Arc::new(PendingRequests::new(self.request_timeout));
         // fusermount3 3.14 cannot set `nodiratime` in the kernel.
         let atime = AtimePolicy::new(
             options.noatime == Some(true) || options.read_only,
@@ -542,14 +561,14 @@ impl Served {
     /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Served::stop`].
     async fn flush_all(&self) -> (u8, Duration) {
         let all = async {
-            match self.assist(HelperTask::Write, KERNEL_FLUSH.min(self.bound)).await {
+            match self.assist(HelperTask::Write, KERNEL_FLUSH.min(self.final_flush_timeout)).await {
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "the kernel's pages could not all be written"),
             }
             self.client.sync_to_end().await
         };
 
-        match tokio::time::timeout(self.bound, all).await {
+        match tokio::time::timeout(self.final_flush_timeout, all).await {
             Ok(Ok(())) => (0, Duration::MAX),
             Ok(Err(error)) => {
                 tracing::error!(%error, "write-back failed; written data was lost");
@@ -558,7 +577,7 @@ impl Served {
                 (1, LINGER)
             }
             Err(_) => {
-                tracing::error!("not everything was written within {:?}", self.bound);
+                tracing::error!("not everything was written within {:?}", self.final_flush_timeout);
                 (1, Duration::ZERO)
             }
         }
@@ -586,8 +605,8 @@ impl Served {
     /// Ends the session. It first flushes for up to `flush_timeout`.
     async fn leave(&self, flush_timeout: Duration, shutdown_requests: &mut ShutdownRequests) -> FsResult<()> {
         if !flush_timeout.is_zero() {
-            let first = !shutdown_requests.requested;
-            let outwaits_outage = first && self.limit.is_none();
+            let is_first_request = !shutdown_requests.requested;
+            let outwaits_outage = is_first_request && self.request_timeout.is_none();
             let flush = async {
                 let synced = if outwaits_outage { self.client.sync_to_end().await } else { Ok(()) };
                 synced.and(self.client.shutdown().await)
@@ -597,7 +616,7 @@ impl Served {
                 shutdown_requests.next().await;
                 // umount(8) does not wait for what is to be written, and a machine that goes down next must
                 // not lose it.
-                if first {
+                if is_first_request {
                     let _in_time = tokio::time::timeout(2 * LINGER, shutdown_requests.next()).await;
                 }
             };

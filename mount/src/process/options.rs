@@ -191,7 +191,10 @@ impl Options {
             "overlay" => self.overlay = true,
             "noexpire" => self.noexpire = true,
             "idmap" => self.idmap = true,
-            "hard" => (self.operation_timeout, self.soft) = (Some(None), false),
+            "hard" => {
+                self.operation_timeout = Some(None);
+                self.soft = false;
+            }
             "soft" => {
                 // Use the timeout of the settings unless an option gave one.
                 self.operation_timeout = self.operation_timeout.filter(Option::is_some);

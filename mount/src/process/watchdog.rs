@@ -32,7 +32,10 @@ impl Watchdog {
     /// without it.
     pub fn start(minor: u32) -> Option<Self> {
         let warn = |error: &io::Error| {
-            tracing::warn!(%error, "no watchdog: a killed dfs-mount may need umount -f; is {FUSECTL} mounted?");
+            tracing::warn!(
+                %error,
+                "no watchdog: a killed dfs-mount may need umount -f; is {FUSECTL} mounted?"
+            );
         };
         Self::spawn(minor).inspect_err(warn).ok()
     }

@@ -19,7 +19,7 @@ const PATIENCE_MAX: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 struct Estimate {
     /// Bytes in flight.
-    under_way: u64,
+    in_flight: u64,
     /// Bytes per second. None: not measured yet.
     rate: Option<u64>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Bandwidth(Mutex<Estimate>);
 
 /// Counts bytes as in flight until it is dropped.
 pub(crate) struct UnderWay<'a> {
-    pace: &'a Bandwidth,
+    bandwidth: &'a Bandwidth,
     bytes: u64,
     /// These bytes plus all that were already in flight.
     all: u64,
@@ -43,8 +43,8 @@ impl Bandwidth {
 
     pub(crate) fn begin_request(&self, bytes: u64) -> UnderWay<'_> {
         let mut inner = self.lock();
-        inner.under_way += bytes;
-        UnderWay { pace: self, bytes, all: inner.under_way }
+        inner.in_flight += bytes;
+        UnderWay { bandwidth: self, bytes, all: inner.in_flight }
     }
 
     /// Halves the estimate after a time-out: the link may have become too slow for any response to measure
@@ -57,26 +57,26 @@ impl Bandwidth {
     /// The time allowed for this many more bytes: twice the estimate, because other requests start meanwhile.
     pub(crate) fn patience(&self, bytes: usize) -> Duration {
         let inner = self.lock();
-        let all = inner.under_way + bytes as u64;
+        let all = inner.in_flight + bytes as u64;
         Duration::from_millis(2 * 1000 * all / inner.rate.unwrap_or(FIRST)).min(PATIENCE_MAX)
     }
 
     /// The readahead limit: one second of bandwidth plus one block, minus the bytes in flight.
     pub(crate) fn ahead(&self) -> u64 {
         let inner = self.lock();
-        inner.rate.map_or(u64::MAX, |rate| (rate + BLOCK).saturating_sub(inner.under_way))
+        inner.rate.map_or(u64::MAX, |rate| (rate + BLOCK).saturating_sub(inner.in_flight))
     }
 }
 
 impl UnderWay<'_> {
     /// Updates the estimate from a response of `bytes` bytes.
-    pub(crate) fn came(&self, bytes: usize, took: Duration) {
+    pub(crate) fn record_reply(&self, bytes: usize, took: Duration) {
         let is_long = bytes >= LONG;
         // Everything that was in flight shared the link with this response.
-        let came = if is_long { self.all } else { bytes as u64 };
-        let shown = u128::from(came) * 1_000_000 / took.as_micros().max(1);
+        let record_reply = if is_long { self.all } else { bytes as u64 };
+        let shown = u128::from(record_reply) * 1_000_000 / took.as_micros().max(1);
         let shown = u64::try_from(shown).unwrap_or(u64::MAX).max(SLOWEST);
-        let mut inner = self.pace.lock();
+        let mut inner = self.bandwidth.lock();
         if is_long {
             // One daemon may be slow by itself, so each response lowers the estimate by half at most.
             inner.rate = Some(inner.rate.map_or(shown, |rate| shown.max(rate / 2)));
@@ -88,7 +88,7 @@ impl UnderWay<'_> {
 
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
-        self.pace.lock().under_way -= self.bytes;
+        self.bandwidth.lock().in_flight -= self.bytes;
     }
 }
 
@@ -100,56 +100,56 @@ mod tests {
 
     #[test]
     fn a_slow_link_is_given_time_and_less_to_do() {
-        let pace = Bandwidth::default();
-        assert_eq!(pace.ahead(), u64::MAX, "nothing speaks against it yet");
-        let first = pace.begin_request(BLOCK);
-        let second = pace.begin_request(BLOCK);
-        first.came(1 << 20, SECOND);
-        second.came(1 << 20, 2 * SECOND);
-        assert_eq!(pace.ahead(), 0, "two blocks are under way, and one comes in a second");
-        assert_eq!(pace.patience(1 << 20), 6 * SECOND);
+        let bandwidth = Bandwidth::default();
+        assert_eq!(bandwidth.ahead(), u64::MAX, "nothing speaks against it yet");
+        let first = bandwidth.begin_request(BLOCK);
+        let second = bandwidth.begin_request(BLOCK);
+        first.record_reply(1 << 20, SECOND);
+        second.record_reply(1 << 20, 2 * SECOND);
+        assert_eq!(bandwidth.ahead(), 0, "two blocks are under way, and one comes in a second");
+        assert_eq!(bandwidth.patience(1 << 20), 6 * SECOND);
         drop((first, second));
-        assert_eq!(pace.ahead(), 2 * BLOCK);
-        assert_eq!(pace.patience(1 << 20), 2 * SECOND);
+        assert_eq!(bandwidth.ahead(), 2 * BLOCK);
+        assert_eq!(bandwidth.patience(1 << 20), 2 * SECOND);
     }
 
     #[test]
     fn one_slow_daemon_is_not_a_slow_link() {
-        let pace = Bandwidth::default();
-        pace.begin_request(BLOCK).came(1 << 20, SECOND / 100);
-        pace.begin_request(BLOCK).came(1 << 20, 10 * SECOND);
-        assert!(pace.patience(1 << 20) < SECOND / 10);
-        pace.begin_request(BLOCK).came(1 << 20, SECOND / 100);
-        assert_eq!(pace.ahead(), 101 * BLOCK);
+        let bandwidth = Bandwidth::default();
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 100);
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, 10 * SECOND);
+        assert!(bandwidth.patience(1 << 20) < SECOND / 10);
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 100);
+        assert_eq!(bandwidth.ahead(), 101 * BLOCK);
         // A distant daemon does not lower the estimate either.
-        pace.begin_request(4096).came(4096, SECOND);
-        assert_eq!(pace.ahead(), 101 * BLOCK);
+        bandwidth.begin_request(4096).record_reply(4096, SECOND);
+        assert_eq!(bandwidth.ahead(), 101 * BLOCK);
     }
 
     #[test]
     fn short_answers_show_that_a_link_is_quick() {
         const SHORT: usize = 64 << 10;
-        let pace = Bandwidth::default();
-        let _others = pace.begin_request(4 * BLOCK);
+        let bandwidth = Bandwidth::default();
+        let _others = bandwidth.begin_request(4 * BLOCK);
         for _ in 0..2 {
-            pace.begin_request(SHORT as u64).came(SHORT, SECOND / 1000);
-            assert!(pace.patience(SHORT) < SECOND / 4, "{:?}", pace.patience(SHORT));
+            bandwidth.begin_request(SHORT as u64).record_reply(SHORT, SECOND / 1000);
+            assert!(bandwidth.patience(SHORT) < SECOND / 4, "{:?}", bandwidth.patience(SHORT));
             for _ in 0..10 {
-                pace.missed();
+                bandwidth.missed();
             }
         }
     }
 
     #[test]
     fn silence_is_never_waited_for_without_end() {
-        let pace = Bandwidth::default();
-        let _request = pace.begin_request(64 * BLOCK);
+        let bandwidth = Bandwidth::default();
+        let _request = bandwidth.begin_request(64 * BLOCK);
         for _ in 0..100 {
-            pace.missed();
+            bandwidth.missed();
         }
-        assert_eq!(pace.patience(1 << 20), PATIENCE_MAX);
+        assert_eq!(bandwidth.patience(1 << 20), PATIENCE_MAX);
         // The first fast response restores the estimate.
-        pace.begin_request(BLOCK).came(1 << 20, SECOND / 10);
-        assert!(pace.patience(1 << 20) < SECOND);
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 10);
+        assert!(bandwidth.patience(1 << 20) < SECOND);
     }
 }

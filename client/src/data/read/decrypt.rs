@@ -130,8 +130,13 @@ impl Decryptor {
                 match fetched.map(|run| units.decrypt(&access, &run)) {
                     Ok(Ok(plaintext)) => return Ok(plaintext),
                     Ok(Err(error)) => {
-                        tracing::error!(%chunk, address = peer.address(), %error, "a replica was changed: run `dfs fsck --deep`");
-                        peers.note_damage(&peer, chunk);
+                        tracing::error!(
+                            %chunk,
+                            address = peer.address(),
+                            %error,
+                            "a replica was changed: run `dfs fsck --deep`"
+                        );
+                        peers.record_damage(&peer, chunk);
                     }
                     Err(error) => {
                         may_recover |=

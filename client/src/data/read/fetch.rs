@@ -183,7 +183,8 @@ impl Fetcher {
             if in_flight.is_empty() || hedge_after.is_zero() {
                 match waiting.next() {
                     Some(peer) => {
-                        hedge_after = peer.hedge_after().max(self.peers.pace.patience(len)).max(hedge_min);
+                        hedge_after =
+                            peer.hedge_after().max(self.peers.bandwidth.patience(len)).max(hedge_min);
                         in_flight.push(self.read_replica(peer, access, from, len, checksums));
                     }
                     None if in_flight.is_empty() => break,
@@ -207,7 +208,7 @@ impl Fetcher {
                 }
                 Ok(None) => {}
                 Err(_) => {
-                    preferred.iter().for_each(|peer| self.peers.blame(peer));
+                    preferred.iter().for_each(|peer| self.peers.penalize(peer));
                     hedge_after = Duration::ZERO;
                 }
             }
@@ -240,7 +241,7 @@ impl Fetcher {
             trace: dfs_telemetry::trace::context(),
         };
 
-        let patience = ATTEMPT_TIMEOUT + self.peers.pace.patience(len);
+        let patience = ATTEMPT_TIMEOUT + self.peers.bandwidth.patience(len);
         let tier_only = access.form.is_some_and(|form| form.tier_only);
         let sent = async {
             if tier_only {
@@ -253,12 +254,12 @@ impl Fetcher {
         let reply = match tokio::time::timeout(patience, sent).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
-                self.peers.blame(&peer);
+                self.peers.penalize(&peer);
                 return Err(error);
             }
             Err(_) => {
-                self.peers.pace.missed();
-                self.peers.blame(&peer);
+                self.peers.bandwidth.missed();
+                self.peers.penalize(&peer);
                 let text = format!("{} did not answer a read", peer.address());
                 return Err(FsError::new(ErrorCode::ErrorTimedOut, text));
             }
@@ -274,9 +275,9 @@ impl Fetcher {
             }
 
             match error.code {
-                ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk => self.peers.note_damage(&peer, chunk),
+                ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk => self.peers.record_damage(&peer, chunk),
                 _ if tier_only => {}
-                _ => self.peers.blame(&peer),
+                _ => self.peers.penalize(&peer),
             }
         })
     }

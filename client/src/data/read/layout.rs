@@ -274,7 +274,8 @@ impl Layouts {
             for slice in &layout.slices {
                 old.insert_tail(*slice, from.max(slice.file_offset));
             }
-            (old.to, old.version) = (old.to.max(to), old.version.min(version));
+            old.to = old.to.max(to);
+            old.version = old.version.min(version);
             old
         } else {
             let slices = layout.slices.iter().map(|slice| (slice.file_offset, *slice)).collect();

@@ -32,14 +32,14 @@ impl Default for LayoutPrefetch {
 
 impl LayoutPrefetch {
     /// Call this before querying a file's layout. True: query the whole block.
-    pub(crate) fn goes_on(&self, ino: InodeNo) -> bool {
+    pub(crate) fn is_sequential(&self, ino: InodeNo) -> bool {
         let mut blocks = self.0.lock();
         let block = ino.get() / INODES_BESIDE;
         let adjacent = [block.checked_sub(1), Some(block + 1)];
         let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);
         let reads_on = adjacent.iter().flatten().any(all);
 
-        let (goes_on, now) = match blocks.get(&block) {
+        let (is_sequential, now) = match blocks.get(&block) {
             // The block was prefetched, but that did not help: the file has changed since, or another client
             // writes it.
             Some(BlockState::All) => (false, BlockState::All),
@@ -48,7 +48,7 @@ impl LayoutPrefetch {
             None => (false, BlockState::One),
         };
         blocks.put(block, now);
-        goes_on
+        is_sequential
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     fn prefetches(layout_prefetch: &LayoutPrefetch, inos: &[u64]) -> Vec<bool> {
-        inos.iter().map(|ino| layout_prefetch.goes_on(InodeNo(*ino))).collect()
+        inos.iter().map(|ino| layout_prefetch.is_sequential(InodeNo(*ino))).collect()
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
         let mut at: u64 = 12345;
         let whole = (0..1000).filter(|_| {
             at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            layout_prefetch.goes_on(InodeNo((at >> 40) + 1))
+            layout_prefetch.is_sequential(InodeNo((at >> 40) + 1))
         });
         assert!(whole.count() < 20);
     }

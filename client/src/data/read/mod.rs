@@ -222,7 +222,7 @@ impl Reader {
     }
 
     pub(crate) fn reads_on(&self, ino: InodeNo) -> bool {
-        self.layout_prefetch.goes_on(ino)
+        self.layout_prefetch.is_sequential(ino)
     }
 
     /// Call this before sending a request whose response includes a layout.
@@ -348,7 +348,7 @@ impl Reader {
         len: usize,
     ) -> FsResult<Bytes> {
         let end = offset + len as u64;
-        let most = self.ahead.min(self.peers().pace.ahead());
+        let most = self.ahead.min(self.peers().bandwidth.ahead());
         let plan = state.plan(offset, end, attr.size.max(end), most);
         let exceeds_cache = attr.size > self.blocks.capacity();
         if exceeds_cache {

@@ -66,7 +66,7 @@ impl Drop for Outstanding<'_> {
 
 impl Peer {
     fn new(address: &str) -> Self {
-        let nothing = Latencies {
+        let initial = Latencies {
             recent: [Duration::ZERO; LATENCIES],
             count: 0,
             p50: Duration::from_millis(1),
@@ -78,7 +78,7 @@ impl Peer {
             links: std::array::from_fn(|_| Mutex::new(None)),
             next_link: AtomicUsize::new(0),
             outstanding: AtomicUsize::new(0),
-            latencies: Mutex::new(nothing),
+            latencies: Mutex::new(initial),
             penalty_ms: AtomicU64::new(0),
             files: Mutex::new(Locality::Unknown),
         }
@@ -97,7 +97,7 @@ impl Peer {
         }
     }
 
-    fn note(&self, latency: Duration) {
+    fn record_latency(&self, latency: Duration) {
         let mut latencies = self.latencies.lock();
         let at = latencies.count % LATENCIES;
         latencies.recent[at] = latency;
@@ -106,7 +106,8 @@ impl Peer {
             let mut sorted = latencies.recent;
             let known = &mut sorted[..latencies.count.min(LATENCIES)];
             known.sort_unstable();
-            (latencies.p50, latencies.p95) = (known[known.len() / 2], known[known.len() * 95 / 100]);
+            latencies.p50 = known[known.len() / 2];
+            latencies.p95 = known[known.len() * 95 / 100];
         }
     }
 
@@ -134,10 +135,10 @@ impl Peer {
 /// Reasons to avoid a replica, the most serious first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rating {
-    bad: bool,
-    late: bool,
-    slow: bool,
-    remote: bool,
+    is_damaged: bool,
+    is_penalized: bool,
+    is_slow: bool,
+    is_remote: bool,
 }
 
 /// All chunk daemons contacted so far. The size of the cluster bounds them.
@@ -153,7 +154,7 @@ pub(crate) struct Peers {
     /// The host that this client runs on; empty: unknown.
     host: Mutex<String>,
     /// The bandwidth of this client's link, which all daemons share.
-    pub(crate) pace: Bandwidth,
+    pub(crate) bandwidth: Bandwidth,
 }
 
 impl Peers {
@@ -168,7 +169,7 @@ impl Peers {
             damaged: Mutex::new(damaged),
             short_circuit,
             host: Mutex::new(String::new()),
-            pace: Bandwidth::default(),
+            bandwidth: Bandwidth::default(),
         }
     }
 
@@ -204,11 +205,11 @@ impl Peers {
     /// A local daemon with a healthy replica, and where its files are. A chunk always maps to the same
     /// daemon, so that the page cache holds its data only once.
     pub(crate) fn nearest(&self, chunk: ChunkId, replicas: &[Replica]) -> Option<(Arc<Peer>, Arc<Files>)> {
-        let sound = self
+        let healthy = self
             .rated(chunk, replicas)
             .into_iter()
-            .filter(|(rating, _)| !rating.bad && !rating.late && !rating.slow);
-        let mut local: Vec<_> = sound
+            .filter(|(rating, _)| !rating.is_damaged && !rating.is_penalized && !rating.is_slow);
+        let mut local: Vec<_> = healthy
             .filter_map(|(_, peer)| match peer.files() {
                 Locality::Local(files) => Some((peer, files)),
                 Locality::Unknown | Locality::Elsewhere => None,
@@ -225,18 +226,18 @@ impl Peers {
         let rate = |replica: &Replica| {
             let peer = self.peer(&replica.address);
             let rating = Rating {
-                bad: !damaged.is_empty()
+                is_damaged: !damaged.is_empty()
                     && damaged.get(&(chunk, replica.address.clone())).is_some_and(|until| now < *until),
-                late: millis(now) < peer.penalty_ms.load(Ordering::Relaxed),
-                slow: self.master.is_slow(replica.node),
-                remote: host.is_empty() || replica.host != *host,
+                is_penalized: millis(now) < peer.penalty_ms.load(Ordering::Relaxed),
+                is_slow: self.master.is_slow(replica.node),
+                is_remote: host.is_empty() || replica.host != *host,
             };
             (rating, peer)
         };
         replicas.iter().map(rate).collect()
     }
 
-    pub(crate) fn is_blamed(&self, peer: &Peer) -> bool {
+    pub(crate) fn is_penalized(&self, peer: &Peer) -> bool {
         millis(self.env.clock.boot()) < peer.penalty_ms.load(Ordering::Relaxed)
     }
 
@@ -250,7 +251,7 @@ impl Peers {
         let began = self.env.clock.boot();
         peer.outstanding.fetch_add(1, Ordering::Relaxed);
         let _counted = Outstanding(&peer.outstanding);
-        let under_way = self.pace.begin_request(u64::from(request.length));
+        let in_flight = self.bandwidth.begin_request(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
         let files = self.short_circuit.is_some() && matches!(peer.files(), Locality::Unknown);
 
@@ -260,19 +261,19 @@ impl Peers {
         }
 
         let took = self.env.clock.boot().saturating_sub(began);
-        under_way.came(reply.data.len(), took);
-        peer.note(took);
+        in_flight.record_reply(reply.data.len(), took);
+        peer.record_latency(took);
         Ok(reply)
     }
 
     /// Penalizes a daemon that failed to respond in time.
-    pub(crate) fn blame(&self, peer: &Peer) {
+    pub(crate) fn penalize(&self, peer: &Peer) {
         let until = self.env.clock.boot() + PENALTY;
         peer.penalty_ms.store(millis(until), Ordering::Relaxed);
     }
 
     /// Records that the daemon's replica of a chunk is missing, short or corrupt.
-    pub(crate) fn note_damage(&self, peer: &Peer, chunk: ChunkId) {
+    pub(crate) fn record_damage(&self, peer: &Peer, chunk: ChunkId) {
         let until = self.env.clock.boot() + DAMAGE;
         let mut damaged = self.damaged.lock();
         damaged.put((chunk, peer.address.clone()), until);

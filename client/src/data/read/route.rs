@@ -32,11 +32,8 @@ impl<'a> StoredFile<'a> {
         let index = usize::try_from(from / length).ok()?;
         let start = from - from % length;
         let holders = access.replicas.get(index..=index)?;
-        (form.is_coded() && from + len as u64 <= start + length).then_some(Self {
-            id: chunk.fragment(index),
-            start,
-            holders,
-        })
+        let is_in_one_fragment = form.is_coded() && from + len as u64 <= start + length;
+        is_in_one_fragment.then_some(Self { id: chunk.fragment(index), start, holders })
     }
 
     /// Turns bytes of the file into bytes of the chunk.
@@ -57,7 +54,7 @@ pub(super) fn plan(peers: &Peers, access: &ChunkAccess, from: u64) -> (Vec<Arc<P
     // All clients prefer the same daemon for a tiered chunk, so that they share its cache.
     let preferred = StoredFile::of(access, from, 1).map_or(&access.replicas[..], |file| file.holders).first();
     order.sort_by_cached_key(|peer| {
-        preferred.is_none_or(|preferred| preferred.address != peer.address()) || peers.is_blamed(peer)
+        preferred.is_none_or(|preferred| preferred.address != peer.address()) || peers.is_penalized(peer)
     });
 
     if form.tier == 0 {

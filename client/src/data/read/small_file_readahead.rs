@@ -56,8 +56,8 @@ impl SmallFileReadahead {
         }
 
         seen.put((chunk, region), Fetched::Whole);
-        let goes_on = before == Some(Fetched::Whole) && after.is_none() && range(region).end < length;
-        if goes_on {
+        let is_sequential = before == Some(Fetched::Whole) && after.is_none() && range(region).end < length;
+        if is_sequential {
             seen.put((chunk, region + 1), Fetched::Whole);
         }
 
@@ -67,7 +67,7 @@ impl SmallFileReadahead {
             // The reader follows a writer, and has fetched the rest of the region before.
             now.start = from;
         }
-        Some(Wide { now, next: goes_on.then(|| range(region + 1)) })
+        Some(Wide { now, next: is_sequential.then(|| range(region + 1)) })
     }
 }
 

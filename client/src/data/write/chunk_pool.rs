@@ -150,7 +150,9 @@ impl<P: PoolKey> OpenChunk<P> {
     /// Call this when a request is sent. If no reply is outstanding, the replication mode may change.
     pub fn begin(&mut self, request: u64, now: Duration) {
         if !self.is_waiting() {
-            (self.progress_at, self.burst, self.since) = (now, None, request);
+            self.progress_at = now;
+            self.burst = None;
+            self.since = request;
         }
     }
 

@@ -262,7 +262,8 @@ impl Extents {
                 continue;
             }
 
-            let (bytes, end) = (bytes.clone(), start + bytes.len() as u64);
+            let end = start + bytes.len() as u64;
+            let bytes = bytes.clone();
             self.pieces.remove(&start);
             if start < from {
                 let bytes = bytes.slice(..index(from - start));

@@ -69,7 +69,8 @@ pub struct Committing {
 impl Committing {
     /// Removes its records. The response handler then treats them as lost.
     pub fn drop_bytes(&mut self) -> Vec<Record> {
-        (self.kill_priv, self.attrs) = (None, None);
+        self.kill_priv = None;
+        self.attrs = None;
         if let Some(ahead) = &mut self.ahead {
             ahead.fate = Fate::Lost;
         }
@@ -154,11 +155,14 @@ impl<P: PoolKey> Inode<P> {
     #[must_use]
     pub fn without_bytes(&self, committing: Option<Committing>, prepared: Option<Prepared>) -> Self {
         let mut rest = Self::new(self.policy, self.progress_at);
-        (rest.last_run, rest.target, rest.mtime) = (self.last_run, self.last_run, self.mtime);
+        rest.last_run = self.last_run;
+        rest.target = self.last_run;
+        rest.mtime = self.mtime;
         for record in prepared.iter().flat_map(|prepared| &prepared.records) {
             rest.extents.show(record.run, record.offset, &record.bytes);
         }
-        (rest.committing, rest.prepared) = (committing, prepared);
+        rest.committing = committing;
+        rest.prepared = prepared;
         rest
     }
 

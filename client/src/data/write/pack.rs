@@ -87,7 +87,9 @@ impl<P: PoolKey> Core<P> {
         }
 
         // A pack does not correspond to one range of one file.
-        (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
+        request.ino = 0;
+        request.file_offset = 0;
+        request.payload = payload.into();
         let chunk = ChunkId(request.chunk);
         let range = request.offset..request.offset + pack.len as u64;
         for ino in owners {

@@ -69,7 +69,9 @@ impl Session {
         let (reply, answer) = oneshot::channel();
         {
             let mut state = shared.state();
-            if let Some(error) = state.lifecycle.broken.as_ref().or(state.async_meta.tracker.unborn(&op)) {
+            if let Some(error) =
+                state.lifecycle.broken.as_ref().or(state.async_meta.tracker.failed_create(&op))
+            {
                 return Err(error.clone());
             }
             // Leases end under this mutex.

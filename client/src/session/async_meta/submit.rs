@@ -94,7 +94,8 @@ impl PendingRequest {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         match (&mut self.pending_op, &mut self.request.behind) {
             (Some(pending_op), Some(made)) if key(made.made) < key(time) => {
-                (pending_op.ctime, made.made) = (time, time);
+                pending_op.ctime = time;
+                made.made = time;
                 touched_by(self).into_iter().map(InodeNo).collect()
             }
             _ => Vec::new(),
@@ -149,7 +150,8 @@ impl SessionState {
 
         let request = Request { previous_rights, ..in_order(cred, change, made) };
         let mut pending = PendingRequest::new(request, since);
-        (pending.pending_op, pending.place) = (Some(pending_op), Some(place));
+        pending.pending_op = Some(pending_op);
+        pending.place = Some(place);
 
         let awaits = pending_op.after_bytes.then_some(pending_op.ino.get());
         self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
@@ -179,7 +181,8 @@ impl SessionState {
         let time = commit.ctime;
         let request = in_order(cred, mutation::Op::Commit(commit), v1::Behind::default());
         let mut pending = PendingRequest::new(request, Instant::now());
-        (pending.reply, pending.deadline) = (Some(reply), deadline);
+        pending.reply = Some(reply);
+        pending.deadline = deadline;
 
         let mut outcome = Outcome::default();
         pending.leads = last_for.iter().any(|place| self.async_meta.queue.get(*place).is_some());
@@ -209,7 +212,8 @@ impl SessionState {
                     PendingRequest::new(Request { cred, op, ..Request::default() }, Instant::now());
                 let place = self.async_meta.place([open.ino], None);
                 self.async_meta.tracker.opens(place, open.ino);
-                (pending.place, pending.birth) = (Some(place), self.async_meta.tracker.birth(open.ino));
+                pending.place = Some(place);
+                pending.birth = self.async_meta.tracker.birth(open.ino);
 
                 if at_once {
                     self.requests.number(pending);

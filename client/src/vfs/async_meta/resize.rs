@@ -125,7 +125,8 @@ impl ClientState {
         )?;
 
         // The block count includes the estimate for buffered writes until their commit replaces it.
-        (attr.size, attr.blocks) = (size, if size == 0 { 0 } else { shown.blocks + blocks });
+        attr.size = size;
+        attr.blocks = if size == 0 { 0 } else { shown.blocks + blocks };
         attr.modified(now);
         self.session.leases().resized(ino, attr.version);
         self.cache.apply_local(&attr);

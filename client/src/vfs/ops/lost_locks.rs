@@ -23,7 +23,11 @@ pub(in crate::vfs) async fn run(client: Weak<ClientState>, fences: Arc<Fences>) 
 
         for ino in fences.take_unreported() {
             let path = client.path_of(ino);
-            tracing::error!(%ino, %path, "a lock was lost; the file's open descriptors fail until they are closed");
+            tracing::error!(
+                %ino,
+                %path,
+                "a lock was lost; the file's open descriptors fail until they are closed"
+            );
         }
         client.session.forget_released(|ino| client.buffers(ino));
         pause = if client.send_deferred_unlocks() { DEFERRED_TICK } else { TICK };

@@ -142,7 +142,8 @@ impl Client {
             if scanned <= at && slices.is_empty() {
                 break;
             }
-            (at, batch) = (at.max(scanned), (batch * 4).min(limits::LAYOUT_SLICES_MAX));
+            at = at.max(scanned);
+            batch = (batch * 4).min(limits::LAYOUT_SLICES_MAX);
         }
 
         match kind {

@@ -163,7 +163,10 @@ impl MountState {
                 tokio::select! {
                     biased;
                     ended = &mut pass => {
-                        return ended.unwrap_or_else(|error| tracing::warn!(%ino, %error, "page cache invalidation did not complete"));
+                        if let Err(error) = ended {
+                            tracing::warn!(%ino, %error, "page cache invalidation did not complete");
+                        }
+                        return;
                     }
                     () = &mut begun => begun.set(self.requests.next_begin()),
                 }

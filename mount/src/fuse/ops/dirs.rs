@@ -76,7 +76,8 @@ impl Page {
                 self.entries.iter().position(|entry| entry.cookie == cookie).map(|index| index + 1)
             };
             let Some(index) = index else { return false };
-            (self.next, self.position) = (index, cookie);
+            self.next = index;
+            self.position = cookie;
         }
         self.next < self.entries.len() || self.end
     }
@@ -222,7 +223,8 @@ impl MountState {
     /// Entries came without a lease, so that no recall will drop them: they are dropped as soon as they have
     /// been taken in.
     fn drop_soon(self: &Arc<Self>, dir: InodeNo) {
-        let (fs, Ok(node)) = (Arc::clone(self), self.inodes.node(dir)) else { return };
+        let Ok(node) = self.inodes.node(dir) else { return };
+        let fs = Arc::clone(self);
         self.runtime.spawn(async move {
             tokio::time::sleep(LISTING).await;
             fs.drop_pages(node, 0, 0).await;

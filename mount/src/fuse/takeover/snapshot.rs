@@ -140,7 +140,8 @@ fn encode_inode(inode: SavedInode) -> takeover::Inode {
         let left_ms = u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX);
         takeover::Name { parent, name, left_ms }
     });
-    let (owner, owner_in_flight) = (owner.map(|(uid, _)| uid), matches!(owner, Some((_, false))));
+    let owner_in_flight = matches!(owner, Some((_, false)));
+    let owner = owner.map(|(uid, _)| uid);
     let names = names.collect();
     takeover::Inode { ino, lookups, is_dir, has_pages, gives_rights, size, names, owner, owner_in_flight }
 }

@@ -124,8 +124,8 @@ impl<P: PoolKey> Core<P> {
         true
     }
 
-    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `backlog_max`: under
-    /// backpressure, how many bytes may follow the oldest uncommitted record.
+    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `backlog_max`:
+    /// under backpressure, how many bytes may follow the oldest uncommitted record.
     fn pick(
         &mut self,
         policy: P,
@@ -305,7 +305,8 @@ impl<P: PoolKey> Core<P> {
         for (at, action) in self.actions.iter().enumerate() {
             if let Action::Append { request, encryption, .. } = action {
                 let (last, bytes) = appends.entry(request.chunk).or_default();
-                (*last, *bytes) = (at, *bytes + stored_length(request, encryption.as_ref()) as u64);
+                *last = at;
+                *bytes += stored_length(request, encryption.as_ref()) as u64;
             }
         }
 
@@ -349,7 +350,8 @@ impl<P: PoolKey> Core<P> {
         pool.allocating = false;
         match result {
             Ok(chunks) if chunks.iter().any(is_usable) => {
-                (pool.refusals, pool.full) = (0, None);
+                pool.refusals = 0;
+                pool.full = None;
                 pool.spares
                     .extend(chunks.into_iter().filter(is_usable).map(|access| Spare { access, since: now }));
             }
@@ -413,7 +415,9 @@ impl<P: PoolKey> Core<P> {
             chunk.progress_at = now;
         }
 
-        (chunk.acked, chunk.synced) = (acked, synced);
+        chunk.acked = acked;
+        chunk.synced = synced;
+        debug_assert!(synced <= acked && acked <= chunk.end, "only sent data is acknowledged and synced");
         let policy = chunk.policy;
         while chunk.unacked.front().is_some_and(|end| *end <= acked) {
             chunk.unacked.pop_front();
@@ -466,7 +470,9 @@ impl<P: PoolKey> Core<P> {
 
         self.leave_to_sealing(session);
         for pool in self.pools.values_mut() {
-            (pool.failures, pool.refusals, pool.hold_until) = (0, 0, Duration::ZERO);
+            pool.failures = 0;
+            pool.refusals = 0;
+            pool.hold_until = Duration::ZERO;
         }
         self.dispatch(now);
     }
