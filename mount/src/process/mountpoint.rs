@@ -2,15 +2,16 @@
 
 use super::failure::Failure;
 use super::namespace::read_mountinfo;
+use dfs_env::mountinfo;
 use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The type that mounts of dfs show.
-pub const FS_TYPE: &str = "fuse.dfs";
+pub const FS_TYPE: &str = mountinfo::DFS_TYPE;
 /// How long to wait for a mount's process to respond before assuming that it is alive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an existing mount may take to go away: its unmount flushes all data first.
@@ -43,50 +44,14 @@ pub struct Mount {
 /// The mounts in the text of `/proc/self/mountinfo` (proc(5)), oldest first.
 #[must_use]
 pub fn parse_mounts(text: &[u8]) -> Vec<Mount> {
-    text.split(|byte| *byte == b'\n').filter_map(parse_mount).collect()
-}
-
-fn parse_mount(line: &[u8]) -> Option<Mount> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let device = std::str::from_utf8(fields.nth(2)?).ok()?;
-    let (major, minor) = device.split_once(':')?;
-    let place = unescape(fields.nth(1)?);
-
-    // Optional fields end with a lone dash.
-    let mut fields = fields.skip_while(|field| *field != b"-");
-    let fs_type = fields.nth(1)?;
-    let options = String::from_utf8_lossy(fields.nth(1).unwrap_or_default());
-    Some(Mount {
-        major: major.parse().ok()?,
-        minor: minor.parse().ok()?,
-        place: PathBuf::from(std::ffi::OsString::from_vec(place)),
-        fs_type: String::from_utf8_lossy(fs_type).into_owned(),
-        owner: options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok()),
-    })
-}
-
-/// Blanks and the like stand as `\040` in mountinfo.
-fn unescape(field: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&first, after)) = rest.split_first() {
-        let code = after
-            .first_chunk::<3>()
-            .filter(|_| first == b'\\')
-            .and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        match code {
-            Some(byte) => {
-                plain.push(byte);
-                rest = &after[3..];
-            }
-            None => {
-                plain.push(first);
-                rest = after;
-            }
-        }
-    }
-
-    plain
+    let mounts = mountinfo::entries(text).map(|entry| Mount {
+        major: entry.device.0,
+        minor: entry.device.1,
+        place: entry.mount_point(),
+        fs_type: String::from_utf8_lossy(entry.fs_type).into_owned(),
+        owner: entry.owner(),
+    });
+    mounts.collect()
 }
 
 /// What is mounted on `place`, the topmost.
@@ -305,7 +270,7 @@ mod tests {
         };
         assert_eq!(mounts[1], wanted);
         assert_eq!(mounts[2].fs_type, "fuse.sshfs");
-        assert_eq!(unescape(b"a\\0"), b"a\\0");
+        assert_eq!(parse_mounts(b"1 0 0:1 / a\\0 rw - x y rw")[0].place, Path::new("a\\0"));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Mount options: the parser for `-o`, as fstab and mount(8) pass it.
 
+use dfs_env::duration::{self, DurationError, Unit};
 use dfs_proto::units::{SizeError, parse_bytes};
 use dfs_telemetry::settings::MetricsAddress;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ pub enum OptionError {
     #[error("option 'write_memory' must be at least 1MiB")]
     WriteMemoryTooSmall,
     #[error("option '{key}': '{value}' is not a number of seconds, or a duration such as 5m")]
-    Timeout { key: String, value: String },
+    Timeout { key: String, value: String, source: DurationError },
     #[error("option '{key}': {value:?} is not an SELinux label, or lacks a closing quote")]
     Label { key: String, value: String },
     #[error("'{0}' is not a source like HOST:PORT,HOST:PORT:/SUBDIR")]
@@ -242,8 +243,9 @@ impl Options {
             }
             "read_cache" => self.read_cache = Some(bytes()?),
             "timeout" | "operation_timeout" => {
-                let seconds = dfs_env::settings::seconds(value)
-                    .map_err(|_| OptionError::Timeout { key: key.to_owned(), value: value.to_owned() })?;
+                let seconds = duration::parse_whole(value, Unit::Seconds).map_err(|source| {
+                    OptionError::Timeout { key: key.to_owned(), value: value.to_owned(), source }
+                })?;
                 self.operation_timeout = Some((seconds != 0).then(|| Duration::from_secs(seconds)));
                 self.soft &= seconds != 0;
             }

@@ -4,6 +4,7 @@
 //! the calling thread and its open descriptors narrow that down.
 
 use super::{field, instance, text};
+use dfs_env::mountinfo::{self, Entry};
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek};
@@ -35,8 +36,8 @@ type Mounts = Arc<[MountFlags]>;
 /// The mounts of this file system in each mount namespace.
 #[derive(Default)]
 pub struct MountTable {
-    /// `MAJOR:MINOR`, once the file system is mounted.
-    device: OnceLock<String>,
+    /// The major and minor number, once the file system is mounted.
+    device: OnceLock<(u32, u32)>,
     own_namespace: OnceLock<Option<PathBuf>>,
     /// This process's `mountinfo`, and what it said last.
     own: Mutex<Option<(File, Mounts)>>,
@@ -49,7 +50,7 @@ pub struct MountTable {
 impl MountTable {
     /// Sets the device number of the file system. Until then the table is empty.
     pub fn set_device(&self, major: u32, minor: u32) {
-        self.device.get_or_init(|| format!("{major}:{minor}"));
+        self.device.get_or_init(|| (major, minor));
     }
 
     /// The mounts in a thread's namespace. If it is unknown or has none, those in this process's.
@@ -98,7 +99,7 @@ impl MountTable {
                 return Some(Arc::clone(&own.insert((file, mounts)).1));
             }
             Some((file, _)) => file,
-            None => File::open("/proc/self/mountinfo").ok()?,
+            None => File::open(mountinfo::OWN).ok()?,
         };
         let mounts = self.read(&mut file)?;
         *own = Some((file, Arc::clone(&mounts)));
@@ -126,7 +127,7 @@ impl MountTable {
         let device = self.device.get()?;
         let mut text = Vec::new();
         file.rewind().and_then(|()| file.read_to_end(&mut text)).ok()?;
-        Some(String::from_utf8_lossy(&text).lines().filter_map(|line| parse_mount(line, device)).collect())
+        Some(mountinfo::entries(&text).filter_map(|entry| flags_of(&entry, *device)).collect())
     }
 }
 
@@ -137,19 +138,16 @@ fn has_changed(mountinfo: &File) -> bool {
     unsafe { libc::poll(&raw mut watched, 1, 0) != 0 }
 }
 
-fn parse_mount(line: &str, device: &str) -> Option<MountFlags> {
-    let mut fields = line.split(' ');
-    let id = fields.next()?.parse().ok()?;
-    fields.nth(1).filter(|found| *found == device)?;
-    // The options of the mount, and after the optional fields those of the superblock.
-    let options = fields.nth(2)?;
-    let shared = fields.skip_while(|field| *field != "-").nth(3)?;
-    let has = |options: &str, name| options.split(',').any(|option| option == name);
-    Some(MountFlags {
-        id,
-        noatime: has(options, "noatime") || has(options, "ro") || has(shared, "ro"),
-        nodiratime: has(options, "nodiratime"),
-        idmapped: has(options, "idmapped"),
+/// None: it is a mount of another file system.
+fn flags_of(entry: &Entry<'_>, device: (u32, u32)) -> Option<MountFlags> {
+    let options = &entry.mount_options;
+    (entry.device == device).then(|| MountFlags {
+        id: entry.id,
+        noatime: options.contains("noatime")
+            || options.contains("ro")
+            || entry.superblock_options.contains("ro"),
+        nodiratime: options.contains("nodiratime"),
+        idmapped: options.contains("idmapped"),
     })
 }
 
@@ -178,8 +176,9 @@ mod tests {
         let parse = |options: &str, shared: &str| {
             let line =
                 format!("41 29 0:52 /a /mnt\\040b {options} shared:7 - fuse.dfs dfs#c {shared},user_id=0");
-            assert_eq!(parse_mount(&line, "0:5"), None);
-            let mount = parse_mount(&line, "0:52").expect("of this device");
+            let entry = Entry::parse(line.as_bytes()).expect("well-formed");
+            assert_eq!(flags_of(&entry, (0, 5)), None);
+            let mount = flags_of(&entry, (0, 52)).expect("of this device");
             (mount.id, mount.noatime, mount.nodiratime, mount.idmapped)
         };
         assert_eq!(parse("rw,relatime", "rw"), (41, false, false, false));
