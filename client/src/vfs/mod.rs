@@ -68,25 +68,65 @@ pub struct Client {
     inner: Arc<ClientState>,
 }
 
-/// The components of a client, shared by its clones and its background tasks.
+/// The components of a client.
+///
+/// The clones of a [`Client`] own it. The tasks that last as long as the client (session events, lost
+/// locks, access times) and the write path's callbacks hold weak references, so dropping the last clone
+/// ends them. There is no lock around the whole: calls run in parallel, and each component locks itself.
+///
+/// A method that needs one component belongs to that component. Those that span several are methods of
+/// this struct:
+///
+/// | file | methods |
+/// |---|---|
+/// | `ops/` | the steps of system calls |
+/// | `sync_mutation.rs`, `async_meta/` | change metadata, with or without waiting for the master |
+/// | `lease_recall.rs`, `quota_credit.rs` | acquire and return leases, and their quota credit |
+/// | `recovery/` | commit or save data whose lease was lost |
+/// | `atime.rs`, `metrics.rs` | batch access times; count transfers |
+///
+/// # Lock order
+///
+/// ```text
+/// async_meta ─▶ xattrs ─▶ session ─▶ lease table ─▶ write path ─▶ read caches
+///      ├──────▶ cache ───────────────────┘              │
+///      └──────▶ files ──────────────────────────────────┘
+/// ```
+///
+/// Nothing is awaited under these locks. The write path therefore calls the session only from a task.
+/// `FileState::append` is held across awaits, and is taken before all of them.
 struct ClientState {
     pub config: ClientConfig,
+    /// The stream to the leading master, with the lease table.
     pub session: Arc<Session>,
     /// The session, seen through [`CommitObserver`]: commits of the data plane reach the attribute cache.
     pub master: Arc<dyn Master>,
+    /// File contents: the write path and the read path.
     pub data: Arc<DataPlane>,
+    /// Attributes, names and listings, each valid for one lease term.
     pub cache: Arc<Cache>,
+    /// The inodes that are open in this client.
     pub files: Arc<OpenFiles>,
+    /// Access times that the master does not have yet.
     pub atimes: Atimes,
     pub metrics: metrics::Metrics,
+    /// The xattr names that asynchronous changes of xattrs rely on.
     pub xattrs: KnownXattrs,
+    /// The tasks that close released files once their data is stored. A shutdown waits for them.
     pub background: Background,
+    /// Orders namespace changes, and holds what asynchronous ones need.
     pub async_meta: AsyncMeta,
+    /// Predicts the directories that a tree walk lists next.
     pub statahead: Statahead,
+    /// The last attributes of removed inodes that a program may still hold.
     pub removed: RemovedInodes,
+    /// Closes that are about to release locks.
     pub closings: Arc<Closings>,
+    /// The files whose locks were lost. Shared with the session, which raises the fences.
     pub fences: Arc<Fences>,
+    /// Recent SQLite databases by name, to fence their journals.
     pub databases: ops::journals::Databases,
+    /// What is known of files whose lease was lost, and the saves of conflicting data.
     pub recovery: Recovery,
     /// The cache above this client, if any.
     pub kernel: OnceLock<Arc<dyn Kernel>>,

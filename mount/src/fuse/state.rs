@@ -54,23 +54,60 @@ const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// The state of one mount, shared by all request handlers. A takeover waits until no task holds a reference
-/// to it, so a task that lasts as long as the mount must hold a weak one.
+/// The state of one mount: the client, and a model of what the kernel has open and cached.
+///
+/// The FUSE session and the process each own a reference. The reader threads borrow the session's, and a
+/// request that has to wait takes its own to the runtime. A takeover waits until no task holds one, so a
+/// task that lasts as long as the mount must hold a weak one, as [`Invalidator`] does.
+///
+/// Each table locks itself. Methods that span several tables, or a table and the client, are here:
+///
+/// | file | methods |
+/// |---|---|
+/// | `ops/` | the handlers of requests |
+/// | `reply.rs` | run a request; decide how long the kernel may cache its reply |
+/// | `invalidation/` | invalidate names, attributes and pages |
+/// | `file_growth.rs`, `atime.rs`, `fencing.rs` | report sizes; count reads; stop former lock holders |
+/// | `takeover/` | save and restore all of this |
+///
+/// # Lock order
+///
+/// ```text
+/// barrier ─▶ a shard of inodes ─▶ inodes.names, inodes.aliases
+/// files, dirs ─▶ the locks of one handle ─▶ listings
+/// files, dirs, requests ─▶ the client's locks
+/// ```
+///
+/// One call goes the other way: an append uses `inodes` and marks its file as growing under the client's
+/// lease table. `requests` has a separate lock for those marks.
+///
+/// Only the page of a directory handle is locked across an await, and before all of these.
 pub struct MountState {
+    /// All file system logic, and the leases under which the kernel may cache.
     pub client: Client,
+    /// The inodes and names that the kernel knows.
     pub inodes: InodeTable,
+    /// Open files, by the kernel's handle.
     pub files: Handles<File>,
+    /// Open directories, by the kernel's handle.
     pub dirs: Handles<Dir>,
+    /// The directory listings that the kernel may have cached.
     pub listings: DirCache,
+    /// The waiting requests, shared with the thread that interrupts them and times them out.
     pub registry: Arc<PendingRequests>,
+    /// Runs the requests that have to wait.
     pub runtime: Handle,
     /// Whether this kernel keeps SELinux labels.
     pub has_selinux: bool,
-    /// Writes that wait for something.
+    /// Reads and writes in flight, for which the kernel may keep pages locked.
     pub requests: InflightIo,
+    /// Threads that may still zero the end of a file's last page.
     pub size_recipients: SizeRecipients,
+    /// The recent lookups of each thread, to detect rename races.
     pub walks: Walks,
+    /// Directories that another client has moved, until the kernel has followed.
     pub relocations: Relocations,
+    /// Recent attributes of directories on which the master grants no lease.
     pub shared_dirs: SharedDirs,
     /// Held from the moment that names become stale until their barrier is up.
     pub barrier: Mutex<()>,
@@ -78,11 +115,15 @@ pub struct MountState {
     pub has_expire_only: AtomicBool,
     /// Whether `/proc` shows where in the kernel each caller waits.
     pub sees_callers: AtomicBool,
+    /// The kernel's mounts of this file system, with their flags.
     pub mounts: procfs::MountTable,
+    /// What `mounts` does not show about access times.
     pub atime: AtimePolicy,
     /// The `idmap` option.
     pub idmap: bool,
+    /// Parks the reader threads for a takeover.
     pub readers: ReaderGate,
+    /// Blocked lock requests, which a takeover passes on.
     pub lock_waits: LockWaits,
     /// Set by FUSE_INIT.
     pub connection: OnceLock<Connection>,
