@@ -16,36 +16,51 @@
 //!
 //! `examples/tour.rs` is a complete program.
 //!
+//! # Stability
+//!
+//! Later releases keep every public item. The messages in [`v1`] gain fields and variants, so build them
+//! with `..Default::default()` and match them with a wildcard. `docs/reference/client-library.md` has the
+//! details, and describes errors and durability.
+//!
 //! # Below the facade
 //!
-//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need these
-//! modules.
+//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need the
+//! modules behind it, and most are hidden from this documentation.
 //!
 //! | module | job |
 //! |---|---|
-//! | [`vfs`] | POSIX operations on inodes |
-//! | [`session`] | the connection to the leading master: requests, retries, reconnects |
-//! | [`leases`] | which inodes this client may cache or buffer writes for |
+//! | `vfs` | POSIX operations on inodes |
+//! | `session` | the connection to the leading master: requests, retries, reconnects |
+//! | `leases` | which inodes this client may cache or buffer writes for |
 //! | `async_meta` | bookkeeping for metadata operations that return before the master has applied them |
 //! | [`history`] | comparing snapshots, and restoring from snapshots, versions and the trash |
-//! | [`cache`] | attributes, names and directory listings |
-//! | [`data`] | file contents: the read and write paths to the chunk daemons |
+//! | `cache` | attributes, names and directory listings |
+//! | `data` | file contents: the read and write paths to the chunk daemons |
+
+#![warn(missing_docs)]
 
 mod async_meta;
+#[doc(hidden)]
 pub mod cache;
+#[doc(hidden)]
 mod compat;
 pub mod config;
 mod credential_search;
+#[doc(hidden)]
 pub mod data;
 mod facade;
 mod failures;
 pub mod history;
+#[doc(hidden)]
 pub mod leases;
+#[doc(hidden)]
 pub mod master;
 #[doc(hidden)]
 pub mod mount_ioctl;
+#[doc(hidden)]
 pub mod session;
 pub mod settings;
+#[doc(hidden)]
 pub mod vfs;
 
 #[doc(inline)]

@@ -23,15 +23,34 @@ pub const CREDENTIAL_VARIABLE: &str = "DFS_CREDENTIAL";
 /// Why the settings cannot be used. One line, fit for the user; exit status 2.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
+    /// A file cannot be read.
     #[error("{path}: {cause}", path = path.display())]
-    Read { path: PathBuf, cause: std::io::Error },
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        cause: std::io::Error,
+    },
+    /// The file has an unknown key or an invalid value.
     #[error("{path}: {cause}", path = path.display())]
-    Parse { path: PathBuf, cause: String },
+    Parse {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong, and where.
+        cause: String,
+    },
+    /// A master's address is malformed.
     #[error("{place}: '{address}' is not an address like host:port")]
-    Address { place: String, address: String },
+    Address {
+        /// The file or variable that has it.
+        place: String,
+        /// The address as it was written.
+        address: String,
+    },
     /// The text names the file.
     #[error("{0}")]
     Authority(std::io::Error),
+    /// Neither the file, the environment nor a credential names a master.
     #[error("no masters: name them in {DEFAULT_PATH} (masters = [\"host:port\"]) or in {MASTERS_VARIABLE}")]
     NoMasters,
 }

@@ -2,6 +2,7 @@
 
 mod compat;
 mod facade;
+mod manual;
 mod support;
 
 use dfs_client::{Attr, Client, Cred, InodeNo, OpenFlags, Privileges, v1};

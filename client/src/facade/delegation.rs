@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 /// The right to act as an identity. It lasts an hour, unless [`Delegation::refresh`] extends it.
 pub struct Delegation {
+    /// The identity, with its rule.
     pub identity: IdentityRow,
     /// Administration as that identity.
     pub admin: Admin,
@@ -22,6 +23,9 @@ pub struct Delegation {
 }
 
 impl Admin {
+    /// Obtains the right to act as an identity.
+    ///
+    /// # Errors
     /// `ErrorNotFound`: the identity is unknown, revoked or expired.
     pub async fn delegate(&self, identity: u64) -> FsResult<Delegation> {
         let (identity, access_key, credential) = self.certify(identity, PrivateKey::generate()?).await?;
@@ -61,6 +65,7 @@ impl Admin {
 }
 
 impl Delegation {
+    /// The identity's current access key for the gateway.
     #[must_use]
     pub fn access_key(&self) -> AccessKey {
         self.access_key.borrow().clone()

@@ -44,11 +44,13 @@ impl Inode {
         &self.attr
     }
 
+    /// Whether it is a directory.
     #[must_use]
     pub fn is_dir(&self) -> bool {
         self.attr.kind() == Kind::Dir
     }
 
+    /// Whether it is a regular file.
     #[must_use]
     pub fn is_file(&self) -> bool {
         self.attr.kind() == Kind::File

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How a path differs. A rename is a removal and an addition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
+    /// Only the newer state has it.
     Added,
+    /// Only the older state has it.
     Removed,
     /// A file's content or attributes, or a directory's permissions or xattrs.
     Modified,

@@ -26,7 +26,9 @@ const PARALLEL: usize = 32;
 /// A client and the user for whom it acts.
 #[derive(Clone, Copy)]
 pub struct History<'c> {
+    /// The session to use.
     pub client: &'c Client,
+    /// The user whose permissions apply.
     pub cred: &'c Cred,
 }
 
@@ -34,10 +36,13 @@ pub struct History<'c> {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Restored {
+    /// How many names were brought back.
     pub restored: u64,
+    /// How many names were removed because the snapshot lacks them.
     pub removed: u64,
     /// Trash entries that were left because they were removed earlier than the rest.
     pub older: u64,
+    /// The paths that could not be restored, each with the cause.
     pub failures: Vec<(Vec<u8>, FsError)>,
 }
 
@@ -57,7 +62,9 @@ impl Restored {
 /// A name in a live directory.
 #[derive(Clone, Debug)]
 pub struct Target {
+    /// The directory.
     pub dir: InodeNo,
+    /// The name in it.
     pub name: Bytes,
     /// For messages.
     pub path: Vec<u8>,

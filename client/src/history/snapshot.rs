@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 /// What a restore does with the names that the snapshot lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewFiles {
+    /// Removes them, so that the tree equals the snapshot.
     Remove,
+    /// Leaves them in place.
     Keep,
 }
 

@@ -18,6 +18,7 @@ const GAP_SECONDS: i64 = 60;
 pub enum Selection {
     /// The last series of removals, without the files that were deleted on purpose before it.
     Latest,
+    /// Every path, whenever it was removed.
     All,
     /// The entry with this number.
     One(u64),
