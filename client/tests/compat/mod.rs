@@ -1,6 +1,11 @@
-//! Programs written against release 9fe006f still build and run. Do not adapt these files to a newer API.
+//! Programs written against releases 0.1.0 and 0.2.0 still build and run. The tests in this file are those
+//! for 0.1.0. Do not adapt these files to a newer API.
 
+mod api_0_1;
+mod api_0_2;
 mod paths;
+#[allow(dead_code, reason = "its `main` would read this machine's settings")]
+mod tour_0_2;
 
 use crate::support::{Cluster, Shape};
 use dfs_client::{Client, ClientConfig, Cred, InodeNo, OpenFlags, Privileges, ReadsHere, v1};
