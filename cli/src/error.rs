@@ -3,6 +3,7 @@
 use crate::format;
 use dfs_client::FsError;
 use dfs_proto::error::ErrorCode;
+use std::ffi::CStr;
 use std::fmt::Display;
 use std::io::{self, Write};
 
@@ -94,18 +95,21 @@ impl<T> About<T> for io::Result<T> {
     fn about(self, subject: impl Display) -> Result<T, CliError> {
         self.map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => CliError::Pipe,
-            _ => CliError::failed(subject, plain(&error)),
+            _ => CliError::failed(subject, io_reason(&error)),
         })
     }
 }
 
 /// "Permission denied", without the number that the standard library adds.
-fn plain(error: &io::Error) -> String {
-    let text = error.to_string();
-    match text.find(" (os error") {
-        Some(at) => text[..at].to_owned(),
-        None => text,
-    }
+fn io_reason(error: &io::Error) -> String {
+    error.raw_os_error().and_then(strerror).unwrap_or_else(|| error.to_string())
+}
+
+fn strerror(errno: i32) -> Option<String> {
+    let mut buffer = [0_u8; 128];
+    // SAFETY: strerror_r writes at most the given length to the buffer, and keeps no pointer.
+    unsafe { libc::strerror_r(errno, buffer.as_mut_ptr().cast(), buffer.len()) };
+    Some(CStr::from_bytes_until_nul(&buffer).ok()?.to_string_lossy().into_owned())
 }
 
 /// The words that the shell's tools use, and the cause when there is more to say.

@@ -4,7 +4,7 @@ use nix::errno::Errno;
 use nix::unistd::geteuid;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -20,11 +20,11 @@ pub fn program(name: &str) -> Option<PathBuf> {
             .ok()
             .map(|own| own.with_file_name(name))
             .filter(|path| path.is_file())
-            .or_else(|| on_path(name)),
+            .or_else(|| find_on_path(name)),
     }
 }
 
-fn on_path(name: &str) -> Option<PathBuf> {
+fn find_on_path(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?)
         .map(|dir| dir.join(name))
         .find(|path| path.is_absolute() && path.is_file())
@@ -40,7 +40,7 @@ pub fn fuse_problem() -> Option<(&'static str, &'static str)> {
             "/dev/fuse is missing",
             "run: modprobe fuse; a container needs --device /dev/fuse --cap-add SYS_ADMIN",
         )),
-        Ok(_) if !geteuid().is_root() && on_path("fusermount3").is_none() => {
+        Ok(_) if !geteuid().is_root() && find_on_path("fusermount3").is_none() => {
             Some(("fusermount3 is missing", "install the package fuse3"))
         }
         Ok(_) => None,
@@ -48,7 +48,7 @@ pub fn fuse_problem() -> Option<(&'static str, &'static str)> {
 }
 
 /// Runs a call that may hang on another thread.
-fn within<T: Send + 'static>(
+fn run_with_timeout<T: Send + 'static>(
     limit: Duration,
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -60,21 +60,31 @@ fn within<T: Send + 'static>(
 /// Whether a mount answers. `NotConnected`: its process has died.
 pub fn probe_mount(point: &Path) -> io::Result<()> {
     let point = point.to_owned();
-    within(STATFS_TIMEOUT, move || Ok(nix::sys::statvfs::statvfs(&point).map(drop)?))
+    run_with_timeout(STATFS_TIMEOUT, move || Ok(nix::sys::statvfs::statvfs(&point).map(drop)?))
 }
 
-/// The standard output of a command, or the last line of its errors.
-pub fn output(command: &mut Command) -> Result<String, String> {
+/// Why another program gave no output.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// It could not be started, or did not end in time.
+    #[error("{program}: {source}")]
+    Io { program: PathBuf, source: io::Error },
+    /// It failed. The message is the last line of its errors.
+    #[error("{}", .stderr.lines().last().map_or_else(|| .status.to_string(), str::to_owned))]
+    Exited { status: ExitStatus, stderr: String },
+}
+
+/// Runs a command, and returns its standard output.
+pub fn output(command: &mut Command) -> Result<String, RunError> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let done = within(COMMAND_TIMEOUT, || child?.wait_with_output())
-        .map_err(|error| format!("{}: {error}", command.get_program().display()))?;
-    if done.status.success() {
-        return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
+    let output = run_with_timeout(COMMAND_TIMEOUT, || child?.wait_with_output())
+        .map_err(|source| RunError::Io { program: command.get_program().into(), source })?;
+
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        return Err(RunError::Exited { status: output.status, stderr });
     }
-    Err(String::from_utf8_lossy(&done.stderr)
-        .lines()
-        .last()
-        .map_or_else(|| done.status.to_string(), str::to_owned))
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A word for any POSIX shell.
@@ -93,4 +103,16 @@ pub fn wait_until(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
         std::thread::sleep(POLL_INTERVAL);
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_program_is_described_by_its_last_line_or_its_status() {
+        let failure = |script| output(Command::new("sh").args(["-c", script])).unwrap_err().to_string();
+        assert_eq!(failure("echo first >&2; echo last >&2; exit 1"), "last");
+        assert_eq!(failure("exit 3"), "exit status: 3");
+    }
 }

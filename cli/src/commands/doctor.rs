@@ -121,7 +121,8 @@ impl Report {
         let mut found = vec!["dfs"];
         for name in ["dfs-mount", "dfs-master", "dfs-chunkd", "dfs-gateway"] {
             let Some(path) = machine::program(name) else { continue };
-            let version = machine::output(Command::new(&path).arg("--version")).unwrap_or_else(|cause| cause);
+            let version = machine::output(Command::new(&path).arg("--version"))
+                .unwrap_or_else(|error| error.to_string());
             if version.split_whitespace().last() != Some(own) {
                 self.warn(
                     "programs",

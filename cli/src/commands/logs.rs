@@ -19,6 +19,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
+const LEVEL_HELP: &str = "expected error, warn, info, debug, trace, default, \
+    or a filter of up to 1000 bytes such as info,dfs_master=debug";
 const POLL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The list of servers is refreshed after this many polls.
@@ -50,8 +52,10 @@ fn level(text: &str) -> std::result::Result<String, String> {
         "warning" => Ok("warn".to_owned()),
         level @ ("error" | "warn" | "info" | "default") => Ok(level.to_owned()),
         // Any other word is a valid filter too, which would silence the log.
-        filter if filter.contains('=') && filter.len() <= 1000 => Filter::parse(filter).map(|_| filter.to_owned()),
-        _ => Err("expected error, warn, info, debug, trace, default, or a filter of up to 1000 bytes such as info,dfs_master=debug".to_owned()),
+        filter if filter.contains('=') && filter.len() <= 1000 => {
+            Filter::parse(filter).map(|_| filter.to_owned())
+        }
+        _ => Err(LEVEL_HELP.to_owned()),
     }
 }
 
@@ -64,38 +68,58 @@ struct Server {
     has_failed: bool,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    /// The source names the address.
+    #[error(transparent)]
+    Connect(#[from] std::io::Error),
+    #[error("{address}: {}", dfs_admin::describe(.source))]
+    Rpc { address: String, source: tonic::Status },
+    #[error("{address}: no answer within {RESPONSE_TIMEOUT:?}")]
+    NoAnswer { address: String },
+}
+
 impl Server {
     /// The lines since the last call. A failure is reported once, until the server answers again.
     async fn poll(&mut self, network: &Env, address: &str, request: &ReadLogRequest) -> Option<ReadLogReply> {
-        let read = async {
-            let mut client = match self.client.take() {
-                Some(client) => client,
-                None => LogsClient::new(
-                    rpc::connect(network, address, Tuning::default())
-                        .await
-                        .map_err(|error| rpc::without_address(&error, address))?,
-                ),
-            };
-
-            let reply = client
-                .read(ReadLogRequest { process: self.process, from: self.next, ..request.clone() })
-                .await;
-            let reply = reply.map_err(|status| dfs_admin::describe(&status).to_owned())?.into_inner();
-            (self.client, self.process, self.next) = (Some(client), reply.process, reply.next);
-            Ok(reply)
-        };
-
-        let result = timeout(RESPONSE_TIMEOUT, read)
+        let result = timeout(RESPONSE_TIMEOUT, self.read(network, address, request))
             .await
-            .unwrap_or_else(|_| Err(format!("no answer within {RESPONSE_TIMEOUT:?}")));
-        match (&result, std::mem::replace(&mut self.has_failed, result.is_err())) {
-            (Err(cause), false) => print_error(&format!("{} {address}: {cause}", self.role)),
-            (Ok(reply), _) if reply.missed > 0 => {
+            .unwrap_or_else(|_| Err(ReadError::NoAnswer { address: address.to_owned() }));
+
+        match &result {
+            Err(error) if !self.has_failed => print_error(&format!("{} {error}", self.role)),
+            Ok(reply) if reply.missed > 0 => {
                 print_error(&format!("{} {address}: {} lines were missed", self.role, reply.missed));
             }
             _ => {}
         }
+        self.has_failed = result.is_err();
         result.ok()
+    }
+
+    /// Keeps the connection only after a success.
+    async fn read(
+        &mut self,
+        network: &Env,
+        address: &str,
+        request: &ReadLogRequest,
+    ) -> std::result::Result<ReadLogReply, ReadError> {
+        let mut client = match self.client.take() {
+            Some(client) => client,
+            None => LogsClient::new(rpc::connect(network, address, Tuning::default()).await?),
+        };
+
+        let request = ReadLogRequest { process: self.process, from: self.next, ..request.clone() };
+        let reply = client
+            .read(request)
+            .await
+            .map_err(|source| ReadError::Rpc { address: address.to_owned(), source })?
+            .into_inner();
+
+        self.client = Some(client);
+        self.process = reply.process;
+        self.next = reply.next;
+        Ok(reply)
     }
 }
 

@@ -35,10 +35,10 @@ pub enum Command {
     },
 }
 
-fn address(text: &str) -> std::result::Result<String, String> {
+fn address(text: &str) -> std::result::Result<String, &'static str> {
     let address = dfs_proto::address::with_default_port(text, dfs_proto::address::MASTER_PORT);
     let valid = dfs_proto::address::port(&address).is_some_and(|port| port > 0);
-    if valid { Ok(address) } else { Err("not host:port".to_owned()) }
+    if valid { Ok(address) } else { Err("not host:port") }
 }
 
 pub async fn run(context: &Context, command: Command) -> Result {

@@ -23,10 +23,10 @@ pub struct Args {
     mode: Option<u32>,
 }
 
-fn octal(text: &str) -> std::result::Result<u32, String> {
+fn octal(text: &str) -> std::result::Result<u32, &'static str> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 => Ok(mode),
-        _ => Err("expected an octal number up to 7777".to_owned()),
+        _ => Err("expected an octal number up to 7777"),
     }
 }
 

@@ -108,15 +108,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let mut left = vec![(InodeNo(attr.ino), attr.kind(), path.to_vec())];
                 while let Some((ino, kind, path)) = left.pop() {
                     if matches!(kind, Kind::File | Kind::Dir) {
-                        let done = change(
-                            remote,
-                            SetAttr { ino: ino.get(), ..policy },
-                            &path,
-                            &args,
-                            ino.get() == attr.ino,
-                        )
-                        .await;
-                        count += u64::from(each.note(done?)?.is_some());
+                        let change = SetAttr { ino: ino.get(), ..policy };
+                        let is_named = ino.get() == attr.ino;
+                        match change_inode(remote, change, &path, &args, is_named).await {
+                            Ok(()) => count += 1,
+                            Err(ChangeError::ThisInode(error)) => {
+                                each.note::<()>(Err(error))?;
+                            }
+                            Err(ChangeError::EveryInode(error)) => return Err(error),
+                        }
                     }
 
                     if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
@@ -198,28 +198,34 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
     ));
 }
 
-/// `is_named`: the command line names this inode. The outer error ends the command, because every inode would
-/// get it.
-async fn change(
+/// Why an inode was not changed.
+enum ChangeError {
+    /// The command continues with the next inode.
+    ThisInode(CliError),
+    /// The command ends, because each inode would fail in the same way.
+    EveryInode(CliError),
+}
+
+/// `is_named`: the command line names this inode.
+async fn change_inode(
     remote: &Remote,
     change: SetAttr,
     path: &[u8],
     args: &Args,
     is_named: bool,
-) -> Result<Result> {
+) -> std::result::Result<(), ChangeError> {
     let trash = args.trash.filter(|_| is_named).map(tree_change::Op::SetTrash);
     let audit = args.audit_opens.filter(|_| is_named).map(tree_change::Op::SetAuditOpens);
     for change_of_tree in
         trash.into_iter().chain(audit).chain(args.versions.map(tree_change::Op::SetVersions))
     {
         let changed = remote.client.change_tree(&remote.cred, InodeNo(change.ino), change_of_tree).await;
-        if changed.is_err() {
-            return Ok(changed.map(drop).about(format::name(path)));
-        }
+        changed.about(format::name(path)).map_err(ChangeError::ThisInode)?;
     }
 
-    if !(change.sets_policy() && (is_named || args.recursive)) {
-        return Ok(Ok(()));
+    let has_attributes_to_set = change.sets_policy() && (is_named || args.recursive);
+    if !has_attributes_to_set {
+        return Ok(());
     }
 
     let too_old = |flag| CliError::Failed(format!("the leading master is too old for {flag}: upgrade it"));
@@ -228,16 +234,16 @@ async fn change(
             if change.sets_form()
                 && matches!(error.code, ErrorCode::ErrorInvalid | ErrorCode::ErrorNotSupported) =>
         {
-            Err(CliError::Failed(error.message))
+            Err(ChangeError::EveryInode(CliError::Failed(error.message)))
         }
         // An older master ignores the fields that it does not know.
         Ok(attr) if change.min_replicas.is_some_and(|wanted| wanted != attr.min_replicas) => {
-            Ok(Err(too_old("--min-replicas")))
+            Err(ChangeError::ThisInode(too_old("--min-replicas")))
         }
         Ok(attr) if change.erasure.is_some_and(|code| code.data > 0) && attr.erasure.is_none() => {
-            Err(too_old("--erasure"))
+            Err(ChangeError::EveryInode(too_old("--erasure")))
         }
-        result => Ok(result.map(drop).about(format::name(path))),
+        result => result.map(drop).about(format::name(path)).map_err(ChangeError::ThisInode),
     }
 }
 

@@ -103,14 +103,10 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
             break;
         }
 
-        let state = format!(
-            "{} in {} files is left: {}",
-            format::size(pending.pending_bytes),
-            files.len(),
-            pending.delay
-        )
-        .trim_end_matches(": ")
-        .to_owned();
+        let mut state = format!("{} in {} files is left", format::size(pending.pending_bytes), files.len());
+        if !pending.delay.is_empty() {
+            state += &format!(": {}", pending.delay);
+        }
 
         if pending.pending_bytes < least {
             (least, progress_at) = (pending.pending_bytes, Instant::now());

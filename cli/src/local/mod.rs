@@ -90,7 +90,8 @@ fn up(output: Output, args: &Up) -> Result {
         .envs(environment.variables.clone());
 
     let is_ready = wait_until(READY_TIMEOUT_S, || {
-        launcher.first_ended().is_some() || machine::output(&mut ready).map_err(|last| cause = last).is_ok()
+        launcher.first_ended().is_some()
+            || machine::output(&mut ready).map_err(|error| cause = error.to_string()).is_ok()
     });
     launcher.check(
         is_ready,

@@ -283,7 +283,7 @@ fn key_file(home: &Home, name: &str) -> Result<String> {
 fn master_command(home: &Home, arguments: &[&str]) -> Result<String> {
     let first = names(&home.dir, "master").into_iter().next().unwrap_or_default();
     machine::output(process::command("dfs-master")?.args(arguments).arg("--config").arg(home.config(&first)))
-        .map_err(CliError::Failed)
+        .map_err(|error| CliError::Failed(error.to_string()))
 }
 
 /// Creates a credential unless a recent one exists. Returns its path.
