@@ -9,6 +9,7 @@ use crate::file_access::{Last, Remote, join};
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
 use dfs_client::{ErrorCode, InodeNo};
+use dfs_env::duration;
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
 use dfs_proto::tree::TRASH_SECONDS_MAX;
 use dfs_proto::units::{format_bytes, parse_bytes};
@@ -87,7 +88,7 @@ fn chunk_size(text: &str) -> std::result::Result<u64, String> {
 }
 
 fn trash(text: &str) -> std::result::Result<SetTrash, &'static str> {
-    match (text.trim(), humantime::parse_duration(text.trim()).map(|time| time.as_secs())) {
+    match (text.trim(), duration::parse(text).map(|time| time.as_secs())) {
         ("default", _) => Ok(SetTrash { seconds: None }),
         ("off" | "0" | "0s", _) => Ok(SetTrash { seconds: Some(0) }),
         (_, Ok(seconds @ 1..=TRASH_SECONDS_MAX)) => Ok(SetTrash { seconds: Some(seconds) }),

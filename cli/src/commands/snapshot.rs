@@ -14,6 +14,7 @@ use dfs_client::history::{Difference, NewFiles, Target};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
+use dfs_env::duration;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::tree::SNAPSHOTS_DIR;
 use std::ffi::OsString;
@@ -105,12 +106,8 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
 }
 
 fn future_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
-    let text = text.trim();
     let now = dfs_env::Env::real().clock.system();
-    let date = ["", ":00", "T00:00:00"]
-        .iter()
-        .find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
-    match date.or_else(|| now.checked_add(humantime::parse_duration(text).ok()?)) {
+    match arguments::utc_time(text).or_else(|| now.checked_add(duration::parse(text).ok()?)) {
         Some(time) if (now..now + LOCK_MAX).contains(&time) => Ok(Timestamp::from_system(time)),
         Some(_) => Err("expected a time within the next 100 years"),
         None => Err("expected a date such as 2030-01-31, or a duration such as 30d"),

@@ -9,8 +9,9 @@ use crate::error::{CliError, print_error};
 use crate::format::{actor_cells, field};
 use crate::output::json_line;
 use crate::typed_path::{self, Needs};
-use crate::{Result, format, json};
+use crate::{Result, arguments, format, json};
 use dfs_client::v1::{AuditRecord, ReadAuditRequest, Timestamp};
+use dfs_env::duration;
 use dfs_proto::monitor::chain;
 use pages::Pages;
 use std::ffi::OsStr;
@@ -61,14 +62,8 @@ enum Since {
 }
 
 fn since(text: &str) -> std::result::Result<Since, &'static str> {
-    let text = text.trim();
-    let at = || {
-        ["", ":00", " 00:00:00"]
-            .iter()
-            .find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok())
-    };
-    let ago = humantime::parse_duration(text.trim_end_matches(" ago")).ok().map(Since::Ago);
-    ago.or_else(|| at().map(Since::At))
+    let ago = duration::parse_age(text).ok().map(Since::Ago);
+    ago.or_else(|| arguments::utc_time(text).map(Since::At))
         .ok_or("expected a duration such as 1h, or a time in UTC such as 2026-11-21")
 }
 

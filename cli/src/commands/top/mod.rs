@@ -7,6 +7,7 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::{Result, json};
 use dfs_client::v1::{TopReply, TopRequest};
+use dfs_env::duration::{self, Unit};
 use dfs_proto::monitor::TOP_INTERVAL_MAX_MS;
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -24,8 +25,7 @@ pub struct Args {
 }
 
 fn interval(text: &str) -> std::result::Result<u64, &'static str> {
-    let time =
-        ["", "s"].iter().find_map(|unit| humantime::parse_duration(&format!("{}{unit}", text.trim())).ok());
+    let time = duration::parse_or(text, Unit::Seconds).ok();
     let ms = time.and_then(|time| u64::try_from(time.as_millis()).ok());
     ms.filter(|ms| (1000..=TOP_INTERVAL_MAX_MS).contains(ms)).ok_or("expected a duration from 1s to 10s")
 }
