@@ -68,7 +68,7 @@ impl Retries {
     /// Whether the failure may pass with a new connection and a new signature.
     pub fn is_transient(&self, error: &Error) -> bool {
         match (self.policy, error.code()) {
-            // Either the key is wrong, or the signature was for a former leader. The next attempt shows which.
+            // Either the key is wrong, or the signature was for a former leader. A retry shows which.
             (Policy::Command { .. }, Some(Code::Unauthenticated)) => {
                 self.rejected_challenge != Some(self.challenge)
             }

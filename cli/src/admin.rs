@@ -16,7 +16,13 @@ const DEFAULT_KEY_FILE: &str = "/etc/dfs/cluster.key";
 #[derive(clap::Args, Debug, Default)]
 pub struct KeyFile {
     /// The cluster key; not needed with an admin credential
-    #[arg(long, global = true, value_name = "FILE", env = "DFS_CLUSTER_KEY_FILE", default_value = DEFAULT_KEY_FILE)]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "DFS_CLUSTER_KEY_FILE",
+        default_value = DEFAULT_KEY_FILE
+    )]
     cluster_key_file: PathBuf,
 }
 

@@ -42,7 +42,7 @@ impl Context {
             .await
     }
 
-    /// Connects, lets `work` work, and ends the session, which flushes.
+    /// Connects, runs `work`, and ends the session, which flushes.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
         let remote = Remote::connect(self.env.clone(), self.config()?).await?;
         let result = work(&remote).await;

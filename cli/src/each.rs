@@ -13,8 +13,8 @@ impl Each {
         Self { failed: false }
     }
 
-    /// Takes note of one result. What ends the whole command is handed on.
-    pub fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+    /// Reports a failure and returns None. An error that ends the whole command is passed on.
+    pub fn record<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(CliError::Failed(line)) => {
@@ -30,7 +30,8 @@ impl Each {
         }
     }
 
-    pub fn end(self) -> Result {
+    /// Fails if any argument has failed.
+    pub fn finish(self) -> Result {
         if self.failed { Err(CliError::Reported) } else { Ok(()) }
     }
 }
@@ -42,9 +43,9 @@ mod tests {
     #[test]
     fn one_error_of_several_is_remembered_and_interrupts_end_everything() {
         let mut each = Each::new();
-        assert_eq!(each.note(Ok(1)).expect("noted"), Some(1));
-        assert_eq!(each.note::<()>(Err(CliError::Reported)).expect("noted"), None);
-        assert!(matches!(each.note::<()>(Err(CliError::Interrupted)), Err(CliError::Interrupted)));
-        assert_eq!(each.end().expect_err("failed").status(), 1);
+        assert_eq!(each.record(Ok(1)).expect("noted"), Some(1));
+        assert_eq!(each.record::<()>(Err(CliError::Reported)).expect("noted"), None);
+        assert!(matches!(each.record::<()>(Err(CliError::Interrupted)), Err(CliError::Interrupted)));
+        assert_eq!(each.finish().expect_err("failed").status(), 1);
     }
 }

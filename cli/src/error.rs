@@ -7,6 +7,9 @@ use std::ffi::CStr;
 use std::fmt::Display;
 use std::io::{self, Write};
 
+/// What every command returns.
+pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
+
 /// Why a command failed.
 #[derive(Debug)]
 pub enum CliError {
@@ -82,17 +85,17 @@ pub fn print_error(line: &str) {
 /// Adds the subject, such as a path, to an error.
 pub trait About<T> {
     /// Puts `subject` in front of the cause.
-    fn about(self, subject: impl Display) -> Result<T, CliError>;
+    fn about(self, subject: impl Display) -> Result<T>;
 }
 
 impl<T> About<T> for Result<T, FsError> {
-    fn about(self, subject: impl Display) -> Result<T, CliError> {
+    fn about(self, subject: impl Display) -> Result<T> {
         self.map_err(|error| CliError::failed(subject, reason(&error)))
     }
 }
 
 impl<T> About<T> for io::Result<T> {
-    fn about(self, subject: impl Display) -> Result<T, CliError> {
+    fn about(self, subject: impl Display) -> Result<T> {
         self.map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => CliError::Pipe,
             _ => CliError::failed(subject, io_reason(&error)),

@@ -115,20 +115,20 @@ impl Remote {
         }
 
         let root = self.client.getattr(InodeNo::ROOT).await.about(shown())?;
-        let here = |attr: Attr| Place {
+        let root_place = |attr: Attr| Place {
             parent: InodeNo::ROOT,
             name: Vec::new(),
             attr: Some(attr),
             path: typed.to_vec(),
         };
 
-        let mut place = here(root);
-        let mut todo: VecDeque<Vec<u8>> = components(path);
+        let mut place = root_place(root);
+        let mut remaining: VecDeque<Vec<u8>> = components(path);
         // "name/" names a directory, as in the kernel.
         let directory = path.ends_with(b"/");
 
         let mut links = 0;
-        while let Some(name) = todo.pop_front() {
+        while let Some(name) = remaining.pop_front() {
             let Some(attr) = place.attr.as_ref() else { return Ok(None) };
             let parent = InodeNo(attr.ino);
             let found = match self.client.lookup(&self.cred, parent, &name).await {
@@ -137,7 +137,7 @@ impl Remote {
                 Err(error) => return Err(CliError::failed(shown(), reason(&error))),
             };
 
-            let follow = last == Last::Follow || directory || !todo.is_empty();
+            let follow = last == Last::Follow || directory || !remaining.is_empty();
             if let Some(link) = found.as_ref().filter(|found| found.kind() == Kind::Symlink && follow) {
                 links += 1;
                 if links > SYMLINKS_MAX {
@@ -146,10 +146,10 @@ impl Remote {
 
                 let target = self.client.readlink(InodeNo(link.ino)).await.about(shown())?;
                 if target.starts_with(b"/") {
-                    place = here(root);
+                    place = root_place(root);
                 }
                 for component in components(&target).into_iter().rev() {
-                    todo.push_front(component);
+                    remaining.push_front(component);
                 }
                 continue;
             }

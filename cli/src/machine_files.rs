@@ -100,7 +100,7 @@ impl MachineFiles {
             "--advertise",
         )?;
 
-        let everywhere = match advertise.rsplit_once(':').unwrap_or_default().0 {
+        let default_listen_host = match advertise.rsplit_once(':').unwrap_or_default().0 {
             "0.0.0.0" | "[::]" => {
                 return Err(CliError::Usage(
                     "--advertise: other machines cannot connect to a wildcard address".to_owned(),
@@ -112,7 +112,7 @@ impl MachineFiles {
         };
 
         let listen = with_port(
-            options.listen.as_deref().unwrap_or(everywhere),
+            options.listen.as_deref().unwrap_or(default_listen_host),
             address::port(&advertise).unwrap_or(0),
             "--listen",
         )?;
@@ -148,7 +148,7 @@ impl MachineFiles {
             new.extend([CLUSTER_KEY, WRAPPING_KEY].map(|name| self.dir.join(name)));
         }
         if self.role == Role::Chunkd {
-            self.private_dir(&self.dir.join("chunkd"))?;
+            self.create_private_dir(&self.dir.join("chunkd"))?;
         }
 
         for path in new.into_iter().chain([self.credential()]) {
@@ -159,7 +159,7 @@ impl MachineFiles {
             if entries.any(|entry| entry.file_name() != "lost+found") {
                 return Err(CliError::failed(dir.display(), "the data directory is not empty"));
             }
-            self.private_dir(dir)?;
+            self.create_private_dir(dir)?;
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl MachineFiles {
         })
     }
 
-    fn private_dir(&self, dir: &Path) -> Result {
+    fn create_private_dir(&self, dir: &Path) -> Result {
         let make = || {
             fs::create_dir_all(dir)?;
             fs::set_permissions(dir, Permissions::from_mode(0o700))?;

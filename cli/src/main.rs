@@ -22,7 +22,7 @@ mod typed_path;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use error::{CliError, print_error};
+use error::{Result, print_error};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -88,9 +88,6 @@ fn one_line(error: &clap::Error) -> String {
     let line = lines.collect::<Vec<_>>().join(" ");
     format!("{} (see --help)", line.trim_start_matches("error: "))
 }
-
-/// What every command returns.
-type Result<T = ()> = std::result::Result<T, CliError>;
 
 #[cfg(test)]
 mod tests {

@@ -27,29 +27,30 @@ pub fn load(
             .map_err(|error| CliError::Usage(error.to_string()))?;
     }
 
-    let own =
+    let user_file =
         named_file.map(Path::to_owned).or_else(|| own_file(|name| std::env::var_os(name).map(PathBuf::from)));
-    let file = own.as_deref().filter(|path| named_file.is_some() || path.exists());
+    let file = user_file.as_deref().filter(|path| named_file.is_some() || path.exists());
     let inherits = named_file.is_none() && file.is_some() && Path::new(DEFAULT_PATH).exists();
     let mut config = match load_with(file, masters) {
         // The user's file may leave the masters to the machine's. What else it says holds.
         Err(SettingsError::NoMasters) if inherits => {
-            load_with(None, masters)
-                .and_then(|machine| load_with(file, Some(&machine.masters.join(","))))
+            load_with(None, masters).and_then(|machine| load_with(file, Some(&machine.masters.join(","))))
         }
         result => result,
     }
     .map_err(|error| match error {
         SettingsError::NoMasters => CliError::Usage(format!(
-            "no masters: give --masters HOST:PORT,… or set DFS_MASTERS (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
-            own.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display()
+            "no masters: give --masters HOST:PORT,… or set DFS_MASTERS \
+             (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
+            user_file.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display()
         )),
         error => CliError::Usage(error.to_string()),
     })?;
 
     // The machine's credential or TLS authority also applies to a user who has a personal settings file.
-    let silent = config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
-    if silent && inherits {
+    let names_no_authority =
+        config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
+    if names_no_authority && inherits {
         // The machine's file may name no masters: these are known.
         let machine = load_with(None, Some(&config.masters.join(",")))
             .map_err(|error| CliError::Usage(error.to_string()))?;
@@ -59,12 +60,12 @@ pub fn load(
     if config.name.is_empty() {
         "dfs".clone_into(&mut config.name);
     }
-    Ok(bounded(config, timeout_s))
+    Ok(with_timeouts(config, timeout_s))
 }
 
 /// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster
 /// (`operation_timeout_s = 0`), commands do not.
-fn bounded(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
+fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
     if let Some(seconds) = timeout_s {
         config.connect_timeout = Duration::from_secs(seconds.max(1));
         config.operation_timeout = Some(Duration::from_secs(seconds.max(1)));
@@ -98,7 +99,7 @@ mod tests {
         let bound = |set: Option<u64>, timeout_s| {
             let operation_timeout = set.map(Duration::from_secs);
             let config = ClientConfig { operation_timeout, ..ClientConfig::default() };
-            bounded(config, timeout_s).operation_timeout.map(|bound| bound.as_secs())
+            with_timeouts(config, timeout_s).operation_timeout.map(|bound| bound.as_secs())
         };
         assert_eq!((bound(None, None), bound(None, Some(3))), (Some(60), Some(3)));
         assert_eq!((bound(Some(5), None), bound(Some(5), Some(3))), (Some(5), Some(3)));

@@ -87,25 +87,34 @@ impl Remote {
 
         // The first relative path decides for all, so that the two paths of a move start in the same
         // directory.
-        let start = self.start.get_or_try_init(async || {
-            let current = self.current_dir.get()?;
-            let Some(shell) = self.shell_dir().await.filter(|shell| *shell != current) else { return Ok::<_, CliError>(current) };
-            let is_in_shell_dir = needs == Needs::FormerEntry || (needs == Needs::Entry && !self.is_absent(&join(&shell, path)).await);
-if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
-                return Ok(shell);
-            }
+        let start = self.start.get_or_try_init(|| self.choose_start(path, needs)).await?;
+        Ok(join(start, path))
+    }
 
-            let here = format::name(&shell);
-            let there = format::name(&current);
-            let line = format!("relative paths start at {there}, but the shell is in {here}: give an absolute path, or run dfs cd \"$PWD\"");
-            if self.refuses_ambiguity {
-                return Err(CliError::Usage(line));
-            }
+    /// Where a relative path starts: the directory of `dfs cd`, unless it makes sense only in the shell's.
+    async fn choose_start(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
+        let current = self.current_dir.get()?;
+        let Some(shell) = self.shell_dir().await.filter(|shell| *shell != current) else {
+            return Ok(current);
+        };
 
-            print_error(&format!("warning: {line}"));
-            Ok(current)
-        });
-        Ok(join(start.await?, path))
+        let is_in_shell_dir = needs == Needs::FormerEntry
+            || (needs == Needs::Entry && !self.is_absent(&join(&shell, path)).await);
+        if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
+            return Ok(shell);
+        }
+
+        let line = format!(
+            "relative paths start at {}, but the shell is in {}: \
+             give an absolute path, or run dfs cd \"$PWD\"",
+            format::name(&current),
+            format::name(&shell)
+        );
+        if self.refuses_ambiguity {
+            return Err(CliError::Usage(line));
+        }
+        print_error(&format!("warning: {line}"));
+        Ok(current)
     }
 
     /// The cluster's path of the process's working directory, if that is in a mount of this cluster.
@@ -146,16 +155,12 @@ if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
     }
 
     async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
-        let owned = (point.to_owned(), path.to_owned());
-        let identity = tokio::time::timeout(
-            IDENTIFY_TIMEOUT,
-            tokio::task::spawn_blocking(move || {
-                identify(&owned.0).filter(|_| stays_inside(&owned.0, &owned.1))
-            }),
-        )
-        .await
-        .ok()?
-        .ok()??;
+        let identifying = tokio::task::spawn_blocking({
+            let point = point.to_owned();
+            let path = path.to_owned();
+            move || identify(&point).filter(|_| stays_inside(&point, &path))
+        });
+        let identity = tokio::time::timeout(IDENTIFY_TIMEOUT, identifying).await.ok()?.ok()??;
 
         let attr = self.client.getattr(identity.ino()).await.ok()?;
         if InodeIdentity::new(&self.client.cluster_id(), &attr) != identity {

@@ -64,7 +64,7 @@ pub struct Create {
     #[arg(long)]
     read_only: bool,
     /// Run all its requests as this user; further groups may follow, as in 1000:1000,27
-    #[arg(long, value_name = "UID:GID", value_parser = user)]
+    #[arg(long, value_name = "UID:GID", value_parser = parse_user)]
     user: Option<Cred>,
     /// Map user and group 0 to nobody
     #[arg(long)]
@@ -80,7 +80,7 @@ pub struct Create {
     out: PathBuf,
 }
 
-fn user(text: &str) -> std::result::Result<Cred, &'static str> {
+fn parse_user(text: &str) -> Result<Cred, &'static str> {
     let id = |text: &str| text.trim().parse().ok().filter(|id| *id != u32::MAX);
     let parse = || {
         let (uid, groups) = text.split_once(':')?;
@@ -150,7 +150,8 @@ async fn create(context: &Context, args: Create) -> Result {
         if !place.is_dir() {
             return Err(CliError::failed(place.shown(), "Not a directory"));
         }
-        (identity.root, identity.path) = (attr.ino, path.into());
+        identity.root = attr.ino;
+        identity.path = path.into();
     }
 
     let key = PrivateKey::generate().about("generating a key")?;
@@ -252,9 +253,18 @@ async fn change_authority(context: &Context, change: Change, force: bool) -> Res
         return context.output.value(&json::Authorities { authorities, waiting });
     }
 
-    context.output.text(&match (authorities, waiting.join(", ")) {
-        (1, _) => "the cluster has one certificate authority; keep a copy of a master's file AUTHORITIES with the cluster key\n".to_owned(),
-        (_, names) if names.is_empty() => "all identities have renewed: run `dfs access retire-ca`\n".to_owned(),
-        (_, names) => format!("not renewed yet: {names}\nRunning mounts and daemons renew within a minute; for other credentials run `dfs access renew`.\n"),
-    })
+    let text = if authorities == 1 {
+        "the cluster has one certificate authority; \
+         keep a copy of a master's file AUTHORITIES with the cluster key\n"
+    } else if waiting.is_empty() {
+        "all identities have renewed: run `dfs access retire-ca`\n"
+    } else {
+        &format!(
+            "not renewed yet: {}\n\
+             Running mounts and daemons renew within a minute; \
+             for other credentials run `dfs access renew`.\n",
+            waiting.join(", ")
+        )
+    };
+    context.output.text(text)
 }

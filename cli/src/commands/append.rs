@@ -56,11 +56,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
                         .append(&file, &buffer[..filled], &privileges)
                         .await
                         .about(format::name(path))?;
-                    progress.moved(filled as u64);
+                    progress.add_bytes(filled as u64);
                 }
             };
 
-            let result = progress.stop.or(work).await;
+            let result = progress.stop.unless_interrupted(work).await;
             let released = remote.client.release(file).await.about(format::name(path));
             progress.bar.finish_and_clear();
             result?;
@@ -85,7 +85,7 @@ async fn open(remote: &Remote, path: &[u8]) -> Result<Arc<OpenFile>> {
         }
         Some(attr) => Err(CliError::failed(shown, format!("is a {}, not a file", format::kind(attr.kind())))),
         None => {
-            let what = Create {
+            let request = Create {
                 parent: place.parent.get(),
                 name: place.name.into(),
                 kind: Kind::File.into(),
@@ -93,7 +93,7 @@ async fn open(remote: &Remote, path: &[u8]) -> Result<Arc<OpenFile>> {
                 umask: remote.umask,
                 ..Create::default()
             };
-            let (_, file) = remote.client.create_open(&remote.cred, what, flags).await.about(shown)?;
+            let (_, file) = remote.client.create_open(&remote.cred, request, flags).await.about(shown)?;
             Ok(file)
         }
     }

@@ -38,7 +38,7 @@ impl Targets {
         let mut dirs = Vec::new();
         for path in &self.paths {
             batch.extend(
-                each.note(remote.existing(path.as_bytes(), last).await)?
+                each.record(remote.existing(path.as_bytes(), last).await)?
                     .map(|(place, attr)| (place.path, attr)),
             );
         }
@@ -54,20 +54,20 @@ impl Targets {
             for result in
                 futures::stream::iter(changes).map(apply).buffered(PARALLEL).collect::<Vec<_>>().await
             {
-                changed += u64::from(each.note(result)?.is_some());
+                changed += u64::from(each.record(result)?.is_some());
             }
 
             dirs.extend(batch.drain(..).filter(|(_, attr)| self.recursive && attr.kind() == Kind::Dir));
             let Some((path, dir)) = dirs.pop() else { break };
-            for entry in each.note(remote.list(InodeNo(dir.ino), &path).await)?.unwrap_or_default() {
+            for entry in each.record(remote.list(InodeNo(dir.ino), &path).await)?.unwrap_or_default() {
                 // A listing lacks the changes that other clients buffer, and needs no search permission.
                 let path = join(&path, &entry.name);
                 let attr = remote.client.lookup(&remote.cred, InodeNo(dir.ino), &entry.name).await;
-                batch.extend(each.note(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
+                batch.extend(each.record(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
             }
         }
 
         context.output.summary(&json::Changed { changed }, &format!("changed {changed}"))?;
-        each.end()
+        each.finish()
     }
 }

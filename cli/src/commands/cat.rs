@@ -29,9 +29,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     Ok((_, attr)) => download.stream(path, &attr, &mut output).await,
                     Err(error) => Err(error),
                 };
-                each.note(result)?;
+                each.record(result)?;
             }
-            each.end()
+            each.finish()
         })
         .await
 }

@@ -11,13 +11,13 @@ const OPERATORS: [char; 3] = ['+', '-', '='];
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Octal, as 640, or symbolic, as u+x,go-w
-    #[arg(allow_hyphen_values = true, value_parser = checked)]
+    #[arg(allow_hyphen_values = true, value_parser = parse_mode)]
     mode: String,
     #[command(flatten)]
     targets: Targets,
 }
 
-fn checked(text: &str) -> std::result::Result<String, &'static str> {
+fn parse_mode(text: &str) -> Result<String, &'static str> {
     apply(text, 0, false, 0).map(|_| text.to_owned()).ok_or("expected a mode such as 640 or u+x,go-w")
 }
 
@@ -114,7 +114,7 @@ mod tests {
         }
 
         for text in ["", "8", "17777", "u", "u+q", "z+x", "u+x,"] {
-            assert!(checked(text).is_err(), "{text}");
+            assert!(parse_mode(text).is_err(), "{text}");
         }
     }
 }

@@ -31,7 +31,7 @@ enum OwnerError {
     Empty,
 }
 
-fn parse_owner(text: &str) -> std::result::Result<Owner, OwnerError> {
+fn parse_owner(text: &str) -> Result<Owner, OwnerError> {
     let resolve = |name: &str, by_name: Option<u32>, kind| {
         let by_number = name.parse().ok().filter(|id| *id != u32::MAX);
         match by_name.or(by_number) {

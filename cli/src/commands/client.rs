@@ -18,7 +18,12 @@ pub enum Command {
         #[command(flatten)]
         key: KeyFile,
         /// How long to wait for the session's end, in seconds
-        #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=604_800))]
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            default_value_t = 60,
+            value_parser = clap::value_parser!(u64).range(0..=604_800)
+        )]
         wait: u64,
     },
 }

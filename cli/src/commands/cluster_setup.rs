@@ -26,7 +26,12 @@ pub struct Init {
     #[command(flatten)]
     machine: machine_files::Options,
     /// The default replication factor
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::REPLICAS_MAX)))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::REPLICAS_MAX))
+    )]
     replicas: u32,
     /// Encrypt file contents and backups at rest
     #[arg(long)]
@@ -53,14 +58,14 @@ pub struct Join {
 }
 
 /// 32 random bytes in hex.
-fn secret(context: &Context) -> String {
+fn random_secret(context: &Context) -> String {
     (0..4).map(|_| hex::encode(context.env.random().to_le_bytes())).collect()
 }
 
 pub fn init(context: &Context, args: &Init) -> Result {
     let mut files = MachineFiles::prepare(&args.machine, Role::Master)?;
-    let key = ClusterKey::new(secret(context).as_bytes()).expect("64 digits");
-    let wrapping_key = secret(context);
+    let key = ClusterKey::new(random_secret(context).as_bytes()).expect("64 digits");
+    let wrapping_key = random_secret(context);
     let now_ms = context.env.clock.system_ms();
     let masters = vec![files.advertise.clone()];
     let admin = Authorities::new(&key, v1::Authorities::default())
@@ -78,7 +83,7 @@ pub fn init(context: &Context, args: &Init) -> Result {
     )?;
     files.write_credential(&admin)?;
 
-    report(
+    print_report(
         context,
         &files,
         &admin,
@@ -110,7 +115,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
 
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
-        nonce: secret(context).into(),
+        nonce: random_secret(context).into(),
         public_key: key.public().to_vec().into(),
         host: dfs_client::settings::host_name(),
         address: files.advertise.clone(),
@@ -121,7 +126,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
     let reply = dfs_admin::join(&context.env, &token, &request, limit).await?;
 
     let mut issued = reply.certificates.unwrap_or_default();
-    let mut more = String::new();
+    let mut advice = String::new();
     if token.role == Role::Master {
         let secrets = MasterSecrets {
             cluster_key: &reply.cluster_key,
@@ -132,20 +137,20 @@ pub async fn join(context: &Context, args: Join) -> Result {
         issued.masters.push(files.advertise.clone());
 
         if reply.wrapping_key.is_empty() {
-            more +=
+            advice +=
                 "If the other masters set wrapping_key_command, add it to master.toml before the start.\n";
         }
-        more +=
+        advice +=
             "The leader adds this master when it starts, if that is within a day. Use 1, 3 or 5 masters.\n";
     }
 
     let credential = Credential::new(issued, key).about("the leader's response")?;
     files.write_credential(&credential)?;
-    report(context, &files, &credential, &more)
+    print_report(context, &files, &credential, &advice)
 }
 
 /// Prints what was written, and what the operator does next.
-fn report(context: &Context, files: &MachineFiles, credential: &Credential, more: &str) -> Result {
+fn print_report(context: &Context, files: &MachineFiles, credential: &Credential, advice: &str) -> Result {
     let role = files.role.name();
     let is_server = files.role.is_node();
     let settings = format!("'{}'", files.settings().to_string_lossy().replace('\'', "'\\''"));
@@ -177,7 +182,8 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
     let mut text = format!("Wrote, for cluster {cluster}:\n{}", lines(&files.written));
     if !files.keys.is_empty() {
         text += &format!(
-            "Keep a copy of these keys in a safe place. Without them, the data and its backups cannot be opened:\n{}",
+            "Keep a copy of these keys in a safe place. Without them, \
+             the data and its backups cannot be opened:\n{}",
             lines(&files.keys)
         );
     }
@@ -188,5 +194,5 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
             files.advertise
         );
     }
-    context.output.text(&format!("{text}Start it: {start}\n{more}"))
+    context.output.text(&format!("{text}Start it: {start}\n{advice}"))
 }

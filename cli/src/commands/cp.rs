@@ -63,7 +63,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let mut written = HashSet::new();
 
     for source in &args.sources {
-        each.note(copier.argument(source.as_bytes(), into_dir, &mut written).await)?;
+        each.record(copier.copy_argument(source.as_bytes(), into_dir, &mut written).await)?;
     }
 
     let files = copier.files.get();
@@ -72,11 +72,11 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         &json::Copied { files, bytes, ok: !each.failed },
         &format!("copied {files} file(s), {}", format::size(bytes)),
     )?;
-    each.end()
+    each.finish()
 }
 
 impl Copier<'_> {
-    async fn argument(&self, path: &[u8], into_dir: bool, written: &mut HashSet<Vec<u8>>) -> Result {
+    async fn copy_argument(&self, path: &[u8], into_dir: bool, written: &mut HashSet<Vec<u8>>) -> Result {
         let remote = self.remote;
         let target = self.args.target.as_bytes();
         let (from, source) =
@@ -92,7 +92,8 @@ impl Copier<'_> {
         let place = remote
             .walk(&target, if source.kind() == Kind::Symlink { Last::Keep } else { Last::Follow })
             .await?;
-        if !from.is_dir() && place.attr.is_none() && target.ends_with(b"/") {
+        let names_missing_dir = place.attr.is_none() && target.ends_with(b"/");
+        if !from.is_dir() && names_missing_dir {
             return Err(missing(&target));
         }
 
@@ -107,32 +108,29 @@ impl Copier<'_> {
             return Err(CliError::failed(from.shown(), "cannot be copied into itself"));
         }
 
-        let mut pending = Vec::from_iter(self.one(source, from.path, place).await?);
+        let mut pending = Vec::from_iter(self.copy_inode(source, from.path, place).await?);
         let mut filled = Vec::new();
         let mut each = Each::new();
         let mut copies = HashSet::new();
         while let Some(dir) = pending.pop() {
             copies.insert(dir.copy.ino);
-            let entries =
-                each.note(remote.list(InodeNo(dir.source.ino), &dir.source_path).await)?.unwrap_or_default();
+            let entries = each
+                .record(remote.list(InodeNo(dir.source.ino), &dir.source_path).await)?
+                .unwrap_or_default();
 
             // A copy that another client moves into the source would be copied without end.
             let entries = entries.iter().filter(|entry| !copies.contains(&entry.ino));
-            for result in futures::stream::iter(entries)
-                .map(|entry| self.entry(&dir, entry))
-                .buffered(PARALLEL)
-                .collect::<Vec<_>>()
-                .await
-            {
-                pending.extend(each.note(result)?.flatten());
+            let copying = futures::stream::iter(entries).map(|entry| self.copy_entry(&dir, entry));
+            for result in copying.buffered(PARALLEL).collect::<Vec<_>>().await {
+                pending.extend(each.record(result)?.flatten());
             }
             filled.push(dir);
         }
 
         for dir in filled.iter().rev() {
-            each.note(self.finish(dir).await.about(dir.place.shown()))?;
+            each.record(self.finish(dir).await.about(dir.place.shown()))?;
         }
-        each.end()
+        each.finish()
     }
 
     async fn is_below(&self, place: &Place, top: &Attr) -> FsResult<bool> {
@@ -144,7 +142,7 @@ impl Copier<'_> {
         Ok(dir.get() == top.ino)
     }
 
-    async fn entry(&self, dir: &PendingDir, entry: &DirEntry) -> Result<Option<PendingDir>> {
+    async fn copy_entry(&self, dir: &PendingDir, entry: &DirEntry) -> Result<Option<PendingDir>> {
         let client = &self.remote.client;
         let cred = &self.remote.cred;
         let name = &entry.name;
@@ -157,10 +155,15 @@ impl Copier<'_> {
             Err(error) if error.code == ErrorCode::ErrorNotFound => None,
             found => Some(found.about(format::name(&path))?),
         };
-        self.one(source, from, Place { parent, name: name.to_vec(), attr, path }).await
+        self.copy_inode(source, from, Place { parent, name: name.to_vec(), attr, path }).await
     }
 
-    async fn one(&self, source: Attr, source_path: Vec<u8>, place: Place) -> Result<Option<PendingDir>> {
+    async fn copy_inode(
+        &self,
+        source: Attr,
+        source_path: Vec<u8>,
+        place: Place,
+    ) -> Result<Option<PendingDir>> {
         let subject = format!("{} to {}", format::name(&source_path), place.shown());
         match place.attr {
             Some(_) if self.args.no_clobber && source.kind() != Kind::Dir => return Ok(None),
@@ -187,7 +190,9 @@ impl Copier<'_> {
 
         if self.args.preserve {
             self.remote.history().clone_attrs(&source, &copy).await.about(&subject)?;
-            if self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?.mode & !source.mode != 0 {
+            let mode = self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?.mode;
+            let is_more_permissive = mode & !source.mode != 0;
+            if is_more_permissive {
                 return Err(CliError::failed(
                     subject,
                     "the data was copied, but only the target's owner can restrict its mode",
@@ -214,7 +219,7 @@ impl Copier<'_> {
 
         let parent = place.parent.get();
         let name = place.name.clone().into();
-        let mut what = Create {
+        let mut request = Create {
             parent,
             name,
             kind: source.kind,
@@ -226,10 +231,12 @@ impl Copier<'_> {
         };
 
         match (source.kind(), place.attr) {
-            (Kind::File, old) => return self.copy_file(source, old, what).await,
+            (Kind::File, old) => return self.copy_file(source, old, request).await,
             (Kind::Dir, Some(old)) => return Ok(old),
             (Kind::Symlink, _) => {
-                (what.target, what.mode, what.umask) = (client.readlink(ino).await?, 0o777, 0);
+                request.target = client.readlink(ino).await?;
+                request.mode = 0o777;
+                request.umask = 0;
             }
             _ => {}
         }
@@ -237,7 +244,7 @@ impl Copier<'_> {
         if place.attr.is_some() {
             client.unlink(cred, place.parent, &place.name).await?;
         }
-        Ok(client.create(cred, what).await?.attr)
+        Ok(client.create(cred, request).await?.attr)
     }
 
     /// As in cp(1), an existing file keeps its inode and its permissions.
@@ -275,17 +282,13 @@ impl Copier<'_> {
     }
 
     async fn finish(&self, dir: &PendingDir) -> FsResult<()> {
-        let added = !dir.source.mode & 0o700;
+        let added_bits = !dir.source.mode & 0o700;
         if self.args.preserve {
             self.remote.history().clone_attrs(&dir.source, &dir.copy).await?;
-        } else if added != 0 && dir.place.attr.is_none() {
-            self.remote
-                .client
-                .setattr(
-                    &self.remote.cred,
-                    SetAttr { ino: dir.copy.ino, mode: Some(dir.copy.mode & !added), ..SetAttr::default() },
-                )
-                .await?;
+        } else if added_bits != 0 && dir.place.attr.is_none() {
+            let change =
+                SetAttr { ino: dir.copy.ino, mode: Some(dir.copy.mode & !added_bits), ..SetAttr::default() };
+            self.remote.client.setattr(&self.remote.cred, change).await?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .with_remote(async |remote| {
             let stats = remote.client.statfs().await.about("df")?;
             let forms = storage::report(remote, dfs_client::InodeNo::ROOT).await.about("df")?.forms;
-            let (own, other) = shares(&stats);
+            let (own, other) = split_used_space(&stats);
             if context.output.json {
                 return context.output.value(&json::Space {
                     cluster_id: remote.client.cluster_id(),
@@ -68,7 +68,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 /// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve. The
 /// trash counts as free.
-fn shares(stats: &FsStats) -> (u64, u64) {
+fn split_used_space(stats: &FsStats) -> (u64, u64) {
     let chunks = stats
         .live_bytes
         .saturating_add(stats.given_up_bytes)

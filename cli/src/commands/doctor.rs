@@ -11,6 +11,7 @@ use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;
 use futures::StreamExt;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -28,11 +29,11 @@ struct Report(Vec<Finding>);
 pub async fn run(context: &Context) -> Result {
     let mut report = Report::default();
     let progress = context.output.activity("checking");
-    report.kernel();
-    report.fuse()?;
-    report.programs();
+    report.check_kernel();
+    report.check_fuse()?;
+    report.check_programs();
 
-    if let Err(error) = report.connection(context).await {
+    if let Err(error) = report.check_connection(context).await {
         report.fail(
             "settings",
             error.line().unwrap_or_default(),
@@ -79,7 +80,7 @@ impl Report {
         self.0.push(Finding { check, status: FAILED, detail: detail.to_owned(), fix: Some(fix.to_owned()) });
     }
 
-    fn kernel(&mut self) {
+    fn check_kernel(&mut self) {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let numbers =
             release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
@@ -90,7 +91,7 @@ impl Report {
         self.otherwise_ok("kernel", &detail);
     }
 
-    fn fuse(&mut self) -> Result {
+    fn check_fuse(&mut self) -> Result {
         // Servers and this command work without it.
         if let Some((problem, fix)) = machine::fuse_problem() {
             self.warn("FUSE", &format!("cannot mount: {problem}"), fix);
@@ -116,7 +117,7 @@ impl Report {
         Ok(())
     }
 
-    fn programs(&mut self) {
+    fn check_programs(&mut self) {
         let own = env!("CARGO_PKG_VERSION");
         let mut found = vec!["dfs"];
         for name in ["dfs-mount", "dfs-master", "dfs-chunkd", "dfs-gateway"] {
@@ -137,14 +138,15 @@ impl Report {
     }
 
     /// An error is one of the settings.
-    async fn connection(&mut self, context: &Context) -> Result {
+    async fn check_connection(&mut self, context: &Context) -> Result {
         let config = context.config()?;
         let network = context.network()?;
         self.otherwise_ok("settings", &format!("masters {}", config.masters.join(", ")));
 
-        if let Some(file) = config.authority_file.as_ref().filter(|_| network.net.mutual_tls().is_some())
-            && file.metadata().is_ok_and(|found| found.permissions().mode() & 0o007 != 0)
-        {
+        let is_public =
+            |file: &Path| file.metadata().is_ok_and(|found| found.permissions().mode() & 0o007 != 0);
+        let credential_file = config.authority_file.as_ref().filter(|_| network.net.mutual_tls().is_some());
+        if let Some(file) = credential_file.filter(|file| is_public(file)) {
             self.warn(
                 "credential",
                 &format!("all users can read {}", file.display()),
@@ -152,7 +154,7 @@ impl Report {
             );
         }
 
-        if self.ports("master", config.masters.iter()).await == 0 {
+        if self.check_ports("master", config.masters.iter()).await == 0 {
             return Ok(());
         }
 
@@ -203,21 +205,15 @@ impl Report {
             return Ok(());
         };
 
-        self.clocks(
+        self.check_clocks(
             &status,
             cluster_status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
         );
-        self.ports(
-            "master",
-            status
-                .masters
-                .iter()
-                .map(|master| &master.address)
-                .filter(|address| !config.masters.contains(address)),
-        )
-        .await;
 
-        self.ports("chunkd", status.nodes.iter().map(|node| &node.address)).await;
+        let masters = status.masters.iter().map(|master| &master.address);
+        self.check_ports("master", masters.filter(|address| !config.masters.contains(address))).await;
+
+        self.check_ports("chunkd", status.nodes.iter().map(|node| &node.address)).await;
         self.otherwise_ok(
             "ports",
             &format!(
@@ -227,12 +223,12 @@ impl Report {
             ),
         );
 
-        self.cluster(&status);
+        self.check_cluster(&status);
         Ok(())
     }
 
     /// Returns how many of the addresses accept a connection.
-    async fn ports(&mut self, role: &str, addresses: impl Iterator<Item = &String>) -> usize {
+    async fn check_ports(&mut self, role: &str, addresses: impl Iterator<Item = &String>) -> usize {
         let connect = async |address| {
             (address, tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await)
         };
@@ -244,7 +240,8 @@ impl Report {
                 Ok(_) => open += 1,
                 Err(error) => {
                     let fix = format!(
-                        "start dfs-{role} there, check that its name resolves, and open its TCP port to this machine"
+                        "start dfs-{role} there, check that its name resolves, \
+                         and open its TCP port to this machine"
                     );
                     self.fail("ports", &format!("{address}: {error}"), &fix);
                 }
@@ -254,7 +251,7 @@ impl Report {
         open
     }
 
-    fn clocks(&mut self, status: &StatusReply, own: Option<String>) {
+    fn check_clocks(&mut self, status: &StatusReply, own: Option<String>) {
         let masters = status.masters.iter().map(|master| (&master.address, master.clock_offset_ms));
         let servers = masters.chain(status.nodes.iter().map(|node| (&node.address, node.clock_offset_ms)));
         for warning in servers.filter_map(|(address, offset_ms)| skew_warning(address, offset_ms?)).chain(own)
@@ -264,7 +261,7 @@ impl Report {
         self.otherwise_ok("clocks", "this machine and the servers agree with the leader");
     }
 
-    fn cluster(&mut self, status: &StatusReply) {
+    fn check_cluster(&mut self, status: &StatusReply) {
         let newest = dfs_proto::FeatureLevel::NEWEST.get();
         for blocker in &status.upgrade_blockers {
             self.warn("versions", blocker, "upgrade or start that server");

@@ -25,7 +25,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let mut values = Vec::new();
     let size = |bytes: u64| args.sizes.format(bytes);
     for path in &remote.current_dir.unless_given(&args.paths)? {
-        let Some(tree) = each.note(measure(remote, path).await)? else { continue };
+        let Some(tree) = each.record(measure(remote, path).await)? else { continue };
         let Usage { bytes, stored_bytes, files, directories } = tree.usage.unwrap_or_default();
         rows.push(vec![
             size(bytes),
@@ -45,7 +45,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         [one] if args.paths.len() <= 1 => context.output.value(&json::Usages::One(one))?,
         all => context.output.value(&json::Usages::Several(all))?,
     }
-    each.end()
+    each.finish()
 }
 
 async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {

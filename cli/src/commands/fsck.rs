@@ -81,27 +81,29 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.output.text(&text)?;
     }
 
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     if !problems.is_empty() {
         let count = problems.len();
-        let then = if problems.iter().any(|line| line.starts_with("file ") && line.contains(" lost ")) {
-            "the files named above have lost data: bring back their chunk daemons or disks, or restore or remove the files"
+        let advice = if problems.iter().any(|line| names_lost_file(line)) {
+            "the files named above have lost data: bring back their chunk daemons or disks, \
+             or restore or remove the files"
         } else if repair {
             "they could not be repaired, or their repair is still running"
         } else {
-            "corrupt or missing replicas are re-replicated if a good one remains; for the rest, run `dfs fsck --repair`"
+            "corrupt or missing replicas are re-replicated if a good one remains; for the rest, \
+             run `dfs fsck --repair`"
         };
-        wrong.push(format!("{count} problems; {then}"));
+        failures.push(format!("{count} problems; {advice}"));
     }
 
     if lacking > 0 {
-        wrong.push(format!("{lacking} chunks are under-replicated"));
+        failures.push(format!("{lacking} chunks are under-replicated"));
     }
     if away > 0 {
-        wrong.push(format!("{away} replicas are on unavailable chunk daemons: see `dfs node ls`"));
+        failures.push(format!("{away} replicas are on unavailable chunk daemons: see `dfs node ls`"));
     }
-    if !wrong.is_empty() {
-        return Err(CliError::Failed(wrong.join("; ")));
+    if !failures.is_empty() {
+        return Err(CliError::Failed(failures.join("; ")));
     }
 
     if context.output.json {
@@ -113,4 +115,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             "no problems are left\n"
         })
     }
+}
+
+/// Whether a problem is a file with lost data. Released masters send problems only as text, so this reads
+/// it. The result selects a hint, and affects neither the exit status nor the JSON.
+fn names_lost_file(problem: &str) -> bool {
+    problem.starts_with("file ") && problem.contains(" lost ")
 }

@@ -13,7 +13,14 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Wait until the compaction is done, at most this long (default: 1d)
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1d", conflicts_with = "dry_run", value_parser = arguments::seconds::<0, 604_800>)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        default_missing_value = "1d",
+        conflicts_with = "dry_run",
+        value_parser = arguments::seconds::<0, 604_800>
+    )]
     wait: Option<u64>,
     #[command(flatten)]
     key: KeyFile,
@@ -47,11 +54,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if context.output.json {
         context.output.value(&json::Gc::new(&reply, dry_run))
     } else {
-        context.output.text(&human(&reply, &args))
+        context.output.text(&to_text(&reply, &args))
     }
 }
 
-fn human(reply: &GcReply, args: &Args) -> String {
+fn to_text(reply: &GcReply, args: &Args) -> String {
     let compact = if args.dry_run {
         "would be"
     } else if args.wait.is_some() {
@@ -62,7 +69,8 @@ fn human(reply: &GcReply, args: &Args) -> String {
 
     // No command hastens deletion: a client may still read these chunks, or a backup may need them.
     let mut text = format!(
-        "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no backup holds them: {}\n\
+        "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no \
+         backup holds them: {}\n\
          {} sparse chunks {compact} compacted: {}, copying {}\n",
         reply.dead_chunks,
         format::size(reply.dead_bytes),
@@ -85,7 +93,7 @@ mod tests {
     fn the_summary_reports_real_and_dry_runs() {
         let reply = GcReply { dead_chunks: 2, orphans: 3, ..GcReply::default() };
         let [would, does] = [true, false]
-            .map(|dry_run| human(&reply, &Args { dry_run, wait: None, key: KeyFile::default() }));
+            .map(|dry_run| to_text(&reply, &Args { dry_run, wait: None, key: KeyFile::default() }));
         assert!(would.contains("would be compacted") && does.contains("are being compacted"));
         for text in [would, does] {
             assert!(text.starts_with("2 chunks that no file uses are deleted when"), "{text}");

@@ -57,7 +57,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
             let mut each = Each::new();
             for path in &paths {
-                each.note(one(remote, &download, path, &target, pipe).await)?;
+                each.record(get_path(remote, &download, path, &target, pipe).await)?;
             }
             download.progress.bar.finish_and_clear();
 
@@ -74,7 +74,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn one(remote: &Remote, download: &Download, path: &[u8], target: &Path, pipe: bool) -> Result {
+async fn get_path(remote: &Remote, download: &Download, path: &[u8], target: &Path, pipe: bool) -> Result {
     let (_, attr) = remote.existing(path, Last::Follow).await?;
     download.progress.bar.set_message(format::name(path));
     download.progress.bar.inc_length(attr.size);

@@ -55,13 +55,15 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Action::Enable | Action::Rotate => {
             format!(
-                "new data is encrypted with data key {current}; existing data is rewritten in the background (see `dfs keys ls`)"
+                "new data is encrypted with data key {current}; \
+                 existing data is rewritten in the background (see `dfs keys ls`)"
             )
         }
     };
 
     let advice = format!(
-        "keep a copy of wrapping key {wrapping_key} ({source}) outside the cluster: no file or backup can be read without it"
+        "keep a copy of wrapping key {wrapping_key} ({source}) outside the cluster: \
+         no file or backup can be read without it"
     );
 
     // Unlike a summary, the advice also goes to a pipe or a log.

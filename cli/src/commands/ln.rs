@@ -38,14 +38,14 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let is_dir = remote.is_target_dir(args.targets.len(), link).await?;
     for target in args.targets.iter().map(|target| target.as_bytes()) {
         let link = if is_dir { join(link, &base_name(target).unwrap_or_default()) } else { link.to_vec() };
-        linked += u64::from(each.note(one(context, remote, &args, target, &link).await)?.is_some());
+        linked += u64::from(each.record(create_link(context, remote, &args, target, &link).await)?.is_some());
     }
 
     context.output.summary(&json::Linked { linked }, &format!("linked {linked}"))?;
-    each.end()
+    each.finish()
 }
 
-async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], link: &[u8]) -> Result {
+async fn create_link(context: &Context, remote: &Remote, args: &Args, target: &[u8], link: &[u8]) -> Result {
     let client = &remote.client;
     let cred = &remote.cred;
     let place = remote.walk(link, Last::Keep).await?;
@@ -59,7 +59,7 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
         Some(old) if Some(old.ino) == source => return Ok(()),
         Some(old) => {
             // A file that is replaced by a link to itself would be lost.
-            let beside = if target.starts_with(b"/") {
+            let target_path = if target.starts_with(b"/") {
                 target.to_vec()
             } else {
                 [link.strip_suffix(&place.name[..]).unwrap_or_default(), target].concat()
@@ -68,38 +68,31 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
             let is_old = async |path: &[u8]| {
                 remote.existing(path, Last::Follow).await.is_ok_and(|(_, attr)| attr.ino == old.ino)
             };
-            if args.symbolic
-                && (is_old(&beside).await || (beside.starts_with(b"/") && is_old(&normalized(&beside)).await))
-            {
+            let points_to_itself = args.symbolic
+                && (is_old(&target_path).await
+                    || (target_path.starts_with(b"/") && is_old(&normalized(&target_path)).await));
+            if points_to_itself {
                 return Err(CliError::failed(place.shown(), "the link would replace its own target"));
             }
             temporary_name(&place.name, context.env.random())
         }
     };
 
-    let made = if let Some(ino) = source {
+    let created = if let Some(ino) = source {
         client.link(cred, InodeNo(ino), place.parent, &name).await.map(drop)
     } else {
-        let parent = place.parent.get();
-        let name = name.clone().into();
-        let target = target.to_vec().into();
-        client
-            .create(
-                cred,
-                Create {
-                    parent,
-                    name,
-                    target,
-                    kind: Kind::Symlink.into(),
-                    mode: 0o777,
-                    exclusive: true,
-                    ..Create::default()
-                },
-            )
-            .await
-            .map(drop)
+        let request = Create {
+            parent: place.parent.get(),
+            name: name.clone().into(),
+            target: target.to_vec().into(),
+            kind: Kind::Symlink.into(),
+            mode: 0o777,
+            exclusive: true,
+            ..Create::default()
+        };
+        client.create(cred, request).await.map(drop)
     };
-    made.about(format!("{} to {}", place.shown(), format::name(target)))?;
+    created.about(format!("{} to {}", place.shown(), format::name(target)))?;
 
     if place.attr.is_none() {
         return Ok(());

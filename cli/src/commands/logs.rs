@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 const LEVEL_HELP: &str = "expected error, warn, info, debug, trace, default, \
     or a filter of up to 1000 bytes such as info,dfs_master=debug";
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The list of servers is refreshed after this many polls.
 const POLLS_PER_LIST: u64 = 20;
@@ -39,13 +39,13 @@ pub struct Args {
     lines: usize,
     /// Change the log level until the next restart: error, warn, info, debug, trace, default, or a filter as
     /// in RUST_LOG
-    #[arg(long, value_name = "LEVEL", value_parser = level)]
+    #[arg(long, value_name = "LEVEL", value_parser = parse_level)]
     set_level: Option<String>,
     #[command(flatten)]
     key: KeyFile,
 }
 
-fn level(text: &str) -> std::result::Result<String, String> {
+fn parse_level(text: &str) -> Result<String, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         // At these levels the libraries would drown out the program.
         level @ ("debug" | "trace") => Ok(format!("info,dfs={level}")),
@@ -103,7 +103,7 @@ impl Server {
         network: &Env,
         address: &str,
         request: &ReadLogRequest,
-    ) -> std::result::Result<ReadLogReply, ReadError> {
+    ) -> Result<ReadLogReply, ReadError> {
         let mut client = match self.client.take() {
             Some(client) => client,
             None => LogsClient::new(rpc::connect(network, address, Tuning::default()).await?),
@@ -123,14 +123,25 @@ impl Server {
     }
 }
 
-/// A server's role, address and number.
-type Member = (&'static str, String, String);
+/// A master or chunk daemon, with the two names that `--node` accepts.
+struct Member {
+    role: &'static str,
+    address: String,
+    id: String,
+}
 
 fn members(status: StatusReply) -> Vec<Member> {
-    let masters = status.masters.into_iter().map(|master| ("master", master.address, master.id.to_string()));
-    masters
-        .chain(status.nodes.into_iter().map(|node| ("chunkd", node.address, format::node_id(node.node))))
-        .collect()
+    let masters = status.masters.into_iter().map(|master| Member {
+        role: "master",
+        address: master.address,
+        id: master.id.to_string(),
+    });
+    let nodes = status.nodes.into_iter().map(|node| Member {
+        role: "chunkd",
+        address: node.address,
+        id: format::node_id(node.node),
+    });
+    masters.chain(nodes).collect()
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -144,11 +155,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Err(failure) if failure.is_refused() => return Err(failure.into()),
         Err(_) => {
             print_error("warning: no leader answers, so only the configured masters are known");
-            config.masters.iter().map(|address| ("master", address.clone(), String::new())).collect()
+            config
+                .masters
+                .iter()
+                .map(|address| Member { role: "master", address: address.clone(), id: String::new() })
+                .collect()
         }
     };
 
-    let is_named = |(_, address, number): &Member, name: &String| name == address || name == number;
+    let is_named = |member: &Member, name: &String| *name == member.address || *name == member.id;
     if let Some(name) = args.node.iter().find(|name| !listed.iter().any(|member| is_named(member, name))) {
         return Err(CliError::failed(name, "no such master or chunk daemon (see `dfs status`)"));
     }
@@ -156,7 +171,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut servers = BTreeMap::new();
     for round in 1_u64.. {
         listed.retain(|member| args.node.is_empty() || args.node.iter().any(|name| is_named(member, name)));
-        for (role, address, _) in listed.drain(..) {
+        for Member { role, address, .. } in listed.drain(..) {
             servers.entry(address).or_insert_with(|| Server { role, ..Server::default() });
         }
 
@@ -179,24 +194,25 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .collect();
 
         if args.set_level.is_some() && !args.follow {
-            let set = answered.iter().map(|(role, address, reply)| json::LogFilter {
+            let filters = answered.iter().map(|(role, address, reply)| json::LogFilter {
                 role,
                 address: (*address).to_owned(),
                 filter: reply.filter.clone(),
             });
             context.output.summary(
-                &set.collect::<Vec<_>>(),
+                &filters.collect::<Vec<_>>(),
                 &format!("the log level of {} servers was changed", answered.len()),
             )?;
         } else {
             print(context, &answered, if round == 1 { args.lines } else { usize::MAX })?;
         }
 
-        if !args.follow || (round == 1 && answered.is_empty()) {
+        let has_nothing_to_follow = round == 1 && answered.is_empty();
+        if !args.follow || has_nothing_to_follow {
             return if answered.len() < servers.len() { Err(CliError::Reported) } else { Ok(()) };
         }
 
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
         if round.is_multiple_of(POLLS_PER_LIST)
             && let Ok(Ok(status)) = timeout(RESPONSE_TIMEOUT, admin.status(StatusRequest::default())).await
         {
@@ -207,10 +223,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     Ok(())
 }
 
-fn print(context: &Context, replies: &[(&'static str, &str, ReadLogReply)], most: usize) -> Result {
+fn print(context: &Context, replies: &[(&'static str, &str, ReadLogReply)], lines_max: usize) -> Result {
     let mut lines = Vec::new();
     for (role, address, reply) in replies {
-        for LogLine { time, level, text } in &reply.lines[reply.lines.len().saturating_sub(most)..] {
+        for LogLine { time, level, text } in &reply.lines[reply.lines.len().saturating_sub(lines_max)..] {
             let at = time.unwrap_or_default();
             let line = if context.output.json {
                 json_line(&json::LogLine {

@@ -45,19 +45,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .with_remote(async |remote| {
             let listing = Listing { context, remote, args: &args, owner_names: OwnerNames::load() };
             let paths = remote.current_dir.unless_given(&args.paths)?;
-            let headed = args.recursive || paths.len() > 1;
+            let has_headings = args.recursive || paths.len() > 1;
             let mut each = Each::new();
             let mut values = Vec::new();
             let mut first = true;
 
             for path in paths {
-                let result = listing.path(path, headed, &mut first, &mut values).await;
-                each.note(result)?;
+                let result = listing.list_path(path, has_headings, &mut first, &mut values).await;
+                each.record(result)?;
             }
             if context.output.json {
                 context.output.value(&values)?;
             }
-            each.end()
+            each.finish()
         })
         .await
 }
@@ -70,10 +70,10 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    async fn path(
+    async fn list_path(
         &self,
         path: Vec<u8>,
-        headed: bool,
+        has_headings: bool,
         first: &mut bool,
         values: &mut Vec<json::File>,
     ) -> Result {
@@ -85,21 +85,21 @@ impl Listing<'_> {
             return self.show(None, &[row], first, values);
         }
 
-        let mut todo = vec![(path, InodeNo(attr.ino))];
+        let mut pending = vec![(path, InodeNo(attr.ino))];
         let mut each = Each::new();
-        while let Some((path, ino)) = todo.pop() {
-            let Some(rows) = each.note(self.directory(&path, ino).await)? else { continue };
+        while let Some((path, ino)) = pending.pop() {
+            let Some(rows) = each.record(self.read_rows(&path, ino).await)? else { continue };
             if self.args.recursive {
                 // Last in, first out: the last name goes in first.
                 let below = rows.iter().rev().filter(|row| row.attr.kind() == Kind::Dir);
-                todo.extend(below.map(|row| (row.path.clone(), InodeNo(row.attr.ino))));
+                pending.extend(below.map(|row| (row.path.clone(), InodeNo(row.attr.ino))));
             }
-            self.show(headed.then_some(&path[..]), &rows, first, values)?;
+            self.show(has_headings.then_some(&path[..]), &rows, first, values)?;
         }
-        each.end()
+        each.finish()
     }
 
-    async fn directory(&self, path: &[u8], ino: InodeNo) -> Result<Vec<Row>> {
+    async fn read_rows(&self, path: &[u8], ino: InodeNo) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
         for entry in self.remote.list(ino, path).await? {
             let hidden = entry.name.starts_with(b".") && !self.args.all;
@@ -111,8 +111,8 @@ impl Listing<'_> {
     }
 
     async fn row(&self, path: Vec<u8>, name: Vec<u8>, attr: Attr) -> Result<Row> {
-        let wanted = attr.kind() == Kind::Symlink && (self.args.long || self.context.output.json);
-        let target = if wanted {
+        let shows_target = attr.kind() == Kind::Symlink && (self.args.long || self.context.output.json);
+        let target = if shows_target {
             // A symlink that vanishes while it is listed is listed without its target.
             self.remote.client.readlink(InodeNo(attr.ino)).await.ok().map(|target| target.to_vec())
         } else {
@@ -144,7 +144,7 @@ impl Listing<'_> {
 
         *first = false;
         if self.args.long {
-            let cells: Vec<Vec<String>> = rows.iter().map(|row| self.long(row)).collect();
+            let cells: Vec<Vec<String>> = rows.iter().map(|row| self.long_cells(row)).collect();
             text.push_str(&table(&["", ">", "", "", ">", "", ""], &cells));
         } else {
             let names: Vec<String> = rows.iter().map(|row| format::name(&row.name)).collect();
@@ -153,7 +153,7 @@ impl Listing<'_> {
         self.context.output.text(&text)
     }
 
-    fn long(&self, row: &Row) -> Vec<String> {
+    fn long_cells(&self, row: &Row) -> Vec<String> {
         let attr = &row.attr;
         let size = match attr.kind() {
             Kind::Char | Kind::Block => {

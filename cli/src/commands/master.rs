@@ -17,12 +17,17 @@ pub enum Command {
     /// becomes a voter once it has caught up
     Add {
         /// The address at which the other masters reach it
-        #[arg(value_name = "HOST[:PORT]", value_parser = address)]
+        #[arg(value_name = "HOST[:PORT]", value_parser = parse_address)]
         address: String,
         #[command(flatten)]
         key: KeyFile,
         /// How long to wait for it to become a voter, in seconds; 0: do not wait
-        #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = arguments::seconds::<0, 604_800>)]
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            default_value_t = 600,
+            value_parser = arguments::seconds::<0, 604_800>
+        )]
         wait: u64,
     },
     /// Remove a master from the Raft group; it need not be running
@@ -35,7 +40,7 @@ pub enum Command {
     },
 }
 
-fn address(text: &str) -> std::result::Result<String, &'static str> {
+fn parse_address(text: &str) -> Result<String, &'static str> {
     let address = dfs_proto::address::with_default_port(text, dfs_proto::address::MASTER_PORT);
     let valid = dfs_proto::address::port(&address).is_some_and(|port| port > 0);
     if valid { Ok(address) } else { Err("not host:port") }

@@ -19,11 +19,11 @@ pub struct Args {
     #[arg(short, long)]
     parents: bool,
     /// The mode, octal
-    #[arg(short, long, value_name = "MODE", value_parser = octal)]
+    #[arg(short, long, value_name = "MODE", value_parser = parse_mode)]
     mode: Option<u32>,
 }
 
-fn octal(text: &str) -> std::result::Result<u32, &'static str> {
+fn parse_mode(text: &str) -> Result<u32, &'static str> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 => Ok(mode),
         _ => Err("expected an octal number up to 7777"),
@@ -37,17 +37,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut created = Vec::new();
             for path in &args.paths {
                 let path = path.clone().into_vec();
-                each.note(one(remote, &path, &args, &mut created).await)?;
+                each.record(create_path(remote, &path, &args, &mut created).await)?;
             }
             if context.output.json {
                 context.output.value(&json::Created { made: created })?;
             }
-            each.end()
+            each.finish()
         })
         .await
 }
 
-async fn one(remote: &Remote, path: &[u8], args: &Args, created: &mut Vec<json::Name>) -> Result {
+async fn create_path(remote: &Remote, path: &[u8], args: &Args, created: &mut Vec<json::Name>) -> Result {
     // "a/b/" names what "a/b" names, and "//" the root.
     let end = path.iter().rposition(|byte| *byte != b'/').map_or(path.len().min(1), |last| last + 1);
     let path = &path[..end];
@@ -57,15 +57,22 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, created: &mut Vec<json::
         let common = path.iter().rev().zip(absolute.iter().rev()).take_while(|(a, b)| a == b).count();
         for at in (path.len() - common + 1..path.len()).filter(|at| path[*at] == b'/' && path[at - 1] != b'/')
         {
-            make(remote, &absolute[..absolute.len() + at - path.len()], &path[..at], None, true, created)
-                .await?;
+            create_directory(
+                remote,
+                &absolute[..absolute.len() + at - path.len()],
+                &path[..at],
+                None,
+                true,
+                created,
+            )
+            .await?;
         }
     }
-    make(remote, &absolute, path, args.mode, args.parents, created).await
+    create_directory(remote, &absolute, path, args.mode, args.parents, created).await
 }
 
 /// Makes one directory whose parent is there.
-async fn make(
+async fn create_directory(
     remote: &Remote,
     absolute: &[u8],
     path: &[u8],
@@ -85,7 +92,7 @@ async fn make(
         };
     }
 
-    let what = Create {
+    let request = Create {
         parent: place.parent.get(),
         name: place.name.clone().into(),
         kind: Kind::Dir.into(),
@@ -95,7 +102,7 @@ async fn make(
         ..Create::default()
     };
 
-    match remote.client.create(&remote.cred, what).await {
+    match remote.client.create(&remote.cred, request).await {
         // Another client created it first.
         Err(error) if error.code == ErrorCode::ErrorExists && may_exist => Ok(()),
         result => {
@@ -112,7 +119,7 @@ mod tests {
 
     #[test]
     fn modes_are_octal() {
-        assert_eq!(octal("1777"), Ok(0o1777));
-        assert!(octal("8").is_err() && octal("17777").is_err() && octal("rwx").is_err());
+        assert_eq!(parse_mode("1777"), Ok(0o1777));
+        assert!(parse_mode("8").is_err() && parse_mode("17777").is_err() && parse_mode("rwx").is_err());
     }
 }

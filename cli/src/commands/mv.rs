@@ -33,17 +33,23 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut moved = 0;
             for source in args.sources {
                 let source = source.into_vec();
-                let result = one(remote, &source, &target, directory, args.no_clobber).await;
-                moved += u64::from(each.note(result)?.is_some());
+                let result = move_path(remote, &source, &target, directory, args.no_clobber).await;
+                moved += u64::from(each.record(result)?.is_some());
             }
 
             context.output.summary(&json::Moved { moved }, &format!("moved {moved}"))?;
-            each.end()
+            each.finish()
         })
         .await
 }
 
-async fn one(remote: &Remote, source: &[u8], target: &[u8], directory: bool, no_clobber: bool) -> Result {
+async fn move_path(
+    remote: &Remote,
+    source: &[u8],
+    target: &[u8],
+    directory: bool,
+    no_clobber: bool,
+) -> Result {
     let from = remote.walk(source, Last::Keep).await?;
     from.existing()?;
     let Some(name) = base_name(source) else {

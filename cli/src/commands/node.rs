@@ -18,7 +18,13 @@ pub enum Command {
         #[command(flatten)]
         node: Node,
         /// Wait until it is empty, at most this long (default: 7d)
-        #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "7d", value_parser = arguments::seconds::<0, 604_800>)]
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            num_args = 0..=1,
+            default_missing_value = "7d",
+            value_parser = arguments::seconds::<0, 604_800>
+        )]
         wait: Option<u64>,
     },
     /// Use a drained chunk daemon again
@@ -53,18 +59,18 @@ pub async fn run(context: &Context, command: Command) -> Result {
             }
         }
         Command::Drain { node, wait } => {
-            let number = change(context, &node, Change::Drain).await?;
+            let number = change_node(context, &node, Change::Drain).await?;
             if let Some(seconds) = wait {
-                emptied(context, number, Duration::from_secs(seconds)).await?;
+                wait_until_empty(context, number, Duration::from_secs(seconds)).await?;
             }
             print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
         }
         Command::Undrain { node } => {
-            let number = change(context, &node, Change::Undrain).await?;
+            let number = change_node(context, &node, Change::Undrain).await?;
             print_state(context, number, "in use")
         }
         Command::Remove { node } => {
-            let number = change(context, &node, Change::Remove).await?;
+            let number = change_node(context, &node, Change::Remove).await?;
             print_state(context, number, "removed")
         }
     }
@@ -76,16 +82,16 @@ fn print_state(context: &Context, number: u64, state: &'static str) -> Result {
     context.output.summary(&json::NodeChange { node, state }, &line)
 }
 
-/// Has the master change a daemon; its number.
-async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
-    let number = find(&context.status().await?.nodes, &node.name)?;
+/// Returns the id of the changed daemon.
+async fn change_node(context: &Context, node: &Node, change: Change) -> Result<u64> {
+    let number = find_node(&context.status().await?.nodes, &node.name)?;
     let request = ChangeNodeRequest { node: number, change: change.into(), ..Default::default() };
     context.signing_admin(&node.key)?.call(request).await?;
     Ok(number)
 }
 
 /// The number of the daemon that is meant.
-fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
+fn find_node(nodes: &[NodeStatus], name: &str) -> Result<u64> {
     let by_number = u64::from_str_radix(name, 16).ok();
     let matching = |is_meant: &dyn Fn(&NodeStatus) -> bool| {
         nodes.iter().filter(|node| is_meant(node)).map(|node| node.node).collect::<Vec<_>>()
@@ -110,7 +116,7 @@ fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
 }
 
 /// Waits until a daemon has no chunk left.
-async fn emptied(context: &Context, number: u64, wait: Duration) -> Result {
+async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Result {
     let mut left = None;
     let progress = context.output.activity("draining");
     let empty = context.wait_for_status(StatusRequest::default(), wait, |status| {

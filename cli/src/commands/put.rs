@@ -83,10 +83,10 @@ async fn put_all(remote: &Remote, upload: &Upload, sources: &[PathBuf], target: 
             },
             Err(error) => Err(error),
         };
-        each.note(result)?;
+        each.record(result)?;
     }
 
-    each.end()
+    each.finish()
 }
 
 /// The last name of a local path, "." and ".." resolved.

@@ -35,15 +35,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut each = Each::new();
             let mut removed = 0;
             for path in &args.paths {
-                each.note(one(remote, path.as_bytes(), &args, &mut removed).await)?;
+                each.record(remove_path(remote, path.as_bytes(), &args, &mut removed).await)?;
             }
             context.output.summary(&json::Removed { removed }, &format!("removed {removed}"))?;
-            each.end()
+            each.finish()
         })
         .await
 }
 
-async fn one(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Result {
+async fn remove_path(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Result {
     let absolute =
         remote.absolute(path, if args.force { Needs::Nothing } else { Needs::to_remove(path) }).await?;
     if base_name(path).and(base_name(&absolute)).is_none() || ends_with_dot(path) {
@@ -61,7 +61,7 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Re
     if attr.kind() != Kind::Dir {
         remote.client.unlink(&remote.cred, place.parent, &place.name).await.about(place.shown())?;
     } else if args.recursive {
-        empty(remote, InodeNo(attr.ino), path.to_vec(), removed).await?;
+        remove_contents(remote, InodeNo(attr.ino), path.to_vec(), removed).await?;
         remote.client.rmdir(&remote.cred, place.parent, &place.name).await.about(place.shown())?;
     } else {
         return Err(CliError::failed(place.shown(), "Is a directory (-r removes it)"));
@@ -83,7 +83,7 @@ struct Level {
 
 /// Removes everything in a directory. An error does not keep the rest from being removed. A tree may be too
 /// deep for recursion.
-async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u64) -> Result {
+async fn remove_contents(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u64) -> Result {
     let mut level = remove_files(remote, ino, &path, removed).await?;
     let mut above = Vec::new();
     loop {
@@ -94,12 +94,12 @@ async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u
             continue;
         }
 
-        let emptied = level.results.end();
+        let emptied = level.results.finish();
         let Some(parent) = above.pop() else { return emptied };
         level = parent;
-        if let Some(((_, name), ())) = level.directories.pop().zip(level.results.note(emptied)?) {
-            let result = gone(remote.client.rmdir(&remote.cred, level.ino, &name).await);
-            *removed += u64::from(level.results.note(result.about(format::name(&path)))?.is_some());
+        if let Some(((_, name), ())) = level.directories.pop().zip(level.results.record(emptied)?) {
+            let result = ignore_not_found(remote.client.rmdir(&remote.cred, level.ino, &name).await);
+            *removed += u64::from(level.results.record(result.about(format::name(&path)))?.is_some());
         }
         path.truncate(level.path_len);
     }
@@ -108,19 +108,18 @@ async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u
 /// Removes all entries of a directory except its subdirectories.
 async fn remove_files(remote: &Remote, ino: InodeNo, path: &[u8], removed: &mut u64) -> Result<Level> {
     let mut results = Each::new();
-    let entries = results.note(remote.list(ino, path).await)?.unwrap_or_default();
+    let entries = results.record(remote.list(ino, path).await)?.unwrap_or_default();
     let (directories, others): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|entry| entry.kind() == Kind::Dir);
 
-    let mut unlinks =
-        futures::stream::iter(others)
-            .map(|entry| async move {
-                (gone(remote.client.unlink(&remote.cred, ino, &entry.name).await), entry.name)
-            })
-            .buffer_unordered(AT_ONCE);
+    let mut unlinks = futures::stream::iter(others)
+        .map(|entry| async move {
+            (ignore_not_found(remote.client.unlink(&remote.cred, ino, &entry.name).await), entry.name)
+        })
+        .buffer_unordered(AT_ONCE);
 
     while let Some((result, name)) = unlinks.next().await {
-        *removed += u64::from(results.note(result.about(format::name(&join(path, &name))))?.is_some());
+        *removed += u64::from(results.record(result.about(format::name(&join(path, &name))))?.is_some());
     }
 
     let directories = directories.into_iter().rev().map(|entry| (InodeNo(entry.ino), entry.name)).collect();
@@ -128,7 +127,7 @@ async fn remove_files(remote: &Remote, ino: InodeNo, path: &[u8], removed: &mut 
 }
 
 /// An entry that another client has already removed counts as removed.
-fn gone(result: FsResult<()>) -> FsResult<()> {
+fn ignore_not_found(result: FsResult<()>) -> FsResult<()> {
     match result {
         Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(()),
         result => result,

@@ -16,17 +16,21 @@ use dfs_proto::units::{format_bytes, parse_bytes};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+/// At least one of these options must be given.
+const ACTIONS: [&str; 9] =
+    ["replicas", "min_replicas", "chunk_size", "versions", "trash", "audit_opens", "erasure", "tier", "wait"];
+
 #[derive(clap::Args, Debug)]
-#[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size", "versions", "trash", "audit_opens", "erasure", "tier", "wait"])))]
+#[command(group(clap::ArgGroup::new("action").required(true).multiple(true).args(ACTIONS)))]
 #[command(group(clap::ArgGroup::new("form").multiple(true).args(["erasure", "tier"])))]
 pub struct Args {
     /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the
     /// background. A chunk that several files share gets the highest of their factors
-    #[arg(long, value_name = "N", value_parser = replicas)]
+    #[arg(long, value_name = "N", value_parser = parse_replicas)]
     replicas: Option<u32>,
     /// Replicas that must be durable before a write is acknowledged; with fewer chunk daemons up, a write
     /// waits and then fails. `default`: the masters' setting
-    #[arg(long, value_name = "N", value_parser = replicas)]
+    #[arg(long, value_name = "N", value_parser = parse_replicas)]
     min_replicas: Option<u32>,
     /// Store data as K data and M parity fragments, from 2+1 to 16+4, on as many chunk daemons; `off`: as
     /// replicas
@@ -36,7 +40,12 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     tier: Option<String>,
     /// With --erasure or --tier: only once a file has not been modified for so long, such as 7d
-    #[arg(long, value_name = "TIME", requires = "form", value_parser = arguments::seconds::<0, { arguments::DELAY_MAX_S }>)]
+    #[arg(
+        long,
+        value_name = "TIME",
+        requires = "form",
+        value_parser = arguments::seconds::<0, { arguments::DELAY_MAX_S }>
+    )]
     after: Option<u64>,
     /// With --tier: keep the data on the chunk daemons too
     #[arg(long, requires = "tier")]
@@ -46,7 +55,7 @@ pub struct Args {
     #[arg(long)]
     wait: bool,
     /// The size of new chunks, such as 64MiB; `default`: the cluster's default
-    #[arg(long, value_name = "SIZE", value_parser = chunk_size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_chunk_size)]
     chunk_size: Option<u64>,
     /// Keep the last N contents of each file; 0 deletes all versions. Always applies to everything below a
     /// directory
@@ -54,10 +63,15 @@ pub struct Args {
     versions: Option<u32>,
     /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as
     /// its parent directory
-    #[arg(long, value_name = "TIME", value_parser = trash)]
+    #[arg(long, value_name = "TIME", value_parser = parse_trash)]
     trash: Option<SetTrash>,
     /// Whether the audit log also records the opens of files below a directory; only for root
-    #[arg(long, value_name = "on|off", hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(
+        long,
+        value_name = "on|off",
+        hide_possible_values = true,
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
     audit_opens: Option<bool>,
     /// Apply to directories and everything below them
     #[arg(short, long)]
@@ -66,7 +80,7 @@ pub struct Args {
     paths: Vec<OsString>,
 }
 
-fn replicas(text: &str) -> std::result::Result<u32, String> {
+fn parse_replicas(text: &str) -> Result<u32, String> {
     match text.parse() {
         _ if text == "default" => Ok(0),
         Ok(number) if (1..=REPLICAS_MAX).contains(&number) => Ok(number),
@@ -74,7 +88,7 @@ fn replicas(text: &str) -> std::result::Result<u32, String> {
     }
 }
 
-fn chunk_size(text: &str) -> std::result::Result<u64, String> {
+fn parse_chunk_size(text: &str) -> Result<u64, String> {
     match parse_bytes(text) {
         _ if text == "default" => Ok(0),
         Ok(size) if (CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX).contains(&size) => Ok(size),
@@ -87,7 +101,7 @@ fn chunk_size(text: &str) -> std::result::Result<u64, String> {
     }
 }
 
-fn trash(text: &str) -> std::result::Result<SetTrash, &'static str> {
+fn parse_trash(text: &str) -> Result<SetTrash, &'static str> {
     match (text.trim(), duration::parse(text).map(|time| time.as_secs())) {
         ("default", _) => Ok(SetTrash { seconds: None }),
         ("off" | "0" | "0s", _) => Ok(SetTrash { seconds: Some(0) }),
@@ -105,33 +119,33 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut awaited = Vec::new();
             for path in &args.paths {
                 let path = path.as_bytes();
-                let Some((_, attr)) = each.note(remote.existing(path, Last::Follow).await)? else { continue };
-                let mut left = vec![(InodeNo(attr.ino), attr.kind(), path.to_vec())];
-                while let Some((ino, kind, path)) = left.pop() {
+                let Some((_, attr)) = each.record(remote.existing(path, Last::Follow).await)? else {
+                    continue;
+                };
+                let mut pending = vec![(InodeNo(attr.ino), attr.kind(), path.to_vec())];
+                while let Some((ino, kind, path)) = pending.pop() {
                     if matches!(kind, Kind::File | Kind::Dir) {
                         let change = SetAttr { ino: ino.get(), ..policy };
                         let is_named = ino.get() == attr.ino;
                         match change_inode(remote, change, &path, &args, is_named).await {
                             Ok(()) => count += 1,
                             Err(ChangeError::ThisInode(error)) => {
-                                each.note::<()>(Err(error))?;
+                                each.record::<()>(Err(error))?;
                             }
                             Err(ChangeError::EveryInode(error)) => return Err(error),
                         }
                     }
 
                     if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
-                        left.extend(each.note(below(remote, ino, &path).await)?.unwrap_or_default());
+                        pending.extend(
+                            each.record(list_children(remote, ino, &path).await)?.unwrap_or_default(),
+                        );
                     }
                 }
 
                 if args.wait {
-                    awaited.extend(
-                        each.note(storage::files(remote, attr, path).await)?
-                            .into_iter()
-                            .flatten()
-                            .map(|(attr, _)| InodeNo(attr.ino)),
-                    );
+                    let files = each.record(storage::files(remote, attr, path).await)?.unwrap_or_default();
+                    awaited.extend(files.iter().map(|(attr, _)| InodeNo(attr.ino)));
                 }
             }
 
@@ -144,7 +158,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             if count > 0 {
                 warn_of_too_few_daemons(context, &args).await;
             }
-            each.end()
+            each.finish()
         })
         .await
 }
@@ -195,7 +209,8 @@ async fn warn_of_too_few_daemons(context: &Context, args: &Args) {
     };
 
     print_error(&format!(
-        "warning: {wanted} replicas need {wanted} chunk daemons, and only {usable} are usable: {effect} until more join"
+        "warning: {wanted} replicas need {wanted} chunk daemons, and only {usable} are usable: \
+         {effect} until more join"
     ));
 }
 
@@ -214,7 +229,7 @@ async fn change_inode(
     path: &[u8],
     args: &Args,
     is_named: bool,
-) -> std::result::Result<(), ChangeError> {
+) -> Result<(), ChangeError> {
     let trash = args.trash.filter(|_| is_named).map(tree_change::Op::SetTrash);
     let audit = args.audit_opens.filter(|_| is_named).map(tree_change::Op::SetAuditOpens);
     for change_of_tree in
@@ -249,7 +264,7 @@ async fn change_inode(
 }
 
 /// What is in a directory.
-async fn below(remote: &Remote, ino: InodeNo, path: &[u8]) -> Result<Vec<(InodeNo, Kind, Vec<u8>)>> {
+async fn list_children(remote: &Remote, ino: InodeNo, path: &[u8]) -> Result<Vec<(InodeNo, Kind, Vec<u8>)>> {
     let entries = remote.list(ino, path).await?;
     let entries = entries.into_iter().filter_map(|entry| {
         let attr = entry.attr?;
@@ -264,9 +279,11 @@ mod tests {
 
     #[test]
     fn values_are_numbers_sizes_or_the_default() {
-        assert_eq!((replicas("2"), replicas("default")), (Ok(2), Ok(0)));
-        assert!(replicas("0").is_err() && replicas("10").is_err() && replicas("two").is_err());
-        assert_eq!((chunk_size("1MiB"), chunk_size("default")), (Ok(1 << 20), Ok(0)));
-        assert!(["0", "7", "5GiB", "large"].iter().all(|text| chunk_size(text).is_err()));
+        assert_eq!((parse_replicas("2"), parse_replicas("default")), (Ok(2), Ok(0)));
+        assert!(
+            parse_replicas("0").is_err() && parse_replicas("10").is_err() && parse_replicas("two").is_err()
+        );
+        assert_eq!((parse_chunk_size("1MiB"), parse_chunk_size("default")), (Ok(1 << 20), Ok(0)));
+        assert!(["0", "7", "5GiB", "large"].iter().all(|text| parse_chunk_size(text).is_err()));
     }
 }

@@ -105,7 +105,7 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
     })
 }
 
-fn future_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
+fn future_time(text: &str) -> Result<Timestamp, &'static str> {
     let now = dfs_env::Env::real().clock.system();
     match arguments::utc_time(text).or_else(|| now.checked_add(duration::parse(text).ok()?)) {
         Some(time) if (now..now + LOCK_MAX).contains(&time) => Ok(Timestamp::from_system(time)),
@@ -115,7 +115,7 @@ fn future_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
-    let (change, Named { dir, name }, done) = match command {
+    let (change, Named { dir, name }, outcome) = match command {
         Command::Create { snapshot, lock_until } => {
             let create = v1::CreateSnapshot {
                 name: snapshot.name.clone(),
@@ -151,14 +151,14 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 
     let path = path_of(dir.as_bytes(), &name);
     let value = json::SnapshotName { name: json::Name::new(&name), path: json::Name::new(&path) };
-    context.output.summary(&value, &format!("{done} {}", format::name(&path)))
+    context.output.summary(&value, &format!("{outcome} {}", format::name(&path)))
 }
 
 fn path_of(dir: &[u8], name: &[u8]) -> Vec<u8> {
     join(&join(dir, SNAPSHOTS_DIR), name)
 }
 
-async fn snapshots(remote: &Remote, dir: &[u8]) -> Result<TreeReport> {
+async fn query_snapshots(remote: &Remote, dir: &[u8]) -> Result<TreeReport> {
     if remote.existing(dir, Last::Follow).await?.1.kind() != Kind::Dir {
         return Err(CliError::failed(format::name(dir), "Not a directory"));
     }
@@ -166,8 +166,9 @@ async fn snapshots(remote: &Remote, dir: &[u8]) -> Result<TreeReport> {
 }
 
 /// A snapshot's root. It is not resolved by path, because a real `.snapshots` may hide it.
-async fn root(remote: &Remote, dir: &[u8], name: &[u8]) -> Result<Attr> {
-    let found = snapshots(remote, dir).await?.snapshots.into_iter().find(|snapshot| snapshot.name == name);
+async fn snapshot_root(remote: &Remote, dir: &[u8], name: &[u8]) -> Result<Attr> {
+    let found =
+        query_snapshots(remote, dir).await?.snapshots.into_iter().find(|snapshot| snapshot.name == name);
     found.and_then(|snapshot| snapshot.attr).ok_or_else(|| {
         CliError::failed(format::name(dir), format!("there is no snapshot '{}'", format::name(name)))
     })
@@ -177,7 +178,8 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
     let mut rows = Vec::new();
     let mut values = Vec::new();
     let ino = InodeNo(remote.existing(dir, Last::Follow).await?.1.ino);
-    for Snapshot { name, created, locked_until, period, .. } in snapshots(remote, dir).await?.snapshots {
+    for Snapshot { name, created, locked_until, period, .. } in query_snapshots(remote, dir).await?.snapshots
+    {
         let exclusive = match remote.client.query_tree(&remote.cred, ino, Topic::ExclusiveBytes, &name).await
         {
             Err(error) if error.code == v1::ErrorCode::ErrorNotFound => continue,
@@ -204,10 +206,11 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
 
 async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: Option<&[u8]>) -> Result {
     let new = match new {
-        Some(name) => root(remote, dir, name).await?,
+        Some(name) => snapshot_root(remote, dir, name).await?,
         None => remote.existing(dir, Last::Follow).await?.1,
     };
-    let found = remote.history().diff(root(remote, dir, old).await?, new).await.about(format::name(dir))?;
+    let found =
+        remote.history().diff(snapshot_root(remote, dir, old).await?, new).await.about(format::name(dir))?;
     let found = found.iter().map(|(path, difference)| match difference {
         Difference::Added => (path, "+", "added"),
         Difference::Removed => (path, "-", "removed"),
@@ -255,7 +258,7 @@ async fn restore(
         )));
     };
 
-    let mut source = root(remote, dir, &snapshot.name).await?;
+    let mut source = snapshot_root(remote, dir, &snapshot.name).await?;
     let mut steps = Vec::new();
     for name in names {
         steps.push((source, Bytes::copy_from_slice(name)));
@@ -284,11 +287,12 @@ async fn restore(
 
 async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Result {
     let dir = args.dir.as_bytes();
-    let old = snapshots(remote, dir).await?.schedule.filter(|_| !args.off).unwrap_or_default();
+    let old = query_snapshots(remote, dir).await?.schedule.filter(|_| !args.off).unwrap_or_default();
     let hourly = args.hourly.unwrap_or(old.hourly);
     let daily = args.daily.unwrap_or(old.daily);
     let weekly = args.weekly.unwrap_or(old.weekly);
-    if args.off || args.hourly.or(args.daily).or(args.weekly).is_some() {
+    let is_change = args.off || args.hourly.or(args.daily).or(args.weekly).is_some();
+    if is_change {
         remote.change_tree(dir, Op::SetSchedule(Schedule { hourly, daily, weekly, uid: 0 })).await?;
     }
 

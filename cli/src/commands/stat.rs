@@ -31,7 +31,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut each = Each::new();
             let mut values = Vec::new();
             for path in &args.paths {
-                if let Some(value) = each.note(one(context, remote, path.as_bytes(), &args).await)? {
+                if let Some(value) = each.record(stat_path(context, remote, path.as_bytes(), &args).await)? {
                     values.push(value);
                 }
             }
@@ -39,12 +39,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
             if context.output.json {
                 context.output.value(&values)?;
             }
-            each.end()
+            each.finish()
         })
         .await
 }
 
-async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Result<json::Stat> {
+async fn stat_path(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Result<json::Stat> {
     let last = if args.dereference { Last::Follow } else { Last::Keep };
     let (_, attr) = remote.existing(path, last).await?;
     let shown = format::name(path);
@@ -57,7 +57,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
         storage: json::FileStorage::default(),
         slices: None,
     };
-    let mut text = human(path, &attr, target.as_deref());
+    let mut text = to_text(path, &attr, target.as_deref());
 
     if attr.kind() == Kind::File || attr.erasure.is_some() || attr.tier.is_some() {
         let report = storage::report(remote, InodeNo(attr.ino)).await.about(&shown)?;
@@ -69,7 +69,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
         // Where its bytes are is for those who may read them.
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
         let open = remote.client.open(&remote.cred, InodeNo(attr.ino), flags).await.about(&shown)?;
-        let layout = layout(remote, &attr, &shown).await;
+        let layout = fetch_layout(remote, &attr, &shown).await;
         remote.client.release(open).await.about(&shown)?;
         let (slices, chunks) = layout?;
         text.push_str(&layout_text(&slices, &chunks));
@@ -82,7 +82,7 @@ async fn one(context: &Context, remote: &Remote, path: &[u8], args: &Args) -> Re
     Ok(value)
 }
 
-fn human(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> String {
+fn to_text(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> String {
     let name = match target {
         Some(target) => format!("{} -> {}", format::name(path), format::name(target)),
         None => format::name(path),
@@ -146,7 +146,7 @@ fn storage_json(attr: &Attr, report: &StorageReport) -> json::FileStorage {
 }
 
 /// Every slice of a file and the chunks they lie in.
-async fn layout(
+async fn fetch_layout(
     remote: &Remote,
     attr: &Attr,
     shown: &str,
@@ -170,7 +170,7 @@ async fn layout(
                 "unexpected response from the master to a request for slices",
             ));
         };
-        slices.extend(found.into_iter().map(|slice| beyond(slice, offset)));
+        slices.extend(found.into_iter().map(|slice| slice_from(slice, offset)));
         chunks.extend(access.into_iter().map(|chunk| (chunk.chunk, chunk)));
 
         if complete_to <= offset {
@@ -183,7 +183,7 @@ async fn layout(
 }
 
 /// The part of a slice at or after `offset`. Slices may have been merged since the previous page was fetched.
-fn beyond(slice: Slice, offset: u64) -> Slice {
+fn slice_from(slice: Slice, offset: u64) -> Slice {
     let skip = offset.saturating_sub(slice.file_offset).min(slice.length);
     Slice {
         file_offset: slice.file_offset + skip,
@@ -194,14 +194,14 @@ fn beyond(slice: Slice, offset: u64) -> Slice {
     }
 }
 
-fn replicas(chunk: Option<&ChunkAccess>) -> Vec<String> {
+fn replica_addresses(chunk: Option<&ChunkAccess>) -> Vec<String> {
     chunk
         .filter(|chunk| !chunk.form.unwrap_or_default().tier_only)
         .map(|chunk| chunk.replicas.iter().map(|replica| replica.address.clone()).collect())
         .unwrap_or_default()
 }
 
-fn state(chunk: Option<&ChunkAccess>) -> &'static str {
+fn chunk_state(chunk: Option<&ChunkAccess>) -> &'static str {
     match chunk.filter(|chunk| chunk.sealed).map(|chunk| chunk.form.unwrap_or_default()) {
         None => "open",
         Some(form) if form.tier_only => "tiered",
@@ -220,9 +220,9 @@ fn layout_text(slices: &[Slice], chunks: &BTreeMap<u64, ChunkAccess>) -> String 
                 slice.length.to_string(),
                 slice.chunk.to_string(),
                 slice.chunk_offset.to_string(),
-                state(chunk).to_owned(),
+                chunk_state(chunk).to_owned(),
                 chunk.map_or(0, |chunk| chunk.wanted_replicas).to_string(),
-                replicas(chunk).join(" "),
+                replica_addresses(chunk).join(" "),
             ]
         })
         .collect();
@@ -241,9 +241,9 @@ fn layout_json(slices: &[Slice], chunks: &BTreeMap<u64, ChunkAccess>) -> Vec<jso
                 chunk_offset: slice.chunk_offset,
                 sealed: chunk.is_some_and(|chunk| chunk.sealed),
                 epoch: chunk.map(|chunk| chunk.epoch),
-                replicas: replicas(chunk),
+                replicas: replica_addresses(chunk),
                 wanted_replicas: chunk.map(|chunk| chunk.wanted_replicas),
-                state: state(chunk),
+                state: chunk_state(chunk),
             }
         })
         .collect()

@@ -12,7 +12,8 @@ use dfs_proto::access::Authentication;
 /// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
 
-const OPEN: &str = "the cluster is open: any process that reaches a master can act as any user (see `authentication` in master.toml)";
+const OPEN_CLUSTER_WARNING: &str = "the cluster is open: \
+    any process that reaches a master can act as any user (see `authentication` in master.toml)";
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -40,18 +41,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut status = context.status_with(StatusRequest { sessions: args.clients }).await?;
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
     if status.authentication != Authentication::Required.name() {
-        status.warnings.push(OPEN.to_owned());
+        status.warnings.push(OPEN_CLUSTER_WARNING.to_owned());
     }
     if context.output.json {
         context.output.value(&json::Status::from(&status))
     } else {
-        context.output.text(&human(&status))
+        context.output.text(&to_text(&status))
     }
 }
 
-fn human(status: &StatusReply) -> String {
+fn to_text(status: &StatusReply) -> String {
     let mut text = format!(
-        "cluster   {}\nfiles     {}\nchunks    {} holding {} of files (replication factor {}, chunk size {})\nspace     {} of {} free\n",
+        "cluster   {}\n\
+         files     {}\n\
+         chunks    {} holding {} of files (replication factor {}, chunk size {})\n\
+         space     {} of {} free\n",
         status.cluster_id,
         status.files,
         status.chunks,
@@ -62,7 +66,7 @@ fn human(status: &StatusReply) -> String {
         format::size(status.total_bytes),
     );
 
-    for (count, what) in [
+    for (count, label) in [
         (status.under_replicated, "under-replicated chunks"),
         (status.surplus, "over-replicated chunks"),
         (status.reviews, "files with a pending replication change"),
@@ -70,7 +74,7 @@ fn human(status: &StatusReply) -> String {
         (status.orphans, "removed files still open"),
     ] {
         if count > 0 {
-            text.push_str(&format!("          {count} {what}\n"));
+            text.push_str(&format!("          {count} {label}\n"));
         }
     }
 

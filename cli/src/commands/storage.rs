@@ -49,7 +49,7 @@ pub fn forms_table(forms: &[FormUsage], size: impl Fn(u64) -> String) -> String 
 
 /// The regular files at and below a path, with what clients have buffered for them committed.
 pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr, Vec<u8>)>> {
-    let mut left = vec![(top, path.to_vec())];
+    let mut unvisited = vec![(top, path.to_vec())];
     let mut files = Vec::new();
     // This query has the clients write back first.
     remote
@@ -58,10 +58,10 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
         .await
         .about(format::name(path))?;
 
-    while let Some((attr, path)) = left.pop() {
+    while let Some((attr, path)) = unvisited.pop() {
         if attr.kind() == Kind::Dir {
             let entries = remote.list(InodeNo(attr.ino), &path).await?;
-            left.extend(
+            unvisited.extend(
                 entries.into_iter().filter_map(|entry| Some((entry.attr?, join(&path, &entry.name)))),
             );
         } else if attr.kind() == Kind::File {
@@ -75,10 +75,10 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
 /// Waits until each file has had the form that it is due for.
 pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -> Result {
     let activity = context.output.activity("converting");
-    let bound = context.timeout_s.unwrap_or(STALLED_S);
-    let mut least = u64::MAX;
+    let stall_limit_s = context.timeout_s.unwrap_or(STALLED_S);
+    let mut least_pending_bytes = u64::MAX;
     let mut progress_at = Instant::now();
-    let mut shared = 0;
+    let mut shared_bytes = 0;
 
     loop {
         let began = Instant::now();
@@ -91,7 +91,7 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
         while let Some((ino, report)) = reports.next().await {
             match report {
                 Err(error) if matches!(error.code, ErrorCode::ErrorStale | ErrorCode::ErrorNotFound) => {}
-                Ok(done) if done.pending_bytes == 0 => shared += done.shared_bytes,
+                Ok(done) if done.pending_bytes == 0 => shared_bytes += done.shared_bytes,
                 report => {
                     pending.add(report.about("waiting for the conversion")?);
                     files.push(ino);
@@ -108,12 +108,13 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
             state += &format!(": {}", pending.delay);
         }
 
-        if pending.pending_bytes < least {
-            (least, progress_at) = (pending.pending_bytes, Instant::now());
-        } else if progress_at.elapsed().as_secs() >= bound {
+        if pending.pending_bytes < least_pending_bytes {
+            least_pending_bytes = pending.pending_bytes;
+            progress_at = Instant::now();
+        } else if progress_at.elapsed().as_secs() >= stall_limit_s {
             return Err(CliError::Failed(format!(
                 "no progress for {}, and {state}; the cluster keeps trying",
-                format::duration(bound)
+                format::duration(stall_limit_s)
             )));
         }
 
@@ -122,10 +123,10 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
     }
 
     activity.finish_and_clear();
-    if shared > 0 {
+    if shared_bytes > 0 {
         print_error(&format!(
             "warning: {} keeps another form for the copies, snapshots or trash entries that share it",
-            format::size(shared)
+            format::size(shared_bytes)
         ));
     }
     Ok(())

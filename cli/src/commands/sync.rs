@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long is waited if nobody says how long: mounts may wait for their cluster as long as it takes.
-const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -41,40 +41,40 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut each = Each::new();
     let mut done = Vec::new();
     let limit = context.timeout_s.map(Duration::from_secs);
-    for (point, synced) in all(wanted, limit, |point| File::open(point)?.sync_all()).await {
-        if each.note(synced.about(point.display()))?.is_some() {
+    for (point, synced) in sync_mounts(wanted, limit, |point| File::open(point)?.sync_all()).await {
+        if each.record(synced.about(point.display()))?.is_some() {
             done.push(json::Name::new(point.as_os_str().as_bytes()));
         }
     }
 
     let line = format!("synced {} mount(s)", done.len());
     context.output.summary(&json::Synced { synced: done }, &line)?;
-    each.end()
+    each.finish()
 }
 
 /// Syncs all at once: one whose cluster is gone may take as long as it is, and keeps no other one from being
 /// synced.
-async fn all(
+async fn sync_mounts(
     points: Vec<PathBuf>,
     limit: Option<Duration>,
     sync: impl Fn(&Path) -> io::Result<()> + Copy + Send + 'static,
 ) -> Vec<(PathBuf, io::Result<()>)> {
-    let end = Instant::now() + limit.unwrap_or(LONGEST);
+    let end = Instant::now() + limit.unwrap_or(DEFAULT_TIMEOUT);
     let begin = |point: PathBuf| {
         let path = point.clone();
         (point, tokio::task::spawn_blocking(move || sync(&path)))
     };
-    let under_way: Vec<_> = points.into_iter().map(begin).collect();
+    let running: Vec<_> = points.into_iter().map(begin).collect();
 
-    let mut ended = Vec::with_capacity(under_way.len());
-    for (point, syncing) in under_way {
+    let mut results = Vec::with_capacity(running.len());
+    for (point, syncing) in running {
         let synced = match timeout_at(end, syncing).await {
             Ok(synced) => synced.map_err(io::Error::other).and_then(|result| result),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "not everything was written in time")),
         };
-        ended.push((point, synced));
+        results.push((point, synced));
     }
-    ended
+    results
 }
 
 #[cfg(test)]
@@ -91,8 +91,8 @@ mod tests {
             }
             std::fs::write(point, "")
         };
-        let ended = all(points.clone(), Some(Duration::from_secs(1)), sync).await;
-        let kinds = ended.iter().map(|(_, synced)| synced.as_ref().err().map(io::Error::kind));
+        let results = sync_mounts(points.clone(), Some(Duration::from_secs(1)), sync).await;
+        let kinds = results.iter().map(|(_, synced)| synced.as_ref().err().map(io::Error::kind));
         assert_eq!(kinds.collect::<Vec<_>>(), [Some(io::ErrorKind::TimedOut), None]);
         assert!(points[1].exists());
     }

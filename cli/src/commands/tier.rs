@@ -74,7 +74,7 @@ pub struct Options {
 }
 
 pub async fn run(context: &Context, command: Command) -> Result {
-    let (action, Named { name, key }, options, done) = match command {
+    let (action, Named { name, key }, options, outcome) = match command {
         Command::Ls => {
             let status = context.status().await?.storage.unwrap_or_default();
             return if context.output.json {
@@ -115,7 +115,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
             backups_kept: backups_kept.unwrap_or(old.backups_kept),
         };
         settings.check().map_err(|cause| CliError::Usage(cause.to_owned()))?;
-        (command.settings, command.keys) = (Some(settings), Some(keys));
+        command.settings = Some(settings);
+        command.keys = Some(keys);
     }
 
     let request = ChangeTierRequest { command: Some(command), ..Default::default() };
@@ -125,7 +126,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         _ => None,
     };
 
-    let line = format!("tier {name} {done}");
+    let line = format!("tier {name} {outcome}");
     context.output.summary(&json::TierChange { name, backup }, &line)
 }
 
@@ -145,13 +146,19 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
                 .ok_or_else(|| failed("it was removed"))?;
             newer = tier.backups.last().map(|backup| backup.id).filter(|id| *id > earlier);
 
-            let shared =
-                tier.awaits_adoption.then_some("a copy of this cluster uses it: see `dfs tier adopt`");
-            let cause = cluster_status::tier_error(tier)
-                .or(shared)
-                .or((*term.get_or_insert(status.term) != status.term)
-                    .then_some("the leader has changed: repeat the command"));
-            cause.filter(|_| newer.is_none()).map_or(Ok(newer.is_some()), |cause| Err(failed(cause)))
+            let has_new_leader = *term.get_or_insert(status.term) != status.term;
+
+            if newer.is_some() {
+                Ok(true)
+            } else if let Some(cause) = cluster_status::tier_error(tier) {
+                Err(failed(cause))
+            } else if tier.awaits_adoption {
+                Err(failed("a copy of this cluster uses it: see `dfs tier adopt`"))
+            } else if has_new_leader {
+                Err(failed("the leader has changed: repeat the command"))
+            } else {
+                Ok(false)
+            }
         })
         .await?;
 

@@ -16,7 +16,12 @@ pub struct Args {
     /// Default: the current directory
     path: Option<OsString>,
     /// How many levels to show
-    #[arg(short = 'L', long, value_name = "LEVELS", value_parser = clap::value_parser!(u32).range(1..=i64::from(DEPTH_MAX)))]
+    #[arg(
+        short = 'L',
+        long,
+        value_name = "LEVELS",
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(DEPTH_MAX))
+    )]
     level: Option<u32>,
     /// Show only directories
     #[arg(short, long)]
@@ -48,7 +53,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 context.output.text(&format!("{}\n", format::name(path)))?;
             }
 
-            let value = walk.below(path.to_vec(), attr, String::new(), 1).await?;
+            let value = walk.visit(path.to_vec(), attr, String::new(), 1).await?;
             if context.output.json {
                 context.output.value(&value)?;
             } else {
@@ -62,7 +67,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 impl Walk<'_> {
-    async fn below(&mut self, path: Vec<u8>, attr: Attr, indent: String, level: u32) -> Result<json::Tree> {
+    async fn visit(&mut self, path: Vec<u8>, attr: Attr, indent: String, level: u32) -> Result<json::Tree> {
         if attr.kind() != Kind::Dir || level > self.args.level.unwrap_or(u32::MAX) {
             return Ok(json::Tree::new(&path, &attr, Vec::new()));
         }
@@ -111,7 +116,7 @@ impl Walk<'_> {
             }
 
             let deeper = format!("{indent}{}", if last { "    " } else { "│   " });
-            let child = Box::pin(self.below(join(&path, &entry.name), attr, deeper, level + 1)).await?;
+            let child = Box::pin(self.visit(join(&path, &entry.name), attr, deeper, level + 1)).await?;
             // The tree of values is for JSON only: a listing of millions need not be kept.
             if self.context.output.json {
                 children.push(child);

@@ -33,7 +33,7 @@ pub fn report(context: &Context, outcome: Restored) -> Result {
     let mut each = Each::new();
     let failed = failures.len();
     for (path, error) in failures {
-        each.note(Err::<(), _>(error).about(format::name(&path)))?;
+        each.record(Err::<(), _>(error).about(format::name(&path)))?;
     }
 
     let notes = [
@@ -45,10 +45,10 @@ pub fn report(context: &Context, outcome: Restored) -> Result {
     let notes: Vec<_> = notes
         .iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, what)| format!(", {count} {what}"))
+        .map(|(count, label)| format!(", {count} {label}"))
         .collect();
 
     let value = json::Restored { restored, removed, failed, older };
     context.output.summary(&value, &format!("{restored} restored{}", notes.concat()))?;
-    each.end()
+    each.finish()
 }

@@ -15,7 +15,12 @@ use std::os::unix::ffi::OsStrExt;
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// How long the data stays on the chunk daemons; it also stays in its tier
-    #[arg(long = "for", value_name = "TIME", default_value = "7d", value_parser = arguments::seconds::<1, { arguments::DELAY_MAX_S }>)]
+    #[arg(
+        long = "for",
+        value_name = "TIME",
+        default_value = "7d",
+        value_parser = arguments::seconds::<1, { arguments::DELAY_MAX_S }>
+    )]
     seconds: u64,
     /// Return at once, instead of when the data is back
     #[arg(long)]
@@ -30,8 +35,8 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let mut each = Each::new();
     let mut warmed = Vec::new();
     for path in args.paths.iter().map(|path| path.as_bytes()) {
-        let Some((_, top)) = each.note(remote.existing(path, Last::Follow).await)? else { continue };
-        let files = each.note(storage::files(remote, top, path).await)?.unwrap_or_default();
+        let Some((_, top)) = each.record(remote.existing(path, Last::Follow).await)? else { continue };
+        let files = each.record(storage::files(remote, top, path).await)?.unwrap_or_default();
         let changes = files.into_iter().filter_map(|(attr, path)| {
             let change = SetAttr {
                 ino: attr.ino,
@@ -43,7 +48,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
 
         let mut changed = futures::stream::iter(changes).buffer_unordered(storage::AT_ONCE);
         while let Some(result) = changed.next().await {
-            warmed.extend(each.note(result)?.map(|attr| InodeNo(attr.ino)));
+            warmed.extend(each.record(result)?.map(|attr| InodeNo(attr.ino)));
         }
     }
 
@@ -55,5 +60,5 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         &json::Warmed { files: count },
         &format!("{count} files with a tier policy are kept locally for {}", format::duration(args.seconds)),
     )?;
-    each.end()
+    each.finish()
 }

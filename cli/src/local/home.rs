@@ -35,11 +35,12 @@ impl Home {
         for name in ["conf", "data", "run", "log"] {
             fs::create_dir_all(dir.join(name)).about(format!("cannot make {}", dir.display()))?;
         }
-        if nix::sys::statvfs::statvfs(dir)
-            .is_ok_and(|disk| disk.blocks_available() * disk.fragment_size() <= 1 << 30)
-        {
+        let is_nearly_full = nix::sys::statvfs::statvfs(dir)
+            .is_ok_and(|disk| disk.blocks_available() * disk.fragment_size() <= 1 << 30);
+        if is_nearly_full {
             print_error(&format!(
-                "warning: {} has less than 1 GiB free, which chunk daemons keep in reserve: nothing can be written",
+                "warning: {} has less than 1 GiB free, which chunk daemons keep in reserve: \
+                 nothing can be written",
                 dir.display()
             ));
         }

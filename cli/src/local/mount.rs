@@ -58,9 +58,9 @@ pub fn prepare(home: &Home, wanted: Option<&Path>) -> Result<PathBuf> {
 
     let point = point.canonicalize().about(&shown)?;
     // The servers would wait for themselves at their next file access.
-    if home.dir.starts_with(&point)
-        || ["conf", "data", "log", "run"].iter().any(|name| point.starts_with(home.dir.join(name)))
-    {
+    let hides_home = home.dir.starts_with(&point)
+        || ["conf", "data", "log", "run"].iter().any(|name| point.starts_with(home.dir.join(name)));
+    if hides_home {
         return Err(CliError::Usage(format!(
             "{shown} would hide the home {}; give another MOUNTPOINT",
             home.dir.display()

@@ -1,6 +1,7 @@
 //! The options of `dfs local up`.
 
 use clap::value_parser;
+use dfs_proto::units::{SizeError, parse_bytes};
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
@@ -21,7 +22,7 @@ pub struct Up {
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=9))]
     pub replicas: Option<u32>,
     /// The size of a chunk (new home: 64MiB)
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| dfs_proto::units::parse_bytes(text).map(|_| text.split_whitespace().collect::<String>()))]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub chunk_size: Option<String>,
     /// Use TLS also without authentication
     #[arg(long)]
@@ -41,4 +42,9 @@ pub struct Up {
     /// Start no console, S3 and WebDAV. A cluster without authentication never has them
     #[arg(long, env = "DFS_NO_GATEWAY", value_parser = clap::builder::FalseyValueParser::new())]
     pub no_gateway: bool,
+}
+
+/// Keeps the unit as it was typed, for the settings file.
+fn parse_size(text: &str) -> Result<String, SizeError> {
+    parse_bytes(text).map(|_| text.split_whitespace().collect())
 }

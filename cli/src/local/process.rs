@@ -34,9 +34,10 @@ pub fn program(name: &str) -> Result<PathBuf> {
 pub fn command(name: &str) -> Result<Command> {
     let mut command = Command::new(program(name)?);
     for (variable, _) in std::env::vars_os() {
-        if variable.to_str().is_some_and(|name| {
+        let is_server_setting = variable.to_str().is_some_and(|name| {
             name.starts_with("DFS_") && name.contains("__") && !name.starts_with("DFS_CLIENT__")
-        }) {
+        });
+        if is_server_setting {
             command.env_remove(variable);
         }
     }

@@ -37,8 +37,10 @@ impl Shape {
         let shown = home.display();
         let stored = pairs(&file)?;
         let is_new = !file.exists();
-        let refuse = |what: &str| {
-            CliError::Usage(format!("{shown} was made {what}; a different cluster needs another --home"))
+        let refuse = |difference: &str| {
+            CliError::Usage(format!(
+                "{shown} was made {difference}; a different cluster needs another --home"
+            ))
         };
 
         let settle = |key: &str, given: Option<String>, default: &str| match (stored.get(key), given) {
@@ -113,7 +115,7 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         let secret = if is_secure {
             format!(
                 "credential = {}",
-                quoted(issue(home, &name, "chunkd", &format!("conf/{name}.credential"))?)
+                quoted(ensure_credential(home, &name, "chunkd", &format!("conf/{name}.credential"))?)
             )
         } else {
             format!("cluster_key_file = {}", quoted(path("cluster.key")))
@@ -124,7 +126,8 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
             let masters = list(&masters);
             let data = list(&[path(&format!("data/{name}"))]);
             let text = format!(
-                "listen = \"127.0.0.1:{port}\"\nmasters = {masters}\ndata = {data}\n{secret}\n{}host = \"{name}\"\n",
+                "listen = \"127.0.0.1:{port}\"\nmasters = {masters}\n\
+                 data = {data}\n{secret}\n{}host = \"{name}\"\n",
                 shape.tls_line()
             );
             home.write(home.config(&name), 0o644, text)?;
@@ -135,8 +138,11 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
         home.write("authority.pem", 0o644, master_command(home, &["authority"])?)?;
     }
 
-    let credential =
-        if is_secure { issue(home, "admin", "admin", "admin.credential")? } else { String::new() };
+    let credential = if is_secure {
+        ensure_credential(home, "admin", "admin", "admin.credential")?
+    } else {
+        String::new()
+    };
     if let Err(error) = link_credential(&masters, &credential) {
         print_error(&format!(
             "warning: clients need DFS_CREDENTIAL from cluster.env: cannot link it in ~/.config/dfs: {error}"
@@ -177,7 +183,7 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
 }
 
 fn write_gateway(home: &Home, ports: &mut Ports) -> Result {
-    let credential = quoted(issue(home, GATEWAY, "admin", "conf/gateway.credential")?);
+    let credential = quoted(ensure_credential(home, GATEWAY, "admin", "conf/gateway.credential")?);
     if home.config(GATEWAY).exists() {
         return Ok(());
     }
@@ -203,9 +209,9 @@ fn write_environment(home: &Home, variables: &BTreeMap<&str, String>) -> Result 
 }
 
 fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> Result {
-    if fs::read_dir(home.dir.join("data")).is_ok_and(|mut entries| {
-        entries.any(|entry| entry.is_ok_and(|entry| entry.path().join("IDENTITY").exists()))
-    }) {
+    let mut data_dirs = fs::read_dir(home.dir.join("data")).into_iter().flatten().flatten();
+    let has_cluster_data = data_dirs.any(|entry| entry.path().join("IDENTITY").exists());
+    if has_cluster_data {
         return Err(CliError::failed(
             home.dir.display(),
             "it has a cluster's data, but the file `settings` is missing",
@@ -213,13 +219,13 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
     }
 
     let Shape { masters, replicas, chunk_size, tls, .. } = shape;
-    let more = std::env::var("DFS_MASTER_SETTINGS").unwrap_or_default();
-    // The programs of 9fe006f have neither authentication nor encryption.
+    let extra_settings = std::env::var("DFS_MASTER_SETTINGS").unwrap_or_default();
+    // The programs of 0.1.0 have neither authentication nor encryption.
     let is_recent = machine::output(process::command("dfs-master")?.args(["credential", "--help"])).is_ok();
 
     let mut common = format!(
         "cluster_key_file = {}\n{}replicas = {replicas}\nchunk_size = \"{chunk_size}\"\n",
-        key_file(home, "cluster.key")?,
+        ensure_key_file(home, "cluster.key")?,
         shape.tls_line()
     );
 
@@ -227,19 +233,20 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
         for dir in ["conf", "data", "log"].map(|name| home.dir.join(name)) {
             fs::set_permissions(&dir, Permissions::from_mode(0o700)).about(dir.display())?;
         }
-        common += if more.contains("authentication") { "" } else { "authentication = \"required\"\n" };
+        common +=
+            if extra_settings.contains("authentication") { "" } else { "authentication = \"required\"\n" };
     }
 
     common += if shape.encrypt { "encrypt = true\n" } else { "" };
     // Every home gets the key, so that `dfs keys enable` works later.
-    if is_recent && !more.contains("wrapping_key_") {
-        common += &format!("wrapping_key_file = {}\n", key_file(home, "wrapping.key")?);
+    if is_recent && !extra_settings.contains("wrapping_key_") {
+        common += &format!("wrapping_key_file = {}\n", ensure_key_file(home, "wrapping.key")?);
     }
     if !geteuid().is_root() {
         common += &format!("root_uid = {}\nroot_gid = {}\n", geteuid(), getegid());
     }
 
-    common += &format!("{more}\n");
+    common += &format!("{extra_settings}\n");
     let peers = (1..=*masters).map(|id| Ok((id, ports.take(SERVER_PORTS)?))).collect::<Result<Vec<_>>>()?;
     for (id, port) in peers.iter().filter(|_| *masters > 1) {
         common += &format!("\n[[peers]]\nid = {id}\naddress = \"127.0.0.1:{port}\"\n");
@@ -269,7 +276,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
 }
 
 /// Creates a key unless it exists. Returns its path as a TOML value.
-fn key_file(home: &Home, name: &str) -> Result<String> {
+fn ensure_key_file(home: &Home, name: &str) -> Result<String> {
     if !home.dir.join(name).exists() {
         home.write(
             name,
@@ -287,7 +294,7 @@ fn master_command(home: &Home, arguments: &[&str]) -> Result<String> {
 }
 
 /// Creates a credential unless a recent one exists. Returns its path.
-fn issue(home: &Home, name: &str, role: &str, file: &str) -> Result<String> {
+fn ensure_credential(home: &Home, name: &str, role: &str, file: &str) -> Result<String> {
     let path = home.dir.join(file).display().to_string();
     let written = fs::metadata(&path).and_then(|found| found.modified());
     if !written.is_ok_and(|time| time.elapsed().unwrap_or_default() < REISSUE_AFTER) {

@@ -1,13 +1,11 @@
 //! Downloads to local files and pipes. A local file gets its final name only when it is complete.
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
-use crate::Result;
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, join};
-use crate::format;
+use crate::{Result, format};
 use bytes::Bytes;
-use dfs_client::v1::Attr;
-use dfs_client::v1::Kind;
+use dfs_client::v1::{Attr, Kind};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, SeekKind};
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
@@ -47,13 +45,13 @@ impl Download {
         match attr.kind() {
             Kind::Dir if self.options.recursive => self.tree(path, attr, local).await,
             Kind::Dir => Err(CliError::failed(format::name(path), "Is a directory (-r copies it)")),
-            _ => self.entry(path, attr, &followed(local)?).await,
+            _ => self.download_entry(path, attr, &follow_file_link(local)?).await,
         }
     }
 
     /// Writes a whole file to a pipe. It may grow meanwhile: what is there is read to its end.
     pub async fn stream(&self, path: &[u8], attr: &Attr, output: &mut (impl AsyncWrite + Unpin)) -> Result {
-        only_files(path, attr)?;
+        require_file(path, attr)?;
         let shown = format::name(path);
         let ino = InodeNo(attr.ino);
         let open = self.remote.client.open(&self.remote.cred, ino, READ).await.about(&shown)?;
@@ -64,15 +62,15 @@ impl Download {
                 let block = self.remote.client.read(&open, at, STEP).await.about(&shown)?;
                 if block.is_empty() {
                     output.flush().await.about("standard output")?;
-                    return if at < size { Err(shorter(&shown)) } else { Ok(()) };
+                    return if at < size { Err(truncated_error(&shown)) } else { Ok(()) };
                 }
                 output.write_all(&block).await.about("standard output")?;
                 at += block.len() as u64;
-                self.progress.moved(block.len() as u64);
+                self.progress.add_bytes(block.len() as u64);
             }
         };
 
-        let copied = self.progress.stop.or(copy).await;
+        let copied = self.progress.stop.unless_interrupted(copy).await;
         let released = self.remote.client.release(Arc::clone(&open)).await.about(&shown);
         copied?;
         self.progress.file_done();
@@ -80,21 +78,21 @@ impl Download {
     }
 
     /// One file or symlink.
-    async fn entry(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
-        let there = std::fs::symlink_metadata(local).ok();
-        if there.is_some() && self.options.keep_existing {
+    async fn download_entry(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
+        let existing = std::fs::symlink_metadata(local).ok();
+        if existing.is_some() && self.options.keep_existing {
             return Ok(());
         }
 
         if attr.kind() == Kind::Symlink {
             let target = self.remote.client.readlink(InodeNo(attr.ino)).await.about(format::name(path))?;
-            let replaced = there.is_some_and(|there| there.is_symlink());
+            let replaced = existing.is_some_and(|existing| existing.is_symlink());
             symlink(OsStr::from_bytes(&target), local, replaced, self.env.random()).about(local.display())?;
             self.progress.file_done();
             return Ok(());
         }
 
-        only_files(path, attr)?;
+        require_file(path, attr)?;
         match std::fs::metadata(local) {
             Ok(meta) if meta.is_dir() => Err(CliError::failed(local.display(), "Is a directory")),
             // A device or a named pipe is written to, not replaced.
@@ -102,16 +100,16 @@ impl Download {
                 // A named pipe opens only when it has a reader, which may be never.
                 let opening =
                     async { tokio::fs::File::options().write(true).open(local).await.about(local.display()) };
-                let mut output = self.progress.stop.or(opening).await?;
+                let mut output = self.progress.stop.unless_interrupted(opening).await?;
                 self.stream(path, attr, &mut output).await
             }
-            _ => self.file(path, attr, local).await,
+            _ => self.download_file(path, attr, local).await,
         }
     }
 
     /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its mode and
     /// owner.
-    async fn file(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
+    async fn download_file(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         let shown = format::name(path);
         let Some(name) = local.file_name() else {
             return Err(CliError::failed(local.display(), "Is a directory"));
@@ -129,12 +127,12 @@ impl Download {
 
         let file = Arc::new(file);
         let work = async {
-            let attr = self.pieces(&shown, InodeNo(attr.ino), &file, local).await?;
+            let attr = self.copy_pieces(&shown, InodeNo(attr.ino), &file, local).await?;
             self.finish(&attr, &file, old.as_ref()).about(local.display())?;
             std::fs::rename(&part, local).about(local.display())
         };
 
-        let result = self.progress.stop.or(work).await;
+        let result = self.progress.stop.unless_interrupted(work).await;
         if result.is_err()
             && let Err(error) = std::fs::remove_file(&part)
         {
@@ -152,22 +150,22 @@ impl Download {
         if let Some(old) = old {
             copy_owner_and_mode(file, old)?;
         }
-        if self.options.preserve { keep(attr, file) } else { Ok(()) }
+        if self.options.preserve { preserve_attributes(attr, file) } else { Ok(()) }
     }
 
     /// The data of a file, several pieces at a time; each has an open file of its own, so that each reads
     /// ahead. Answers the attributes as of the open: those in a directory's listing lack what others have
     /// written and not committed yet.
-    async fn pieces(&self, shown: &str, ino: InodeNo, file: &Arc<File>, local: &Path) -> Result<Attr> {
+    async fn copy_pieces(&self, shown: &str, ino: InodeNo, file: &Arc<File>, local: &Path) -> Result<Attr> {
         let client = &self.remote.client;
         let open = client.open(&self.remote.cred, ino, READ).await.about(shown)?;
         let copy = async {
             let attr = client.getattr(ino).await.about(shown)?;
-            let data = self.data(&open, attr.size).await.about(shown)?;
+            let data = self.data_ranges(&open, attr.size).await.about(shown)?;
             // What looks like a hole at the end may have been cut off meanwhile.
             let hole = data.last().map_or(0, |last| last.end) < attr.size;
             if hole && client.getattr(ino).await.about(shown)?.size < attr.size {
-                return Err(shorter(shown));
+                return Err(truncated_error(shown));
             }
 
             let pieces = ranges::pieces(&data, PIECE);
@@ -175,7 +173,7 @@ impl Download {
             futures::stream::iter(pieces.into_iter().map(Ok))
                 .try_for_each_concurrent(PIECES_AT_ONCE, |piece| {
                     let open = is_single_piece.then(|| Arc::clone(&open));
-                    self.piece(shown, ino, open, piece, file, local)
+                    self.copy_piece(shown, ino, open, piece, file, local)
                 })
                 .await?;
             Ok(attr)
@@ -188,7 +186,7 @@ impl Download {
         Ok(attr)
     }
 
-    async fn piece(
+    async fn copy_piece(
         &self,
         shown: &str,
         ino: InodeNo,
@@ -210,12 +208,12 @@ impl Download {
                 let want = usize::try_from(piece.end - at).map_or(STEP, |left| left.min(STEP));
                 let block = client.read(open, at, want).await.about(shown)?;
                 if block.is_empty() {
-                    return Err(shorter(shown));
+                    return Err(truncated_error(shown));
                 }
                 let length = block.len() as u64;
                 write_block(file, at, block).await.about(local.display())?;
                 at += length;
-                self.progress.moved(length);
+                self.progress.add_bytes(length);
             }
 
             Ok(())
@@ -229,7 +227,7 @@ impl Download {
     }
 
     /// The parts of a remote file that are not holes.
-    async fn data(&self, open: &OpenFile, size: u64) -> dfs_client::FsResult<Vec<Range<u64>>> {
+    async fn data_ranges(&self, open: &OpenFile, size: u64) -> dfs_client::FsResult<Vec<Range<u64>>> {
         let client = &self.remote.client;
         let mut found = Vec::new();
         let mut at = 0;
@@ -254,35 +252,35 @@ impl Download {
 
     /// Downloads a tree: one task walks and makes directories, several move files.
     async fn tree(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
-        let made = RefCell::new(Vec::new());
-        let walk = |jobs| self.walk(path, attr, local, jobs, &made);
+        let directories = RefCell::new(Vec::new());
+        let walk = |jobs| self.walk(path, attr, local, jobs, &directories);
         self.progress
-            .tree(walk, |job: Job| async move { self.entry(&job.path, &job.attr, &job.local).await })
+            .tree(walk, |job: Job| async move { self.download_entry(&job.path, &job.attr, &job.local).await })
             .await?;
 
         if self.options.preserve {
             // Whatever was put into a directory changed its times. Those below come first: the mode of one
             // above may be in their way.
-            for (attr, local) in made.into_inner().iter().rev() {
-                let kept = File::open(local).and_then(|directory| keep(attr, &directory));
-                self.progress.note(kept.about(local.display()));
+            for (attr, local) in directories.into_inner().iter().rev() {
+                let kept = File::open(local).and_then(|directory| preserve_attributes(attr, &directory));
+                self.progress.record(kept.about(local.display()));
             }
         }
         Ok(())
     }
 
-    /// Makes the directories of a tree, notes them in `all`, and sends what is in them.
+    /// Makes the directories of a tree, notes them in `directories`, and sends what is in them.
     async fn walk(
         &self,
         path: &[u8],
         attr: &Attr,
         local: &Path,
         jobs: mpsc::Sender<Job>,
-        all: &RefCell<Vec<(Attr, PathBuf)>>,
+        directories: &RefCell<Vec<(Attr, PathBuf)>>,
     ) -> Result {
-        let mut todo = vec![(*attr, path.to_vec(), local.to_owned())];
+        let mut pending = vec![(*attr, path.to_vec(), local.to_owned())];
         let mut first = true;
-        while let Some((attr, path, local)) = todo.pop() {
+        while let Some((attr, path, local)) = pending.pop() {
             let listed = match make_directory(&local) {
                 Ok(()) => self.remote.list(InodeNo(attr.ino), &path).await,
                 Err(error) => Err(error),
@@ -290,14 +288,14 @@ impl Download {
             let entries = match listed {
                 Err(error) if first => return Err(error),
                 Err(error) => {
-                    self.progress.note(Err(error));
+                    self.progress.record(Err(error));
                     continue;
                 }
                 Ok(entries) => entries,
             };
 
             first = false;
-            all.borrow_mut().push((attr, local.clone()));
+            directories.borrow_mut().push((attr, local.clone()));
             for entry in entries {
                 if self.progress.stop.is_stopped() {
                     return Err(CliError::Interrupted);
@@ -305,7 +303,7 @@ impl Download {
 
                 // No server may lead us out of the directory.
                 if entry.name.contains(&b'/') || matches!(&entry.name[..], b"" | b"." | b"..") {
-                    self.progress.note(Err(CliError::failed(
+                    self.progress.record(Err(CliError::failed(
                         format::name(&path),
                         "has an entry with an invalid name",
                     )));
@@ -316,11 +314,11 @@ impl Download {
                 let local = local.join(OsStr::from_bytes(&entry.name));
                 let Some(attr) = entry.attr else {
                     self.progress
-                        .note(Err(CliError::failed(format::name(&path), "vanished while it was copied")));
+                        .record(Err(CliError::failed(format::name(&path), "vanished while it was copied")));
                     continue;
                 };
                 if attr.kind() == Kind::Dir {
-                    todo.push((attr, path, local));
+                    pending.push((attr, path, local));
                 } else if jobs.send(Job { attr, path, local }).await.is_err() {
                     return Ok(());
                 }
@@ -353,7 +351,7 @@ fn copy_owner_and_mode(file: &File, old: &Metadata) -> std::io::Result<()> {
 }
 
 /// Gives a local file or directory the mode and the times of the remote one.
-fn keep(attr: &Attr, file: &File) -> std::io::Result<()> {
+fn preserve_attributes(attr: &Attr, file: &File) -> std::io::Result<()> {
     file.set_permissions(Permissions::from_mode(attr.mode & 0o1777))?;
     let mut times = FileTimes::new();
     if let Some(atime) = attr.atime {
@@ -366,13 +364,13 @@ fn keep(attr: &Attr, file: &File) -> std::io::Result<()> {
 }
 
 /// A file ended before the size that it had when it was opened.
-fn shorter(shown: &str) -> CliError {
+fn truncated_error(shown: &str) -> CliError {
     CliError::failed(shown, "became shorter while it was read")
 }
 
 /// Where a file goes whose local name the user gave: a symlink to a file stays, and what it leads to is
 /// replaced. It may be /dev/stdout.
-fn followed(local: &Path) -> Result<PathBuf> {
+fn follow_file_link(local: &Path) -> Result<PathBuf> {
     if local.is_symlink() && local.is_file() {
         local.canonicalize().about(local.display())
     } else {
@@ -404,7 +402,7 @@ fn make_directory(local: &Path) -> Result {
     }
 }
 
-fn only_files(path: &[u8], attr: &Attr) -> Result {
+fn require_file(path: &[u8], attr: &Attr) -> Result {
     match attr.kind() {
         Kind::File => Ok(()),
         Kind::Dir => Err(CliError::failed(format::name(path), "Is a directory")),
@@ -431,8 +429,8 @@ mod tests {
             [("link", "file", "file"), ("dangling", "nothing", "dangling"), ("pipe", "/dev/null", "pipe")]
         {
             std::os::unix::fs::symlink(target, top.join(link)).expect("linked");
-            assert_eq!(followed(&top.join(link)).expect("a place"), top.join(place));
+            assert_eq!(follow_file_link(&top.join(link)).expect("a place"), top.join(place));
         }
-        assert_eq!(followed(&top.join("new")).expect("a place"), top.join("new"));
+        assert_eq!(follow_file_link(&top.join("new")).expect("a place"), top.join("new"));
     }
 }

@@ -57,7 +57,7 @@ impl Progress {
     }
 
     /// Bytes have been moved.
-    pub fn moved(&self, bytes: u64) {
+    pub fn add_bytes(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.bar.inc(bytes);
     }
@@ -69,7 +69,7 @@ impl Progress {
 
     /// Reports the error of one file; the others continue. An interrupt stops all of them and is reported
     /// once, at the end.
-    pub fn note(&self, result: Result) {
+    pub fn record(&self, result: Result) {
         if let Err(error) = result
             && !matches!(error, CliError::Interrupted)
         {
@@ -99,7 +99,7 @@ impl Progress {
         let work = &work;
         let moving = jobs.for_each_concurrent(FILES_AT_ONCE, |job| async move {
             if !self.stop.is_stopped() {
-                self.note(work(job).await);
+                self.record(work(job).await);
             }
         });
         let (walked, ()) = tokio::join!(walk(sender), moving);
@@ -154,7 +154,7 @@ impl Stop {
     }
 
     /// Runs `work` unless the user interrupts.
-    pub async fn or<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
             () = self.stopped() => Err(CliError::Interrupted),
@@ -192,9 +192,9 @@ mod tests {
             bytes: AtomicU64::new(0),
             errors: AtomicU64::new(0),
         };
-        progress.note(Err(CliError::Interrupted));
+        progress.record(Err(CliError::Interrupted));
         assert_eq!(progress.counts(), (0, 0, 0));
-        progress.note(Err(CliError::failed("a", "on purpose")));
+        progress.record(Err(CliError::failed("a", "on purpose")));
         assert_eq!(progress.counts(), (0, 0, 1));
     }
 

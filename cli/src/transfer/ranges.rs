@@ -78,7 +78,12 @@ mod tests {
             lengths in proptest::collection::vec((1_u64..1000, 1_u64..1000), 0..20), piece in 1_u64..500
         ) {
             let mut at = 0;
-            let ranges: Vec<_> = lengths.iter().map(|(gap, len)| { let s = at + gap; at = s + len; s..at }).collect();
+            let mut ranges = Vec::new();
+            for (gap, len) in lengths {
+                ranges.push(at + gap..at + gap + len);
+                at += gap + len;
+            }
+
             let cut = pieces(&ranges, piece);
             prop_assert!(cut.iter().all(|r| r.start < r.end && r.start / piece == (r.end - 1) / piece));
             let mut joined: Vec<Range<u64>> = Vec::new();

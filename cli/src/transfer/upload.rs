@@ -2,10 +2,9 @@
 //! appears only when it is complete.
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
-use crate::Result;
 use crate::error::{About, CliError};
 use crate::file_access::{Place, Remote, join};
-use crate::format;
+use crate::{Result, format};
 use dfs_client::v1::{Attr, Create, Kind, SetAttr, Timestamp};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
 use dfs_env::Env;
@@ -47,21 +46,21 @@ impl Upload {
         }
 
         if meta.is_file() {
-            return self.file(local, &place).await;
+            return self.upload_file(local, &place).await;
         }
-        if self.leave(&place)? {
+        if self.should_skip(&place)? {
             return Ok(());
         }
 
         // A named pipe opens only when it has a writer, which may be never.
         let opening = async { tokio::fs::File::open(local).await.about(local.display()) };
-        let input = self.progress.stop.or(opening).await?;
+        let input = self.progress.stop.unless_interrupted(opening).await?;
         self.stream(input, &place, 0o666).await
     }
 
     /// Uploads one regular file.
-    async fn file(&self, local: &Path, place: &Place) -> Result {
-        if self.leave(place)? {
+    async fn upload_file(&self, local: &Path, place: &Place) -> Result {
+        if self.should_skip(place)? {
             return Ok(());
         }
 
@@ -70,7 +69,7 @@ impl Upload {
         let size = meta.len();
         self.replace(place, meta.mode() & 0o777, Some(&meta), |open| async move {
             if size > 0 {
-                self.pieces(Arc::new(file), local, size, open).await
+                self.copy_pieces(Arc::new(file), local, size, open).await
             } else {
                 // Those of /proc say that they are empty, and are not.
                 self.copy(tokio::fs::File::from_std(file), local.display(), &open, place).await
@@ -81,7 +80,7 @@ impl Upload {
 
     /// Uploads what comes out of a pipe.
     pub async fn stream(&self, input: impl AsyncRead + Unpin, place: &Place, mode: u32) -> Result {
-        if self.leave(place)? {
+        if self.should_skip(place)? {
             return Ok(());
         }
         self.replace(place, mode, None, |open| async move {
@@ -108,19 +107,19 @@ impl Upload {
             }
             self.remote.client.write(open, at, &buffer[..filled], &privileges).await.about(place.shown())?;
             at += filled as u64;
-            self.progress.moved(filled as u64);
+            self.progress.add_bytes(filled as u64);
         }
     }
 
     /// Whether what is there stays.
-    fn leave(&self, place: &Place) -> Result<bool> {
+    fn should_skip(&self, place: &Place) -> Result<bool> {
         match &place.attr {
             Some(attr) if attr.kind() == Kind::Dir => Err(CliError::failed(place.shown(), "Is a directory")),
             Some(attr) if attr.kind() != Kind::File => Err(CliError::failed(
                 place.shown(),
                 format!("is a {}, not a file", format::kind(attr.kind())),
             )),
-            there => Ok(there.is_some() && self.options.keep_existing),
+            existing => Ok(existing.is_some() && self.options.keep_existing),
         }
     }
 
@@ -136,7 +135,7 @@ impl Upload {
         let client = &self.remote.client;
         let cred = &self.remote.cred;
         let name = temporary_name(&place.name, self.env.random());
-        let what = Create {
+        let request = Create {
             parent: place.parent.get(),
             name: name.clone().into(),
             kind: Kind::File.into(),
@@ -148,7 +147,7 @@ impl Upload {
         };
 
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
-        let (entry, open) = client.create_open(cred, what, flags).await.about(place.shown())?;
+        let (entry, open) = client.create_open(cred, request, flags).await.about(place.shown())?;
         let work = async {
             let size = fill(Arc::clone(&open)).await?;
             client.flush(&open).await.about(place.shown())?;
@@ -159,7 +158,7 @@ impl Upload {
                 .about(place.shown())
         };
 
-        let result = self.progress.stop.or(work).await;
+        let result = self.progress.stop.unless_interrupted(work).await;
         if result.is_err() {
             // The first error is what the user must hear of; a temporary file that stays is hidden, and named
             // so.
@@ -196,7 +195,13 @@ impl Upload {
     }
 
     /// The data of a regular file, several pieces at a time.
-    async fn pieces(&self, file: Arc<File>, local: &Path, size: u64, open: Arc<OpenFile>) -> Result<u64> {
+    async fn copy_pieces(
+        &self,
+        file: Arc<File>,
+        local: &Path,
+        size: u64,
+        open: Arc<OpenFile>,
+    ) -> Result<u64> {
         let data = ranges::local_data(&file, size).about(local.display())?;
         let privileges = &Privileges::of_writer(&self.remote.cred);
         futures::stream::iter(ranges::pieces(&data, PIECE).into_iter().map(Ok))
@@ -221,7 +226,7 @@ impl Upload {
                             .await
                             .about(local.display())?;
                         at += block.len() as u64;
-                        self.progress.moved(block.len() as u64);
+                        self.progress.add_bytes(block.len() as u64);
                     }
 
                     Ok(())
@@ -234,50 +239,52 @@ impl Upload {
 
     /// Uploads a tree: one task walks and makes directories, several move files.
     async fn tree(&self, local: &Path, place: Place) -> Result {
-        let made = RefCell::new(Vec::new());
-        let walk = |jobs| self.walk(local, place, jobs, &made);
-        self.progress.tree(walk, |job: Job| async move { self.entry(&job.local, &job.place).await }).await?;
+        let directories = RefCell::new(Vec::new());
+        let walk = |jobs| self.walk(local, place, jobs, &directories);
+        self.progress
+            .tree(walk, |job: Job| async move { self.upload_entry(&job.local, &job.place).await })
+            .await?;
         if self.options.preserve {
             // Whatever was put into a directory changed its times, and needed the right to.
-            for (ino, local) in made.into_inner() {
-                self.progress.note(self.keep(ino, &local).await);
+            for (ino, local) in directories.into_inner() {
+                self.progress.record(self.preserve_attributes(ino, &local).await);
             }
         }
         Ok(())
     }
 
     /// Gives a directory the mode and the times of the local one.
-    async fn keep(&self, ino: InodeNo, local: &Path) -> Result {
+    async fn preserve_attributes(&self, ino: InodeNo, local: &Path) -> Result {
         let meta = std::fs::metadata(local).about(local.display())?;
         let change = SetAttr { ino: ino.get(), ..preserved(&meta) };
         self.remote.client.setattr(&self.remote.cred, change).await.about(local.display()).map(drop)
     }
 
-    /// Makes the directories of a tree, notes them in `all`, and sends what is in them. An error ends a
-    /// directory, not the walk.
+    /// Makes the directories of a tree, notes them in `directories`, and sends what is in them. An error
+    /// ends a directory, not the walk.
     async fn walk(
         &self,
         local: &Path,
         place: Place,
         jobs: mpsc::Sender<Job>,
-        all: &RefCell<Vec<(InodeNo, PathBuf)>>,
+        directories: &RefCell<Vec<(InodeNo, PathBuf)>>,
     ) -> Result {
-        let mut todo = vec![(local.to_owned(), place)];
+        let mut pending = vec![(local.to_owned(), place)];
         let mut first = true;
-        while let Some((local, place)) = todo.pop() {
-            let listed = self.directory(&local, &place).await;
-            let (ino, made, names) = match listed {
+        while let Some((local, place)) = pending.pop() {
+            let listed = self.ensure_directory(&local, &place).await;
+            let (ino, is_new, names) = match listed {
                 // Nothing can be done when even the top fails.
                 Err(error) if first => return Err(error),
                 Err(error) => {
-                    self.progress.note(Err(error));
+                    self.progress.record(Err(error));
                     continue;
                 }
                 Ok(listed) => listed,
             };
 
             first = false;
-            all.borrow_mut().push((ino, local.clone()));
+            directories.borrow_mut().push((ino, local.clone()));
             for name in names {
                 if self.progress.stop.is_stopped() {
                     return Err(CliError::Interrupted);
@@ -285,18 +292,18 @@ impl Upload {
 
                 let child = local.join(&name);
                 let path = join(&place.path, name.as_bytes());
-                let found = if made { Ok(None) } else { self.lookup(ino, name.as_bytes(), &path).await };
+                let found = if is_new { Ok(None) } else { self.lookup(ino, name.as_bytes(), &path).await };
                 let attr = match found {
                     Ok(attr) => attr,
                     Err(error) => {
-                        self.progress.note(Err(error));
+                        self.progress.record(Err(error));
                         continue;
                     }
                 };
 
                 let place = Place { parent: ino, name: name.into_vec(), attr, path };
                 if std::fs::symlink_metadata(&child).is_ok_and(|meta| meta.is_dir()) {
-                    todo.push((child, place));
+                    pending.push((child, place));
                 } else if jobs.send(Job { local: child, place }).await.is_err() {
                     return Ok(());
                 }
@@ -315,7 +322,7 @@ impl Upload {
     }
 
     /// Makes a directory unless it is there. Answers it, whether it is new, and the names in the local one.
-    async fn directory(
+    async fn ensure_directory(
         &self,
         local: &Path,
         place: &Place,
@@ -335,7 +342,7 @@ impl Upload {
             return Ok((InodeNo(attr.ino), false, names));
         }
 
-        let what = Create {
+        let request = Create {
             parent: place.parent.get(),
             name: place.name.clone().into(),
             kind: Kind::Dir.into(),
@@ -346,15 +353,15 @@ impl Upload {
             ..Create::default()
         };
 
-        let made = self.remote.client.create(&self.remote.cred, what).await.about(place.shown())?;
-        Ok((InodeNo(made.attr.ino), true, names))
+        let created = self.remote.client.create(&self.remote.cred, request).await.about(place.shown())?;
+        Ok((InodeNo(created.attr.ino), true, names))
     }
 
     /// One entry of a tree that is not a directory.
-    async fn entry(&self, local: &Path, place: &Place) -> Result {
+    async fn upload_entry(&self, local: &Path, place: &Place) -> Result {
         let meta = std::fs::symlink_metadata(local).about(local.display())?;
         if meta.is_file() {
-            return self.file(local, place).await;
+            return self.upload_file(local, place).await;
         }
 
         if !meta.is_symlink() {
@@ -378,7 +385,7 @@ impl Upload {
         let name = if replaced { temporary_name(&place.name, self.env.random()) } else { place.name.clone() };
         let target = std::fs::read_link(local).about(local.display())?;
 
-        let what = Create {
+        let request = Create {
             parent: place.parent.get(),
             name: name.clone().into(),
             kind: Kind::Symlink.into(),
@@ -387,7 +394,7 @@ impl Upload {
             exclusive: true,
             ..Create::default()
         };
-        client.create(cred, what).await.about(place.shown())?;
+        client.create(cred, request).await.about(place.shown())?;
 
         if replaced {
             let renamed =

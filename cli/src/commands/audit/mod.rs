@@ -61,7 +61,7 @@ enum Since {
     At(SystemTime),
 }
 
-fn since(text: &str) -> std::result::Result<Since, &'static str> {
+fn since(text: &str) -> Result<Since, &'static str> {
     let ago = duration::parse_age(text).ok().map(Since::Ago);
     ago.or_else(|| arguments::utc_time(text).map(Since::At))
         .ok_or("expected a duration such as 1h, or a time in UTC such as 2026-11-21")
@@ -92,11 +92,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         return verify::run(context, Pages::new(context, key, ReadAuditRequest::default()), anchor).await;
     }
 
-    if let Some(path) = args
-        .path
-        .as_mut()
-        .filter(|path| path.is_relative() || crate::mount_table::dfs_mount_of(path).is_some())
-    {
+    let needs_resolving =
+        |path: &Path| path.is_relative() || crate::mount_table::dfs_mount_of(path).is_some();
+    if let Some(path) = args.path.as_mut().filter(|path| needs_resolving(path)) {
         let absolute = context
             .with_remote(async |remote| {
                 remote.absolute(path.as_os_str().as_bytes(), Needs::FormerEntry).await
@@ -120,7 +118,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let mut was_recording = true;
 
     while let Some((page, from)) = pages.next().await? {
-        if std::mem::replace(&mut was_recording, page.recording) && !page.recording {
+        let has_stopped_recording = was_recording && !page.recording;
+        was_recording = page.recording;
+        if has_stopped_recording {
             print_error("warning: the leader writes no audit records (`audit.enabled` in master.toml)");
         }
 

@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 /// A leader sends a page at least every second.
-const SILENCE: Duration = Duration::from_secs(5);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Pages<'c> {
     context: &'c Context,
@@ -39,7 +39,7 @@ impl<'c> Pages<'c> {
                 Some(stream) => stream,
                 None => self.open().await?,
             };
-            match timeout(SILENCE, stream.message()).await {
+            match timeout(PAGE_TIMEOUT, stream.message()).await {
                 Ok(Ok(Some(page))) => {
                     self.stream = Some(stream);
                     self.is_done = !self.request.follow
@@ -51,7 +51,7 @@ impl<'c> Pages<'c> {
                 Ok(Ok(None)) | Err(_) => {}
             }
 
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
 
         Err(CliError::failed("the audit log", cause))

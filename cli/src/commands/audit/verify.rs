@@ -12,7 +12,7 @@ use dfs_proto::monitor::chain::{Verifier, decode};
 #[derive(Clone, Debug)]
 pub struct Anchor(u64, Vec<u8>);
 
-pub fn anchor(text: &str) -> std::result::Result<Anchor, &'static str> {
+pub fn anchor(text: &str) -> Result<Anchor, &'static str> {
     let parse = |(next, hash): (&str, &str)| Some(Anchor(next.parse().ok()?, hex::decode(hash).ok()?));
     text.trim().split_once(':').and_then(parse).ok_or("expected NUMBER:HASH, as `dfs audit verify` prints it")
 }
@@ -29,7 +29,8 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
         state = page.state.unwrap_or_default();
         // Retention has overtaken this reader.
         if from.is_some_and(|from| from < state.first) {
-            (verifier, is_anchored) = (Verifier::default(), false);
+            verifier = Verifier::default();
+            is_anchored = false;
         }
         for stored in &page.blocks {
             let block = verifier.add(stored).and_then(|_| decode(stored)).map_err(CliError::Failed)?;

@@ -26,7 +26,12 @@ pub struct Args {
     #[arg(long, default_value = "512MiB", value_parser = dfs_proto::units::parse_bytes)]
     size: u64,
     /// The number of small files
-    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1000,
+        value_parser = clap::value_parser!(u32).range(1..=10_000_000)
+    )]
     files: u32,
     /// DIR is a directory of this machine on any file system, for a comparison
     #[arg(long)]
@@ -35,7 +40,9 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let name = format!("dfs-bench-{:016x}", context.env.random());
-    if args.local || args.dir.canonicalize().is_ok_and(|dir| mount_table::dfs_mount_of(&dir).is_some()) {
+    let is_local =
+        args.local || args.dir.canonicalize().is_ok_and(|dir| mount_table::dfs_mount_of(&dir).is_some());
+    if is_local {
         return run_in(context, &args, Workspace::Local(args.dir.join(name))).await;
     }
 
@@ -57,7 +64,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn run_in(context: &Context, args: &Args, workspace: Workspace) -> Result {
     let stop = Stop::catch().about("catching signals")?;
     workspace.create().await.about(args.dir.display())?;
-    let measured = stop.or(measure(context, args, &workspace)).await;
+    let measured = stop.unless_interrupted(measure(context, args, &workspace)).await;
     let removed = workspace.destroy().await.about(args.dir.display());
     let rates = measured?;
     removed?;

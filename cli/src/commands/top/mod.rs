@@ -18,13 +18,13 @@ pub struct Args {
     #[arg(short = '1', long)]
     once: bool,
     /// The time that a report covers, from 1s to 10s
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = interval)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_interval)]
     interval: u64,
     #[command(flatten)]
     key: KeyFile,
 }
 
-fn interval(text: &str) -> std::result::Result<u64, &'static str> {
+fn parse_interval(text: &str) -> Result<u64, &'static str> {
     let time = duration::parse_or(text, Unit::Seconds).ok();
     let ms = time.and_then(|time| u64::try_from(time.as_millis()).ok());
     ms.filter(|ms| (1000..=TOP_INTERVAL_MAX_MS).contains(ms)).ok_or("expected a duration from 1s to 10s")

@@ -39,12 +39,13 @@ impl View {
         let mut lines = vec![Line::from(format!("dfs top: {}", self.title)).bold(), Line::from(KEYS).dim()];
         // Short tables leave their lines to the long ones.
         let free = usize::from(frame.area().height).saturating_sub(lines.len() + shown.len());
-        let fits =
-            |most: &usize| shown.iter().map(|table| table.lines().take(*most).count()).sum::<usize>() <= free;
-        let most = (2..=free).take_while(fits).last().unwrap_or(2);
+        let fits = |rows_max: &usize| {
+            shown.iter().map(|table| table.lines().take(*rows_max).count()).sum::<usize>() <= free
+        };
+        let rows_max = (2..=free).take_while(fits).last().unwrap_or(2);
 
         for table in shown {
-            let mut rows = table.lines().take(most).map(Line::from);
+            let mut rows = table.lines().take(rows_max).map(Line::from);
             lines.extend([Line::default(), rows.next().unwrap_or_default().reversed()]);
             lines.extend(rows);
         }
@@ -90,7 +91,7 @@ async fn show(
         measure().await
     };
     let mut measuring = Box::pin(next(Duration::ZERO));
-    let mut due = None;
+    let mut stale_at = None;
     let mut is_changed = true;
 
     loop {
@@ -100,16 +101,23 @@ async fn show(
         tokio::select! {
             measured = &mut measuring => {
                 measuring.set(next(if measured.is_ok() { Duration::ZERO } else { RETRY }));
-                due = measured.is_ok().then(|| Instant::now() + interval + LATE);
+                stale_at = measured.is_ok().then(|| Instant::now() + interval + LATE);
                 match measured {
-                    Ok(reply) => (view.title, view.tables) = (report::total(&reply), report::tables(&reply).into()),
-                    Err(CliError::Failed(cause)) if !view.tables.is_empty() => view.title = format::name(cause.as_bytes()),
+                    Ok(reply) => {
+                        view.title = report::total(&reply);
+                        view.tables = report::tables(&reply).into();
+                    }
+                    Err(CliError::Failed(cause)) if !view.tables.is_empty() => {
+                        view.title = format::name(cause.as_bytes());
+                    }
                     Err(error) => return Err(error),
                 }
             }
             () = sleep(KEY_POLL) => match view.read_input().about("the terminal")? {
                 None => return Ok(()),
-                Some(_) if due.take_if(|due| *due < Instant::now()).is_some() => "the leader does not answer".clone_into(&mut view.title),
+                Some(_) if stale_at.take_if(|stale_at| *stale_at < Instant::now()).is_some() => {
+                    "the leader does not answer".clone_into(&mut view.title);
+                }
                 Some(had_input) => is_changed = had_input,
             },
         }
