@@ -4,6 +4,7 @@ import re
 import tomllib
 import unittest
 from collections import Counter, defaultdict
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -56,6 +57,23 @@ def imports():
     return found
 
 
+def file_imports(folder):
+    """For each module of a crate except its root, the modules that it uses."""
+    texts = {}
+    for file in folder.rglob("*.rs"):
+        parts = file.relative_to(folder).with_suffix("").parts
+        texts[tuple(part for part in parts if part not in ("mod", "lib", "main"))] = file.read_text()
+
+    def module_of(path):
+        return path if path in texts else module_of(path[:-1])
+
+    graph = {}
+    for module, text in texts.items():
+        children = [(*module, name) for name in re.findall(r"(?<![\w:])(\w+)::", text)]
+        graph[module] = set(map(module_of, [*references(module, text), *children])) - {module, ()}
+    return graph
+
+
 class Layout(unittest.TestCase):
     def test_folders_are_small(self):
         sizes = Counter(file.parent for file in SOURCES if file.parent != ONE_FILE_PER_COMMAND)
@@ -79,6 +97,12 @@ class Layout(unittest.TestCase):
             needed = {name for name in [*manifest["dependencies"], manifest["package"]["name"]] if name.replace("-", "_") in named}
             self.assertIn("dfs-env", needed)
             self.assertEqual(needed - root["dependencies"].keys(), set(), main)
+
+    def test_the_files_of_the_command_line_tool_form_no_cycle(self):
+        graph = file_imports(ROOT / "cli/src")
+        self.assertIn(("commands", "status"), graph[("commands",)])
+        self.assertIn(("context",), graph[("commands", "status")])
+        TopologicalSorter(graph).prepare()
 
     def test_references_are_resolved(self):
         text = "use super::{x, y::{Z as W}};\nfn f() { crate::q::r() } // crate::no\n#[cfg(test)]\nmod tests {\nuse crate::no;"
