@@ -1,0 +1,134 @@
+"""`dfs --json` prints what release 0.2.0 printed, and what docs/reference/json.md says.
+
+tests/fixtures/json-0.2.0/ has each step's exit status, error message, layout, keys and types. After a change
+to a tour, record it again: run its test with DFS_RECORD_JSON=1 and the programs of 0.2.0 in DFS_BIN_DIR.
+"""
+
+import json
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from harness.basics import PROGRAMS, ROOT, poll, run
+from harness.loopback import Cluster
+
+from .json_shapes import Catalog, parse, shape_of
+from .json_tours import TOURS
+
+FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
+# Commands and keys that 0.2.0 lacks. These commands must run without arguments.
+ADDED_COMMANDS = {"jobs"}
+ADDED_FIELDS = {"Session.dormant"}
+# No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
+WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
+# A missing settings file does not stop these.
+IGNORE_SETTINGS = ("local", "doctor", "cluster init", "cluster join", "completions", "sync")
+
+
+class Recorder:
+    """Runs the commands of a tour, and keeps what is compared of each."""
+
+    def __init__(self):
+        self.cluster = None
+        self.steps = []
+
+    def use(self, cluster):
+        self.cluster = cluster
+        return cluster
+
+    def __call__(self, line, *arguments, status=0, until=None, has_stable_message=True):
+        """Arguments replace each {} or follow the line. With `until`, it repeats until a value meets that."""
+        rest = iter(arguments)
+        words = [next(rest) if word == "{}" else word for word in line.split()] + list(rest)
+
+        # Each command also fails once, at its settings.
+        if status == 0 and not line.startswith(IGNORE_SETTINGS):
+            self.record(f"{line} --config missing", self.run([*words, "--config", "missing"]))
+
+        attempts = []
+
+        def attempt():
+            done = self.run(words)
+            is_expected = done.returncode == status and (not until or any(map(until, parse(done.stdout)[1])))
+            attempts.append(done)
+            return is_expected
+
+        succeeded = poll(attempt) if until else attempt()
+        assert succeeded, attempts[-1]
+        return self.record(line, attempts[-1], has_stable_message)
+
+    def run(self, words):
+        return self.cluster.dfs("--json", *words, check=False)
+
+    def record(self, line, done, has_stable_message=True):
+        layout, values = parse(done.stdout)
+        step = {"line": line, "status": done.returncode, "layout": layout, "shape": shape_of(values)}
+        if done.returncode != 0 and has_stable_message:
+            step["error"] = re.sub(r"127\.0\.0\.1:\d+", "ADDRESS", done.stderr.replace(os.getcwd(), "."))
+        self.steps.append(step)
+        return values[0] if values else None
+
+
+def read_catalog():
+    return Catalog(json.loads(run(PROGRAMS / "dfs", "json-schema").stdout))
+
+
+def fixture_of(tour):
+    return FIXTURES / f"{tour.__name__}.jsonl"
+
+
+def recorded_steps(*tours):
+    return [json.loads(line) for tour in tours for line in fixture_of(tour).read_text().splitlines()]
+
+
+@pytest.mark.parametrize("tour", TOURS)
+def test_output_is_that_of_the_release(sandbox, tour):
+    sandbox.private_mounts()
+    os.chdir(sandbox.work)
+    Path("data.txt").write_text("the contents of a file\n")
+    recorder = Recorder()
+    tour(sandbox, recorder)
+
+    if os.environ.get("DFS_RECORD_JSON"):
+        assert not recorder.cluster.succeeds("json-schema"), "these programs are newer than 0.2.0"
+        fixture_of(tour).write_text("".join(json.dumps(step) + "\n" for step in recorder.steps))
+        pytest.skip("recorded, not compared")
+
+    catalog = read_catalog()
+    for step, recorded in zip(recorder.steps, recorded_steps(tour), strict=True):
+        for path, field in catalog.check(catalog.command_of(step["line"]), step["shape"]).items():
+            # A busy machine or a full disk may add a warning.
+            is_new_warning = field == "Status.warnings.[]" and path not in recorded["shape"]
+            if field in ADDED_FIELDS or is_new_warning:
+                del step["shape"][path]
+        assert step == recorded, step["line"]
+
+
+def test_newer_commands_print_what_is_documented(sandbox):
+    cluster = Cluster(sandbox).up()
+    for command in ADDED_COMMANDS:
+        _, values = parse(cluster.dfs("--json", *command.split()).stdout)
+        assert values[0], command
+        read_catalog().check(command, shape_of(values))
+
+
+def test_every_command_is_recorded_with_a_success_and_a_failure():
+    catalog = read_catalog()
+    steps = recorded_steps(*TOURS)
+    expected = catalog.commands.keys() - ADDED_COMMANDS
+
+    assert {catalog.command_of(step["line"]) for step in steps if step["status"] == 0} == expected
+    assert {catalog.command_of(step["line"]) for step in steps if step["status"] != 0} == expected
+
+
+def test_every_key_is_recorded_with_a_value_and_every_list_with_an_item():
+    catalog = read_catalog()
+    seen = set()
+    for step in recorded_steps(*TOURS):
+        fields = catalog.check(catalog.command_of(step["line"]), step["shape"])
+        seen |= {field for path, field in fields.items() if step["shape"][path] != "null"}
+
+    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS)
+    assert documented - seen == ADDED_FIELDS | WITHOUT_VALUE
