@@ -59,7 +59,7 @@ EXTRA_PACKAGES = {
     "monitoring/prometheus": {"promtool": "prometheus"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
 }
-NEED_S3_SERVER = {"compatibility/stored_data", "tier"}
+NEED_S3_SERVER = {"compatibility/json", "compatibility/stored_data", "tier"}
 CRATES = {
     "posix/pjdfstest": "pjdfstest",
     "posix/fsx": "fsx",
