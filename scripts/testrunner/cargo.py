@@ -94,7 +94,7 @@ def build_tests() -> list[TestBinary]:
 
 
 def build_release(clone: Path = ROOT) -> Path:
-    """Builds the programs as they are shipped, and returns their directory."""
+    """Builds the programs as scripts/quickstart does, and returns their directory."""
     _cargo("build", "-q", "--locked", "--release", "--workspace", "--bins", cwd=clone)
     return TARGET / "release"
 

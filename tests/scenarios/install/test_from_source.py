@@ -41,7 +41,9 @@ def with_private_mnt(commands, cwd):
 def clone():
     """Cargo may need the registry, so the builds run outside a sandbox. They share their dependencies."""
     profile = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false", "CODEGEN_UNITS": "16"}
-    variables = {f"CARGO_PROFILE_RELEASE_{key}": value for key, value in profile.items()}
+    variables = {
+        f"CARGO_PROFILE_{name}_{key}": value for name in ("RELEASE", "DIST") for key, value in profile.items()
+    }
     variables |= {"CARGO_TARGET_DIR": str(TARGET), "RUSTFLAGS": "", "AWS_LC_SYS_NO_JITTER_ENTROPY": "1"}
 
     parent = os.environ.get("DFS_TEST_DIR", "/var/tmp")
