@@ -299,7 +299,7 @@ fn query_if_current(
             return Err(Unready::Hidden(ino));
         }
         seen = tables.leases.clock();
-        looks = looks + 1;
+        looks += 1;
     }
 }
 

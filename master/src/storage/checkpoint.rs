@@ -28,7 +28,6 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-#[cfg(any(test, feature = "sim"))]
 
 const MAGIC: &[u8; 8] = b"dfsSNAP1";
 /// The target size of a block, and its maximum size (a row is never split).

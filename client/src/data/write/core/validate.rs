@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 impl<P: PoolKey> Core<P> {
     /// Checks the invariants. Recounts the memory in use, which must equal [`Core::used`].
-
     pub(crate) fn validate(&self) {
         let mut used = 0;
         let mut records = BTreeMap::new();
