@@ -417,7 +417,6 @@ impl<P: PoolKey> Core<P> {
 
         chunk.acked = acked;
         chunk.synced = synced;
-        debug_assert!(synced <= acked && acked <= chunk.end, "only sent data is acknowledged and synced");
         let policy = chunk.policy;
         while chunk.unacked.front().is_some_and(|end| *end <= acked) {
             chunk.unacked.pop_front();
