@@ -380,8 +380,9 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
     client.shutdown().await.expect("clean end");
 }
 
-/// As `cp -p` does it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// As `cp -p` does it. On a second thread, write-back could commit a file between its write and its change of
+/// mode, which then needs a request of its own.
+#[tokio::test]
 async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
     const ACCESS: &[u8] = b"system.posix_acl_access";
 
