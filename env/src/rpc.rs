@@ -266,6 +266,12 @@ impl IdentifiedPeer {
         }
     }
 
+    /// Whether the peer presented a certificate that was refused. A refused plaintext peer presented none.
+    #[must_use]
+    pub fn has_invalid_certificate(&self) -> bool {
+        matches!(self.identity.get(), Some(Identified::Refused(cause)) if *cause != MISSING_CREDENTIAL)
+    }
+
     /// The key of the peer's certificate; empty without a valid one.
     #[must_use]
     pub fn public_key(&self) -> &[u8] {

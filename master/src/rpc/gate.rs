@@ -91,7 +91,7 @@ pub fn actor() -> Actor {
 /// Queues the audit record of a call that failed for its credential, role, signature or join token.
 fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) {
     // The handshake has reported an invalid certificate.
-    if peer.subject(false).is_err() {
+    if peer.has_invalid_certificate() {
         return;
     }
 

@@ -148,6 +148,15 @@ def test_a_user_identity_acts_as_its_user(cluster):
     assert (stored.st_uid, stored.st_gid) == (4000, 4000)
 
 
+def test_a_call_without_a_credential_is_audited(cluster):
+    def refusals():
+        return cluster.dfs("audit", "--json").stdout.count("credential is missing")
+
+    before = refusals()
+    cluster.refused(1, "credential is missing", "status", env=cluster.environment | {"DFS_CREDENTIAL": ""})
+    cluster.wait_for("the refusal is in the audit log", lambda: refusals() > before)
+
+
 def test_an_unusable_credential_is_refused_with_the_cause(cluster):
     create_expired_guest(cluster)
     cluster.dfs("cluster", "init", "--dir", "foreign", "--data", "foreign/data", "--advertise", "127.0.0.1")
