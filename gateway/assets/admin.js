@@ -133,7 +133,12 @@ const setPolicy = (path) =>
       field("Minimum durable copies", "min_replicas", { placeholder: "0 for the cluster's default" }),
       field("Erasure code", "erasure", { placeholder: "such as 4+2; off for replicas" }),
       field("Versions of each file", "versions", { placeholder: "0 for none" }),
-      field("Time in the trash", "trash", { placeholder: "such as 7d; 0 for no trash" }),
+      field("Time in the trash", "trash", {
+        placeholder: "such as 7d; 0 for no trash",
+        // The call takes a bare number as seconds, and a person means days.
+        pattern: " *(0|.*[A-Za-z]) *",
+        title: "A time with a unit, such as 7d",
+      }),
     ],
     "Save",
     (fields) => post("policy", { path, ...fields }),

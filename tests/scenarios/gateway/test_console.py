@@ -181,6 +181,17 @@ def test_snapshots_and_versions_are_restored(site, page):
     assert (site.top / "notes").read_text() == "first"
 
 
+def test_the_time_in_the_trash_needs_a_unit(page):
+    go(page, "Storage")
+    click(page, "Change policy")
+    page.get_by_label("Time in the trash").fill("7")
+    assert page.locator("dialog input:invalid").count() == 1
+
+    click(page.get_by_role("dialog"), "Save")
+    submit(page, "Save", trash="7d")
+    expect(page.get_by_text("168 h")).to_be_visible()
+
+
 def test_erasure_coding_is_set_and_shown(site, page):
     go(page, "Storage")
     click(page, "Change policy")
