@@ -7,7 +7,12 @@ use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
 use dfs_client::v1::{ChangeNodeRequest, NodeStatus, StatusRequest};
+use dfs_proto::limits::HEARTBEAT_MS;
 use std::time::Duration;
+
+/// A daemon's count of chunks is that of its last heartbeat, and lacks the chunks that were created since.
+/// After this long, a heartbeat has counted all that were placed on it before its drain.
+const COUNT_IS_CURRENT_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MS);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -119,7 +124,10 @@ fn find_node(nodes: &[NodeStatus], name: &str) -> Result<u64> {
 async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Result {
     let mut left = None;
     let progress = context.output.activity("draining");
-    let empty = context.wait_for_status(StatusRequest::default(), wait, |status| {
+    tokio::time::sleep(COUNT_IS_CURRENT_AFTER).await;
+
+    let remaining = wait.saturating_sub(COUNT_IS_CURRENT_AFTER);
+    let empty = context.wait_for_status(StatusRequest::default(), remaining, |status| {
         // One that was removed meanwhile has none either.
         left = status.nodes.iter().find(|node| node.node == number).map_or(Some(0), reported_chunks);
         left.inspect(|left| progress.set_message(format!("draining: {left} chunks left")));

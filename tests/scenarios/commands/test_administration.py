@@ -86,6 +86,18 @@ def test_long_commands_show_progress_on_a_terminal(cluster, top):
     cluster.refused(1, "several chunk daemons", "node", "drain", "127.0.0.1")
 
 
+def test_a_drain_waits_for_chunks_that_no_heartbeat_has_counted(cluster):
+    source = cluster.home / "contents"
+    source.write_text("kept")
+    cluster.dfs("node", "drain", "chunkd-1")
+    cluster.dfs("put", source, "/file")
+
+    cluster.dfs("node", "undrain", "chunkd-1")
+    cluster.dfs("node", "drain", "chunkd-2", "--wait")
+    cluster.kill("chunkd-2")
+    assert cluster.dfs("--timeout", 20, "cat", "/file").stdout == "kept"
+
+
 def test_fsck_and_doctor_explain_a_lost_daemon(cluster, top):
     cluster.stop("mount")
     cluster.dfs("node", "drain", "chunkd-2", "--wait")
