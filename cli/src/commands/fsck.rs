@@ -84,7 +84,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut failures = Vec::new();
     if !problems.is_empty() {
         let count = problems.len();
-        let advice = if problems.iter().any(|line| names_lost_file(line)) {
+        let names_files = problems.iter().any(|line| names_lost_file(line));
+        let advice = if names_files && away > 0 {
+            "the files named above may have lost data: check again when the unavailable chunk daemons are \
+             back, before you restore or remove any"
+        } else if names_files {
             "the files named above have lost data: bring back their chunk daemons or disks, \
              or restore or remove the files"
         } else if repair {

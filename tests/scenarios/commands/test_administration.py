@@ -105,7 +105,7 @@ def test_fsck_and_doctor_explain_a_lost_daemon(cluster, top):
     cluster.wait_for(
         "fsck names the lost file", lambda: '"/source/large"' in cluster.dfs("fsck", check=False).stdout
     )
-    assert "have lost data" in cluster.dfs("fsck", check=False).stderr
+    assert "may have lost data: check again" in cluster.dfs("fsck", check=False).stderr
     report = json.loads(cluster.dfs("doctor", "--json", check=False).stdout)
     assert not report["ok"], report
     assert any("start dfs-chunkd" in (check["fix"] or "") for check in report["checks"]), report
