@@ -72,6 +72,13 @@ def test_a_failing_conversion_shows_its_cause_which_outlasts_the_recovery(sandbo
     assert jobs(cluster)["conversion"]["last_error"]
 
 
+def test_a_repair_that_has_no_daemon_to_copy_to_is_shown(sandbox):
+    cluster = Cluster(sandbox, chunkds=3).up()
+    put_file(cluster, "/file")
+    cluster.kill("chunkd-3")
+    cluster.wait_for("it is shown", lambda: jobs(cluster)["repair"]["progress"]["under_replicated_chunks"])
+
+
 def test_a_new_leader_reports_the_master_that_it_cannot_reach(sandbox):
     cluster = Cluster(sandbox, masters=3, chunkds=1).up()
     cluster.wait_replicated()

@@ -48,6 +48,8 @@ impl BackgroundJob for Repairer {
 
     fn progress(&self) -> Progress {
         Progress::default()
+            // A chunk that no daemon can take is not queued.
+            .reading("under_replicated_chunks", &self.0, |manager| manager.scanner.summary().under_replicated)
             .reading("waiting_chunks", &self.0, |manager| manager.repairs.progress(manager.now()).waiting)
             .reading("running_copies", &self.0, |manager| manager.repairs.progress(manager.now()).copying)
             .reading("copied_bytes", &self.0, |manager| manager.repairs.progress(manager.now()).copied_bytes)
