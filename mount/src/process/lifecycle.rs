@@ -558,7 +558,7 @@ impl MountProcess {
         outcome
     }
 
-    /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Served::stop`].
+    /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Self::stop`].
     async fn flush_all(&self) -> (u8, Duration) {
         let all = async {
             match self.assist(HelperTask::Write, KERNEL_FLUSH.min(self.final_flush_timeout)).await {
