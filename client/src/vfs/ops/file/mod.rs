@@ -1,0 +1,6 @@
+//! File I/O.
+
+mod close;
+mod open;
+mod read;
+mod write;
