@@ -97,9 +97,12 @@ impl Session {
             opens: state.handles.reclaim.opens(),
             locks: state.handles.reclaim.locks(),
             leases: Some(leases),
-            journals: state.fencing.attached_journals().collect(),
             deferred_errors: Some(state.async_meta.tracker.deferred_errors.snapshot()),
         })
+    }
+
+    pub(crate) fn save_journals(&self) -> Vec<takeover::Journal> {
+        self.shared.state().fencing.attached_journals().collect()
     }
 
     /// Lets a suspended session reconnect.
@@ -143,7 +146,6 @@ impl Session {
         state.connection.leader = saved.leader;
         state.keep_alive.ttl = Duration::from_millis(saved.ttl_ms);
         state.handles.reclaim.load(saved.opens, &saved.locks);
-        saved.journals.into_iter().for_each(|journal| state.fencing.attach(journal));
         state.async_meta.tracker.deferred_errors =
             DeferredErrors::restore(saved.deferred_errors.unwrap_or_default());
         drop(state);

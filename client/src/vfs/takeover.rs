@@ -89,6 +89,19 @@ impl Client {
         Ok(client)
     }
 
+    /// The files that a suspended client fences together with their databases.
+    #[must_use]
+    pub fn save_journals(&self) -> Vec<takeover::Journal> {
+        self.inner.session.save_journals()
+    }
+
+    /// Gives a restored client the result of [`Client::save_journals`], before it resumes.
+    pub fn restore_journals(&self, saved: &[takeover::Journal]) {
+        for takeover::Journal { database, suffix, ino } in saved {
+            self.inner.session.attach_journal(InodeNo(*database), suffix, InodeNo(*ino));
+        }
+    }
+
     /// The snapshot of an open file of a suspended client.
     #[must_use]
     pub fn save_open(&self, file: &OpenFile) -> takeover::OpenFile {

@@ -60,6 +60,7 @@ impl MountState {
         let (dirs, next_dir_handle) = self.dirs.save(|handle, dir| self.save_dir(handle, dir));
         MountSnapshot {
             client: Some(client),
+            journals: self.client.save_journals(),
             connection: self.connection.get().copied(),
             root: self.inodes.root().get(),
             inodes: self.inodes.save().into_iter().map(encode_inode).collect(),
@@ -98,6 +99,7 @@ impl MountState {
 
     /// Fills the tables of a new mount state, whose client was restored from the same snapshot.
     pub fn restore(&self, saved: MountSnapshot) {
+        self.client.restore_journals(&saved.journals);
         self.inodes.restore(saved.inodes.into_iter().map(decode_inode).collect());
         let files = saved.files.into_iter().map(|file| (file.handle, self.restore_file(file)));
         self.files.restore(files, saved.next_file_handle);
