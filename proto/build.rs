@@ -3,7 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "types", "meta", "session", "chunk", "control", "raft", "admin", "access", "tree", "audit",
-        "monitor", "storage", "takeover", "dormant", "jobs",
+        "monitor", "storage", "takeover", "dormant", "jobs", "overview",
     ]
     .map(|f| format!("proto/{f}.proto"));
 
@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")
+        .type_attribute(".dfs.v1.OverviewReply", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -9,9 +9,10 @@ use dfs_proto::v1::change_node_request::Change as NodeChange;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::jobs_client::JobsClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
+use dfs_proto::v1::overview_client::OverviewClient;
 use futures::future::BoxFuture;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 /// Enough for the list of all identities.
 const IDENTITIES_REPLY_MAX: usize = 512 << 20;
@@ -81,6 +82,23 @@ impl Request for v1::StatusRequest {
             let status = admin(channel).status(self).await?.into_inner();
             let is_redirect = status.cluster_id.is_empty();
             if is_redirect { Err(Status::unavailable("the leader has changed")) } else { Ok(status) }
+        })
+    }
+}
+
+impl Request for v1::OverviewRequest {
+    type Reply = v1::OverviewReply;
+
+    fn send(self, channel: Channel) -> BoxFuture<'static, Result<Self::Reply, Status>> {
+        Box::pin(async move {
+            let mut client = OverviewClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX);
+            match client.get(self).await {
+                Err(refusal) if refusal.code() == Code::Unimplemented => {
+                    let status = v1::StatusRequest { sessions: self.sessions }.send(channel).await?;
+                    Ok(status.into())
+                }
+                result => Ok(result?.into_inner()),
+            }
         })
     }
 }

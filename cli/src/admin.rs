@@ -4,7 +4,7 @@ use crate::Result;
 use crate::context::Context;
 use crate::error::CliError;
 use dfs_admin::{Client, Policy};
-use dfs_client::v1::{StatusReply, StatusRequest};
+use dfs_client::v1::{OverviewReply, OverviewRequest, StatusReply, StatusRequest};
 use dfs_proto::token::ClusterKey;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -72,6 +72,12 @@ impl Context {
                 result => return Ok(result?),
             }
         }
+    }
+
+    /// The leader's overview. It waits for a leader as [`Context::status_with`] does.
+    pub async fn overview(&self, request: OverviewRequest) -> Result<OverviewReply> {
+        self.status().await?;
+        Ok(self.admin()?.call(request).await?)
     }
 
     /// Whether the status meets a condition within `limit`. An error of the condition ends the wait.

@@ -5,7 +5,10 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
 use crate::{Result, format, json};
-use dfs_client::v1::{ConversionStatus, SessionStatus, StatusReply, StatusRequest, StorageStatus, Timestamp};
+use dfs_client::v1::{
+    ConversionStatus, OverviewReply, OverviewRequest, SessionStatus, StatusReply, StatusRequest,
+    StorageStatus, Timestamp,
+};
 use dfs_proto::FeatureLevel;
 use dfs_proto::access::Authentication;
 
@@ -38,19 +41,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 
     let asked_ms = context.env.clock.system_ms();
-    let mut status = context.status_with(StatusRequest { sessions: args.clients }).await?;
+    let mut overview = context.overview(OverviewRequest { sessions: args.clients }).await?;
+    let mut status = overview.status.take().unwrap_or_default();
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
     if status.authentication != Authentication::Required.name() {
         status.warnings.push(OPEN_CLUSTER_WARNING.to_owned());
     }
     if context.output.json {
-        context.output.value(&json::Status::from(&status))
+        context.output.value(&json::Status::new(&status, &overview))
     } else {
-        context.output.text(&to_text(&status))
+        context.output.text(&to_text(&status, &overview))
     }
 }
 
-fn to_text(status: &StatusReply) -> String {
+fn to_text(status: &StatusReply, overview: &OverviewReply) -> String {
     let mut text = format!(
         "cluster   {}\n\
          files     {}\n\
@@ -117,7 +121,7 @@ fn to_text(status: &StatusReply) -> String {
 
     if !status.sessions.is_empty() {
         text.push('\n');
-        text.push_str(&session_table(&status.sessions));
+        text.push_str(&session_table(&status.sessions, overview));
     }
     for warning in &status.warnings {
         text.push_str(&format!("\nwarning: {warning}\n"));
@@ -125,7 +129,7 @@ fn to_text(status: &StatusReply) -> String {
     text
 }
 
-fn session_table(sessions: &[SessionStatus]) -> String {
+fn session_table(sessions: &[SessionStatus], overview: &OverviewReply) -> String {
     let rows: Vec<Vec<String>> = sessions
         .iter()
         .map(|session| {
@@ -140,7 +144,7 @@ fn session_table(sessions: &[SessionStatus]) -> String {
                 session.requests.to_string(),
                 format::ago(session.last_seen_ms),
                 format::name(session.identity.as_bytes()),
-                if session.dormant { "dormant" } else { "active" }.to_owned(),
+                if overview.is_dormant(session) { "dormant" } else { "active" }.to_owned(),
             ]
         })
         .collect();
@@ -216,7 +220,7 @@ mod tests {
             host: "\x1b[2J".to_owned(),
             ..SessionStatus::default()
         };
-        let text = session_table(&[session]);
+        let text = session_table(&[session], &OverviewReply::default());
         assert!(text.lines().count() == 2 && !text.contains('\x1b'), "{text:?}");
     }
 }

@@ -91,8 +91,8 @@ pub struct Status {
     pub backup_held_bytes: u64,
 }
 
-impl From<&v1::StatusReply> for Status {
-    fn from(status: &v1::StatusReply) -> Self {
+impl Status {
+    pub fn new(status: &v1::StatusReply, overview: &v1::OverviewReply) -> Self {
         let storage = status.storage.clone().unwrap_or_default();
 
         Self {
@@ -111,7 +111,7 @@ impl From<&v1::StatusReply> for Status {
             upgrade_blockers: status.upgrade_blockers.clone(),
             masters: list(&status.masters),
             nodes: list(&status.nodes),
-            sessions: list(&status.sessions),
+            sessions: status.sessions.iter().map(|session| Session::new(session, overview)).collect(),
             files: status.files,
             orphans: status.orphans,
             chunks: status.chunks,
@@ -255,14 +255,14 @@ pub struct Session {
     pub clock_offset_ms: Option<i64>,
 }
 
-impl From<&v1::SessionStatus> for Session {
-    fn from(session: &v1::SessionStatus) -> Self {
+impl Session {
+    fn new(session: &v1::SessionStatus, overview: &v1::OverviewReply) -> Self {
         Self {
             session: session.session,
             client: session.client.clone(),
             host: session.host.clone(),
             identity: if_set(&session.identity),
-            dormant: session.dormant,
+            dormant: overview.is_dormant(session),
             last_seen_ms: session.last_seen_ms,
             opens: session.opens,
             locks: session.locks,

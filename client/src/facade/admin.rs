@@ -59,6 +59,11 @@ impl Admin {
         self.call(v1::StatusRequest { sessions: true }).await
     }
 
+    /// [`Admin::status`], with what was added since 0.2.0, such as which sessions are dormant.
+    pub async fn overview(&self) -> FsResult<v1::OverviewReply> {
+        self.call(v1::OverviewRequest { sessions: true }).await
+    }
+
     /// Measures the cluster's activity for two seconds.
     pub async fn activity(&self) -> FsResult<v1::TopReply> {
         self.call(v1::TopRequest { interval_ms: 2000, ..Default::default() }).await

@@ -37,7 +37,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    fn new(status: v1::StatusReply, alerts: Vec<v1::Alert>) -> Self {
+    fn new(mut overview: v1::OverviewReply, alerts: Vec<v1::Alert>) -> Self {
+        let status = overview.status.take().unwrap_or_default();
         let (verdicts, problems): (Vec<_>, Vec<_>) = problems(&status).into_iter().unzip();
         let health = match verdicts.first() {
             None | Some(Health::Healthy) => "Healthy",
@@ -68,7 +69,12 @@ impl Cluster {
                 Conversion::new("Tiering", storage.tiering),
             ],
             client_count: status.sessions.len(),
-            clients: status.sessions.into_iter().take(CLIENTS_SHOWN).map(Client::from).collect(),
+            clients: status
+                .sessions
+                .into_iter()
+                .take(CLIENTS_SHOWN)
+                .map(|session| Client::new(session, &overview))
+                .collect(),
             alerts: alerts.into_iter().filter(|alert| alert.open).map(Alert::from).collect(),
         }
     }
@@ -161,9 +167,10 @@ struct Client {
     dormant: bool,
 }
 
-impl From<v1::SessionStatus> for Client {
-    fn from(session: v1::SessionStatus) -> Self {
-        let v1::SessionStatus { client, host, identity, opens, requests, dormant, .. } = session;
+impl Client {
+    fn new(session: v1::SessionStatus, overview: &v1::OverviewReply) -> Self {
+        let dormant = overview.is_dormant(&session);
+        let v1::SessionStatus { client, host, identity, opens, requests, .. } = session;
         Self { name: client, host, identity, opens, requests, dormant }
     }
 }
@@ -188,9 +195,9 @@ impl From<v1::Alert> for Alert {
 
 pub async fn describe(user: User) -> Reply<Cluster> {
     let admin = user.admin()?;
-    let status = admin.status().await?;
+    let overview = admin.overview().await?;
     let alerts = admin.alerts().await.unwrap_or_default();
-    Ok(Json(Cluster::new(status, alerts)))
+    Ok(Json(Cluster::new(overview, alerts)))
 }
 
 /// Rates per second, and the mean latency in microseconds.
@@ -281,7 +288,7 @@ mod tests {
         let sessions = vec![v1::SessionStatus::default(); CLIENTS_SHOWN + 1];
         let alerts = [(1, false), (2, true)].map(|(id, open)| v1::Alert { id, open, ..Default::default() });
 
-        let cluster = Cluster::new(v1::StatusReply { sessions, ..Default::default() }, alerts.into());
+        let cluster = Cluster::new(v1::StatusReply { sessions, ..Default::default() }.into(), alerts.into());
         assert_eq!(cluster.client_count, CLIENTS_SHOWN + 1);
         assert_eq!(cluster.clients.len(), CLIENTS_SHOWN);
         assert!(matches!(cluster.alerts[..], [Alert { id: 2, .. }]));

@@ -1,8 +1,7 @@
 //! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and
 //! membership changes.
 
-use super::gate;
-use super::status::{add_levels_and_clocks, overview, sessions};
+use super::{gate, overview};
 use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
 use crate::leader::context::MasterContext;
@@ -91,13 +90,9 @@ impl v1::admin_server::Admin for AdminService {
         }
 
         gate::caller(&self.master)?;
-        let mut reply = overview(&term)?;
-        if request.get_ref().sessions {
-            reply.sessions = sessions(&term, |_| true);
-            reply.sessions.extend(super::status::dormant_sessions(&term));
-        }
-        add_levels_and_clocks(&term, &mut reply)?;
-        Ok(Response::new(reply))
+        let request = v1::OverviewRequest { sessions: request.get_ref().sessions };
+        let overview = overview::collect(&term, request)?;
+        Ok(Response::new(overview.status.unwrap_or_default()))
     }
 
     async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {

@@ -9,6 +9,7 @@ mod jobs;
 mod keys;
 mod metrics;
 pub mod monitor;
+mod overview;
 mod session;
 mod session_stream;
 mod status;
@@ -76,4 +77,11 @@ pub fn jobs_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
 ) -> v1::jobs_server::JobsServer<admin::AdminService> {
     v1::jobs_server::JobsServer::new(admin::AdminService::new(Arc::clone(supervisor)))
+}
+
+/// The service for `dfs status` and the console.
+pub fn overview_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::overview_server::OverviewServer<admin::AdminService> {
+    v1::overview_server::OverviewServer::new(admin::AdminService::new(Arc::clone(supervisor)))
 }

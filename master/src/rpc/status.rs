@@ -265,7 +265,6 @@ pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> 
             identity: session.identity.1.clone(),
             max_level: session.max_level.map_or(0, FeatureLevel::get),
             clock_offset_ms: session.clock_offset_ms,
-            dormant: false,
         });
     status.collect()
 }
@@ -283,7 +282,6 @@ pub(super) fn dormant_sessions(term: &Subsystems) -> Vec<SessionStatus> {
         opens: row.open_count,
         locks: row.locks.iter().filter(|lock| dormant.is_uncontested(*id, lock)).count() as u64,
         identity: row.identity_name.clone(),
-        dormant: true,
         ..SessionStatus::default()
     });
     status.collect()

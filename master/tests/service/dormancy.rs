@@ -49,9 +49,10 @@ async fn until(mut holds: impl AsyncFnMut() -> bool) {
 /// Waits until a session is dormant, or with `None` until it is gone.
 async fn becomes(master: &Master, client: &Client, dormant: Option<bool>) {
     until(async || {
-        let sessions = status(master.address()).await.sessions;
-        sessions.iter().find(|each| each.session == client.welcome.session).map(|each| each.dormant)
-            == dormant
+        let mut overview = overview(master.address()).await;
+        let sessions = overview.status.take().expect("a status").sessions;
+        let session = sessions.iter().find(|each| each.session == client.welcome.session);
+        session.map(|session| overview.is_dormant(session)) == dormant
     })
     .await;
 }

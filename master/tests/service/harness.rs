@@ -3,10 +3,11 @@
 use dfs_env::{Env, rpc};
 use dfs_master::{Config, Master, StartError};
 use dfs_proto::token::ClusterKey;
+use dfs_proto::v1::overview_client::OverviewClient;
 use dfs_proto::v1::{
-    Answer, Attr, ClientFrame, Cred, ErrorCode, Failure, Goodbye, Hello, Hold, MasterFrame, Mutation, Query,
-    Request, StatusReply, StatusRequest, Welcome, admin_client::AdminClient, answer::Body, hold, mutation,
-    query, request, session_client::SessionClient,
+    Answer, Attr, ClientFrame, Cred, ErrorCode, Failure, Goodbye, Hello, Hold, MasterFrame, Mutation,
+    OverviewReply, OverviewRequest, Query, Request, StatusReply, StatusRequest, Welcome,
+    admin_client::AdminClient, answer::Body, hold, mutation, query, request, session_client::SessionClient,
 };
 use dfs_proto::v1::{Ask, Create, Kind, LeaseKind, LeaseReturn, Lookup, Recall, Told};
 use dfs_proto::{PROTOCOL_VERSION, limits};
@@ -71,6 +72,14 @@ pub async fn status(address: &str) -> StatusReply {
         }
     }
     panic!("no status");
+}
+
+pub async fn overview(address: &str) -> OverviewReply {
+    status(address).await;
+
+    let channel = rpc::connect(&Env::real(), address, rpc::Tuning::default()).await.expect("connects");
+    let reply = OverviewClient::new(channel).get(OverviewRequest { sessions: true }).await;
+    reply.expect("the master leads").into_inner()
 }
 
 pub fn hello() -> Hello {

@@ -4,6 +4,7 @@
 pub mod chain;
 pub mod health;
 mod names;
+mod overview;
 
 use crate::v1::{Activity, ClusterRow, alert};
 

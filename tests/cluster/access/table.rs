@@ -44,6 +44,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Monitor/ClearAlert", "aM"),
     ("Monitor/ReportRefusals", "M"),
     ("Jobs/List", "aM"),
+    ("Overview/Get", "aM"),
     ("Logs/Read", "aM"),
     // Each request then needs a token.
     ("Chunk/Append", "amucM"),

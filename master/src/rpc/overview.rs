@@ -1,0 +1,36 @@
+//! The Overview service: the cluster's status, with what its released messages have no field for.
+
+use super::admin::AdminService;
+use super::{gate, status};
+use crate::leader::redirect_to_leader;
+use crate::subsystems::Subsystems;
+use dfs_proto::v1::{self, OverviewReply, OverviewRequest};
+use tonic::{Request, Response, Status};
+
+#[tonic::async_trait]
+impl v1::overview_server::Overview for AdminService {
+    async fn get(&self, request: Request<OverviewRequest>) -> Result<Response<OverviewReply>, Status> {
+        let term = gate::term(&self.supervisor).await?;
+        term.leader.master.confirm().await.map_err(|_| redirect_to_leader())?;
+
+        collect(&term, request.into_inner()).map(Response::new)
+    }
+}
+
+pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<OverviewReply, Status> {
+    let mut overview = OverviewReply::default();
+    let mut status = status::overview(term)?;
+    status::add_levels_and_clocks(term, &mut status)?;
+
+    if request.sessions {
+        status.sessions = status::sessions(term, |_| true);
+
+        let dormant = status::dormant_sessions(term);
+        overview.dormant_sessions = dormant.iter().map(|each| each.session).collect();
+        overview.dormant_sessions.sort_unstable();
+        status.sessions.extend(dormant);
+    }
+
+    overview.status = Some(status);
+    Ok(overview)
+}
