@@ -3,6 +3,7 @@
 
 mod api_0_1;
 mod api_0_2;
+mod messages_0_2;
 mod paths;
 #[allow(dead_code, reason = "its `main` would read this machine's settings")]
 mod tour_0_2;
