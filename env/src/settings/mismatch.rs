@@ -12,8 +12,13 @@ use toml::de::{DeTable, DeValue};
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
 pub enum Mismatch {
-    UnknownKey { key: String, known: &'static [&'static str] },
+    UnknownKey {
+        key: String,
+        known: &'static [&'static str],
+    },
     MissingKey,
+    /// This string stands where another type is expected.
+    UnexpectedString(String),
     WrongType,
     Other,
 }
@@ -37,8 +42,11 @@ impl de::Error for Mismatch {
         Self::MissingKey
     }
 
-    fn invalid_type(_: Unexpected<'_>, _: &dyn Expected) -> Self {
-        Self::WrongType
+    fn invalid_type(found: Unexpected<'_>, _: &dyn Expected) -> Self {
+        match found {
+            Unexpected::Str(text) => Self::UnexpectedString(text.to_owned()),
+            _ => Self::WrongType,
+        }
     }
 }
 

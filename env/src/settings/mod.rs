@@ -83,7 +83,13 @@ impl Overrides {
     pub fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Error> {
         // Only `T` knows its keys and their types, so its errors guide the next attempt. Each adds a new fact
         // about a key of `T`.
-        let mut source = Source { text, variables: &self.0, strings: Vec::new(), durations: Vec::new() };
+        let mut source = Source {
+            text,
+            variables: &self.0,
+            strings: Vec::new(),
+            durations: Vec::new(),
+            refused_strings: Vec::new(),
+        };
         loop {
             match T::deserialize(Deserializer::from(source.table()?)) {
                 Ok(settings) => return Ok(settings),
@@ -125,6 +131,9 @@ struct Source<'t> {
     strings: Vec<(Range<usize>, String)>,
     /// Keys that lack their unit's suffix, with their full names.
     durations: Vec<(Range<usize>, String)>,
+    /// Only these strings are read as durations. A key's suffix does not suffice: the user chooses the names
+    /// of HTTP headers, and their values are secret.
+    refused_strings: Vec<String>,
 }
 
 impl<'t> Source<'t> {
@@ -142,7 +151,10 @@ impl<'t> Source<'t> {
                     _ => return Err(self.error(&span, suggestion(&key, known).as_deref().unwrap_or(cause))),
                 }
             }
-            Mismatch::WrongType if self.variable(&span).is_some() => {
+            Mismatch::UnexpectedString(text) if !self.refused_strings.contains(&text) => {
+                self.refused_strings.push(text);
+            }
+            Mismatch::WrongType | Mismatch::UnexpectedString(_) if self.variable(&span).is_some() => {
                 if let Some((_, first_cause)) = self.strings.iter().find(|(at, _)| *at == span) {
                     return Err(self.error(&span, first_cause));
                 }
@@ -221,6 +233,7 @@ impl<'t> Source<'t> {
 
             if let Some(((_, unit), text)) =
                 UNITS.iter().find(|(suffix, _)| key.ends_with(suffix)).zip(value.get_ref().as_str())
+                && self.refused_strings.iter().any(|refused| refused == text)
             {
                 let number = duration::parse_whole(text, *unit)
                     .map_err(|cause| self.error(&span, &format!("`{key}`: {cause}")))?;

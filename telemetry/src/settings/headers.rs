@@ -100,4 +100,12 @@ mod tests {
             assert!(cause.starts_with("expected") && !cause.contains("777"), "{cause}");
         }
     }
+
+    #[test]
+    fn a_name_with_the_suffix_of_a_duration_keeps_its_value() {
+        let settings = parse("{ key_s = 'secret', key_ms = '777' }\nslow_ms = '2s'").unwrap();
+        assert_eq!(settings.otlp_headers.0["key_s"], "secret");
+        assert_eq!(settings.otlp_headers.0["key_ms"], "777");
+        assert_eq!(settings.slow_ms, 2000);
+    }
 }
