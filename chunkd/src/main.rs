@@ -76,6 +76,7 @@ fn run(options: &Options) -> Result<(), StartError> {
     config.telemetry = config.telemetry.with_environment().map_err(StartError::Usage)?;
     logging::start(Program::Chunkd, &config.telemetry, Filter::from_environment("info"), Destination::Stderr);
     if options.check_config {
+        config.telemetry.check_certificates().map_err(|error| StartError::Usage(error.to_string()))?;
         println!("{}: valid, cluster {}", options.config.display(), dfs_chunkd::cluster_id(env, &config)?);
         return Ok(());
     }

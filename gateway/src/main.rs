@@ -43,6 +43,9 @@ fn main() -> ExitCode {
         Err(cause) => return fail(BAD_INPUT, &format!("{}: {cause}", options.config.display())),
     };
     if options.check_config {
+        if let Err(error) = config.telemetry.check_certificates() {
+            return fail(BAD_INPUT, &error.to_string());
+        }
         println!("{}: valid", options.config.display());
         return ExitCode::SUCCESS;
     }

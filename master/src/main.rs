@@ -156,6 +156,9 @@ fn main() -> ExitCode {
     };
     logging::start(Program::Master, &config.telemetry, filter, Destination::Stderr);
     if arguments.check_config {
+        if let Err(error) = config.telemetry.check_certificates() {
+            return fail(USAGE, &error.to_string());
+        }
         if let Err(error) = config.encryption.wrapping_key_file_contents(&env) {
             return fail(USAGE, &error.0);
         }

@@ -110,7 +110,7 @@ impl Exporter {
         Ok(otlp)
     }
 
-    fn build_client(&self) -> Result<reqwest::Client, ExportError> {
+    pub fn build_client(&self) -> Result<reqwest::Client, ExportError> {
         // A proxy or a redirect would take the headers to another server. HTTP/2's library logs its frames.
         let builder = reqwest::Client::builder()
             .no_proxy()

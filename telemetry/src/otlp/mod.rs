@@ -119,3 +119,14 @@ async fn export_batches(
         tokio::time::sleep(INTERVAL).await;
     }
 }
+
+impl Settings {
+    /// Reads the certificates that the export of traces needs. A start does not depend on them.
+    ///
+    /// # Errors
+    /// They are missing or invalid.
+    pub fn check_certificates(&self) -> Result<(), impl std::error::Error + use<>> {
+        let Some(url) = self.otlp_endpoint.0.clone() else { return Ok(()) };
+        Exporter::new(url, self, Resource::builder_empty().build()).build_client().map(drop)
+    }
+}
