@@ -19,7 +19,7 @@ pub enum Policy {
     /// The `dfs` command. It waits through an election. It does not repeat a request that got no answer,
     /// because some, such as a key rotation, would take effect twice.
     Command {
-        /// Shortens the time that one master may take to return the status.
+        /// Shortens the wait for a leader, and for the status of one master.
         operation_timeout: Option<Duration>,
     },
     /// A long-running program with a credential. It keeps its connection. It also repeats a request that got
@@ -28,8 +28,8 @@ pub enum Policy {
         /// How long it retries.
         leader_timeout: Duration,
     },
-    /// A subcommand of `dfs-master`. It fails at once without a leader, and repeats a request only if the
-    /// signature was refused.
+    /// A subcommand of `dfs-master`. It waits through an election, but fails at once if no master runs.
+    /// It does not repeat a request that got no answer.
     Maintenance,
 }
 
@@ -41,6 +41,14 @@ impl Policy {
             Self::Service { .. } => 8,
             Self::Maintenance => 10,
         })
+    }
+
+    fn leader_timeout(self) -> Duration {
+        match self {
+            Self::Command { operation_timeout: Some(limit) } => limit.min(COMMAND_LEADER_TIMEOUT),
+            Self::Command { operation_timeout: None } | Self::Maintenance => COMMAND_LEADER_TIMEOUT,
+            Self::Service { leader_timeout } => leader_timeout,
+        }
     }
 
     pub(crate) fn status_timeout(self) -> Duration {
@@ -55,6 +63,7 @@ impl Policy {
 pub struct Retries {
     policy: Policy,
     failures: u32,
+    refused_signatures: u32,
     /// The challenge that the latest attempt was signed for.
     pub challenge: u64,
     rejected_challenge: Option<u64>,
@@ -62,7 +71,7 @@ pub struct Retries {
 
 impl Retries {
     pub const fn new(policy: Policy) -> Self {
-        Self { policy, failures: 0, challenge: 0, rejected_challenge: None }
+        Self { policy, failures: 0, refused_signatures: 0, challenge: 0, rejected_challenge: None }
     }
 
     /// Whether the failure may pass with a new connection and a new signature.
@@ -80,7 +89,10 @@ impl Retries {
             // An old connection may have presented a certificate that has been renewed since.
             (Policy::Service { .. }, Some(Code::Unauthenticated)) => self.failures == 0,
             (Policy::Service { .. }, _) => error.fs_code() == ErrorCode::ErrorUnavailable,
-            (Policy::Maintenance, code) => matches!(code, Some(Code::Unauthenticated | Code::Aborted)),
+            (Policy::Maintenance, Some(code)) => {
+                matches!(code, Code::Unauthenticated | Code::Aborted | Code::Unavailable)
+            }
+            (Policy::Maintenance, None) => matches!(error, Error::NoLeader(search) if search.is_electing),
         }
     }
 
@@ -94,11 +106,11 @@ impl Retries {
                 self.rejected_challenge = Some(self.challenge);
                 Some(Duration::ZERO)
             }
-            Policy::Command { .. } => (elapsed < COMMAND_LEADER_TIMEOUT).then_some(RETRY_INTERVAL),
-            Policy::Service { leader_timeout } => (elapsed < leader_timeout).then_some(RETRY_INTERVAL),
-            Policy::Maintenance => {
-                (self.failures < MAINTENANCE_ATTEMPTS).then_some(MAINTENANCE_RETRY_INTERVAL)
+            Policy::Maintenance if matches!(error.code(), Some(Code::Unauthenticated | Code::Aborted)) => {
+                self.refused_signatures += 1;
+                (self.refused_signatures < MAINTENANCE_ATTEMPTS).then_some(MAINTENANCE_RETRY_INTERVAL)
             }
+            policy => (elapsed < policy.leader_timeout()).then_some(RETRY_INTERVAL),
         }
     }
 }
@@ -137,8 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn commands_and_services_wait_through_an_election() {
-        assert_eq!(attempts(&rpc(Code::Unavailable)), [20, 10, 1]);
+    fn all_callers_wait_through_an_election() {
+        assert_eq!(attempts(&rpc(Code::Unavailable)), [20, 10, 20]);
+        assert_eq!(attempts(&NoLeader { is_electing: true, ..NoLeader::default() }.into()), [20, 10, 20]);
+    }
+
+    #[test]
+    fn maintenance_fails_at_once_if_no_master_runs() {
         assert_eq!(attempts(&NoLeader::default().into()), [20, 10, 1]);
     }
 
