@@ -67,6 +67,10 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
         return Ok(0);
     }
 
+    if request.options.timeout_overrides_hard() {
+        eprintln!("dfs-mount: warning: the timeout after 'hard' makes this mount soft: remove one of them");
+    }
+
     let filter = logging::filter(request)?;
     let place = namespace.run(|| mountpoint::check(&request.place))?;
     // A process with a file of its own mount open deadlocks when it is killed: the close waits for the

@@ -73,6 +73,8 @@ pub struct Options {
     pub operation_timeout: Option<Option<Duration>>,
     /// Operations time out even if the settings disable the timeout.
     pub soft: bool,
+    /// `hard` was given after any `soft`. A later timeout still makes the mount soft.
+    pub hard: bool,
     /// Change the existing mount.
     pub remount: bool,
     /// `_netdev` was given, so systemd treats this as a network mount.
@@ -142,6 +144,11 @@ impl Options {
         Ok(())
     }
 
+    /// Whether the mount is soft although `hard` was asked for. In NFS, such a mount stays hard.
+    pub const fn timeout_overrides_hard(&self) -> bool {
+        self.hard && matches!(self.operation_timeout, Some(Some(_)))
+    }
+
     /// The SELinux options as mount(2) takes them.
     pub fn context_options(&self) -> Vec<String> {
         self.contexts.iter().map(|(name, label)| format!("{name}=\"{label}\"")).collect()
@@ -195,11 +202,13 @@ impl Options {
             "hard" => {
                 self.operation_timeout = Some(None);
                 self.soft = false;
+                self.hard = true;
             }
             "soft" => {
                 // Use the timeout of the settings unless an option gave one.
                 self.operation_timeout = self.operation_timeout.filter(Option::is_some);
                 self.soft = true;
+                self.hard = false;
             }
             "strictatime" => {
                 self.reject_unless_sloppy(option, OptionError::StrictAtime)?;

@@ -1,10 +1,12 @@
 //! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount
-//! process keep their values.
+//! process keep their values, and a warning names those that were given.
 
 use super::failure::Failure;
 use super::mountpoint;
+use super::namespace::read_mountinfo;
 use super::options::Options;
 use super::unmount::{check_mounted, flush};
+use dfs_env::mountinfo;
 use std::path::Path;
 
 /// Changes a mount. What was written before it became read-only is durable when this returns.
@@ -28,7 +30,48 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
             Failure::operation(format!("{shown}: not everything could be written: {error}"))
         })?;
     }
+
+    // Not an error: mount(8) repeats the options of fstab, which the mount may have already.
+    let table = read_mountinfo().unwrap_or_default();
+    let entry = mountinfo::entries(&table).filter(|entry| entry.mount_point() == place).last();
+    let ignored =
+        ignored_options(options, |name| entry.is_some_and(|entry| entry.superblock_options.contains(name)));
+    if !ignored.is_empty() {
+        eprintln!(
+            "dfs-mount: warning: a remount does not change {}: for that, unmount and mount again",
+            ignored.join(", ")
+        );
+    }
     Ok(())
+}
+
+/// The given options that a remount cannot change. `has_flag` looks into the mount table. The kernel does not
+/// report the options of the process.
+fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'static str> {
+    let mut of_source = Options::default();
+    // The command line's parser has accepted it.
+    let _valid = of_source.add_source(options.source.as_deref().unwrap_or_default());
+
+    let given = [
+        (options.operation_timeout == Some(None), "hard"),
+        (options.soft, "soft"),
+        (options.operation_timeout.flatten().is_some(), "timeout"),
+        (options.masters != of_source.masters, "masters"),
+        (options.subdir != of_source.subdir, "subdir"),
+        (options.config.is_some(), "config"),
+        (options.credential.is_some(), "credential"),
+        (options.metrics.is_some(), "metrics"),
+        (options.write_memory.is_some(), "write_memory"),
+        (options.read_cache.is_some(), "read_cache"),
+        (options.flush_on_close.is_some(), "flush_on_close"),
+        (options.overlay, "overlay"),
+        (options.noexpire, "noexpire"),
+        (options.idmap, "idmap"),
+        (!options.contexts.is_empty(), "SELinux labels"),
+        (options.dirsync && !has_flag("dirsync"), "dirsync"),
+        (options.allow_other.is_some_and(|wanted| wanted != has_flag("allow_other")), "allow_other"),
+    ];
+    given.into_iter().filter_map(|(is_given, name)| is_given.then_some(name)).collect()
 }
 
 /// The mount flags for the kernel. A remount without any flag for access times keeps the current ones.

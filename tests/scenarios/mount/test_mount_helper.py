@@ -145,6 +145,14 @@ def test_nosymfollow_holds_until_a_remount_clears_it(fstab, target):
     assert "_netdev" in run("findmnt", "--mtab", "-n", "-o", "OPTIONS", target).stdout
 
 
+def test_options_without_effect_get_a_warning(fstab, target):
+    assert "makes this mount soft" in run("mount", "-s", "-T", fstab, "-o", "hard,timeout=30", target).stderr
+    assert run("mount", "-o", "remount,noexec", target).stderr == ""
+
+    warning = run("mount", "-o", "remount,hard,read_cache=1GiB,dirsync", target).stderr
+    assert "does not change hard, read_cache, dirsync:" in warning
+
+
 def test_the_umount_of_systemd_returns_only_after_the_flush(sandbox, cluster, fstab, target, syslog):
     run("mount", "-s", "-T", fstab, target)
     pid = int(syslog.wait_logged(rf"dfs-mount\[(\d+)\]: {target}: INFO mounted")[1])
