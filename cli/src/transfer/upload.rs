@@ -164,6 +164,8 @@ impl Upload {
             // so.
             if let Err(error) = client.unlink(cred, place.parent, &name).await {
                 tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary file");
+            } else {
+                client.abandon_removed_file(&open);
             }
         }
 

@@ -200,6 +200,13 @@ impl Client {
         }
     }
 
+    /// Drops the unstored data of a temporary file that the caller has removed. Otherwise it is still stored
+    /// for the trash, and [`Client::shutdown`] waits for that.
+    #[doc(hidden)]
+    pub fn abandon_removed_file(&self, file: &crate::OpenFile) {
+        self.inner.data.abandon(file.ino);
+    }
+
     /// Ends the session as it is: what is not written is lost. Later calls fail.
     pub async fn leave(&self) {
         self.end().await;
