@@ -2,7 +2,8 @@
 //!
 //! A relative path starts at the directory of `dfs cd`. A path in a mount of this cluster stands for the file
 //! that the mount shows there, but only if it makes no sense as a path of the cluster: a command that works
-//! without a mount must do the same beside one.
+//! without a mount must do the same beside one. The exception is a command that destroys or overwrites: it
+//! refuses a relative path that makes sense in both directories.
 
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, print_error};
@@ -13,6 +14,7 @@ use dfs_client::mount_ioctl::{IDENTIFY, IDENTITY_LEN, InodeIdentity};
 use dfs_client::v1::Attr;
 use dfs_proto::limits::PATH_MAX;
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -81,7 +83,7 @@ impl Remote {
 
     pub async fn absolute(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
         // An empty path must stay invalid.
-        if path.is_empty() || path.starts_with(b"/") {
+        if !is_relative(path) {
             return Ok(self.translated(path, needs).await.unwrap_or_else(|| path.to_vec()));
         }
 
@@ -91,10 +93,77 @@ impl Remote {
         Ok(join(start, path))
     }
 
+    /// Fails if a path exists both in the directory of `dfs cd` and in the shell's. A command passes all that
+    /// it will remove or change, before its first change.
+    pub async fn refuse_ambiguous(&self, paths: &[impl AsRef<OsStr>]) -> Result {
+        let paths = paths.iter().map(|path| path.as_ref().as_bytes().to_vec()).collect();
+        self.refuse_two_meanings(paths, Needs::Entry).await
+    }
+
+    /// Fails if writing to `target` would overwrite something in the directory of `dfs cd`, and would also
+    /// work in the shell's. `names`: what is written into `target` if it is a directory.
+    pub async fn refuse_ambiguous_target(&self, target: &[u8], names: &[Vec<u8>]) -> Result {
+        if !is_relative(target) {
+            return Ok(());
+        }
+
+        let place = self.resolve(&join(&self.current_dir.get()?, target), target, Last::Follow).await;
+        let paths = if matches!(place, Ok(Some(place)) if place.is_dir()) {
+            names.iter().map(|name| join(target, name)).collect()
+        } else {
+            vec![target.to_vec()]
+        };
+        self.refuse_two_meanings(paths, Needs::Parent).await
+    }
+
+    async fn refuse_two_meanings(&self, mut paths: Vec<Vec<u8>>, needs: Needs) -> Result {
+        paths.retain(|path| is_relative(path));
+        if paths.is_empty() {
+            return Ok(());
+        }
+
+        let current = self.current_dir.get()?;
+        let shell = self.shell_dir().await;
+        let shell_is_elsewhere = match &shell {
+            Some(shell) => *shell != current,
+            None => self.shell_is_in_other_dir(&current).await,
+        };
+        if !shell_is_elsewhere {
+            return Ok(());
+        }
+
+        for path in &paths {
+            // The command itself reports a path that does not resolve.
+            let found = self.resolve(&join(&current, path), path, Last::Keep).await;
+            let Some(at_risk) = found.ok().flatten().filter(|place| place.attr.is_some()) else { continue };
+
+            let second = match &shell {
+                Some(shell) => self.resolve(&join(shell, path), path, Last::Keep).await.ok(),
+                None => None,
+            };
+            let has_second_meaning = match second {
+                Some(Some(other)) => {
+                    (other.attr.is_some() || needs == Needs::Parent) && !is_same_entry(&at_risk, &other)
+                }
+                Some(None) => false,
+                None => makes_sense_locally(path, needs),
+            };
+
+            if has_second_meaning {
+                let advice = describe_ambiguity(&current, shell.as_deref());
+                return Err(CliError::Usage(format!("'{}' is ambiguous: {advice}", format::name(path))));
+            }
+        }
+        Ok(())
+    }
+
     /// Where a relative path starts: the directory of `dfs cd`, unless it makes sense only in the shell's.
     async fn choose_start(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
         let current = self.current_dir.get()?;
         let Some(shell) = self.shell_dir().await.filter(|shell| *shell != current) else {
+            if self.refuses_ambiguity {
+                self.refuse_two_meanings(vec![path.to_vec()], Needs::Entry).await?;
+            }
             return Ok(current);
         };
 
@@ -104,12 +173,7 @@ impl Remote {
             return Ok(shell);
         }
 
-        let line = format!(
-            "relative paths start at {}, but the shell is in {}: \
-             give an absolute path, or run dfs cd \"$PWD\"",
-            format::name(&current),
-            format::name(&shell)
-        );
+        let line = describe_ambiguity(&current, Some(&shell));
         if self.refuses_ambiguity {
             return Err(CliError::Usage(line));
         }
@@ -121,6 +185,24 @@ impl Remote {
     async fn shell_dir(&self) -> Option<Vec<u8>> {
         let dir = std::env::current_dir().ok()?;
         self.through_mount(&mount_of(&dir)?, &dir).await
+    }
+
+    /// Whether the shell is in a directory of this cluster other than `dir`. Unlike [`Remote::shell_dir`], it
+    /// also works if the mount's identity is confined to another root.
+    async fn shell_is_in_other_dir(&self, dir: &[u8]) -> bool {
+        let Some(local) = std::env::current_dir().ok().filter(|local| mount_of(local).is_some()) else {
+            return false;
+        };
+
+        let identifying = tokio::task::spawn_blocking(move || identify(&local));
+        let Ok(Ok(Some(shell))) = tokio::time::timeout(IDENTIFY_TIMEOUT, identifying).await else {
+            return false;
+        };
+
+        let attr = self.resolve(dir, dir, Last::Follow).await.ok().flatten().and_then(|place| place.attr);
+        attr.is_some_and(|attr| {
+            shell.is_other_inode_of_same_cluster(&InodeIdentity::new(&self.client.cluster_id(), &attr))
+        })
     }
 
     async fn translated(&self, path: &[u8], needs: Needs) -> Option<Vec<u8>> {
@@ -189,6 +271,30 @@ impl Remote {
     }
 }
 
+fn describe_ambiguity(current: &[u8], shell: Option<&[u8]>) -> String {
+    let Some(shell) = shell else {
+        return format!(
+            "relative paths start at {}, but the shell is in another directory: give an absolute path",
+            format::name(current)
+        );
+    };
+
+    format!(
+        "relative paths start at {}, but the shell is in {}: give an absolute path, or run dfs cd \"$PWD\"",
+        format::name(current),
+        format::name(shell)
+    )
+}
+
+/// Two hard links are different entries, but `.` and a directory's name are the same.
+fn is_same_entry(one: &Place, other: &Place) -> bool {
+    if one.is_dir() {
+        one.attr.map(|attr| attr.ino) == other.attr.map(|attr| attr.ino)
+    } else {
+        one.parent == other.parent && one.name == other.name
+    }
+}
+
 /// An absolute path without `.` and `..`, as a shell's `cd` computes it.
 pub fn normalized(path: &[u8]) -> Vec<u8> {
     let mut names = Vec::new();
@@ -200,6 +306,19 @@ pub fn normalized(path: &[u8]) -> Vec<u8> {
         }
     }
     [b"/".to_vec(), names.join(&b'/')].concat()
+}
+
+pub fn is_relative(path: &[u8]) -> bool {
+    !path.is_empty() && !path.starts_with(b"/")
+}
+
+/// Asks the mount about a relative path. An error such as a timeout leaves the doubt.
+fn makes_sense_locally(path: &[u8], needs: Needs) -> bool {
+    let path = Path::new(".").join(OsStr::from_bytes(path));
+    let needed = path.parent().filter(|parent| needs == Needs::Parent && parent.is_dir()).unwrap_or(&path);
+    !needed
+        .symlink_metadata()
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
 }
 
 fn mount_of(path: &Path) -> Option<PathBuf> {

@@ -8,6 +8,7 @@ use dfs_proto::v1::Attr;
 /// `_IOR('d', 0x71, [u8; IDENTITY_LEN])`.
 pub const IDENTIFY: u32 = 0x8040_6471;
 pub const IDENTITY_LEN: usize = 64;
+const BIRTH_TIME: std::ops::Range<usize> = 8..20;
 
 /// The inode number, the birth time and the cluster id. The time distinguishes the roots of confined
 /// identities, which have the same number.
@@ -31,5 +32,12 @@ impl InodeIdentity {
     #[must_use]
     pub fn ino(&self) -> InodeNo {
         InodeNo(u64::from_le_bytes(std::array::from_fn(|at| self.0[at])))
+    }
+
+    /// Whether both are of one cluster and were born at different times. Inode numbers are not compared,
+    /// because a confined identity has another number for its root.
+    #[must_use]
+    pub fn is_other_inode_of_same_cluster(&self, other: &Self) -> bool {
+        self.0[BIRTH_TIME] != other.0[BIRTH_TIME] && self.0[BIRTH_TIME.end..] == other.0[BIRTH_TIME.end..]
     }
 }

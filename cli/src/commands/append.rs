@@ -39,6 +39,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let path = args.target.as_bytes();
     context
         .with_remote(async |remote| {
+            remote.refuse_ambiguous_target(path, &[]).await?;
+
             let progress = Progress::new(context.output, None).about("catching signals")?;
             let file = open(remote, path).await?;
             progress.bar.set_message(format::name(path));

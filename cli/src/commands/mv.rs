@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join};
-use crate::typed_path::Needs;
+use crate::typed_path::{Needs, is_relative};
 use crate::{Result, format, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -24,6 +24,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let target = args.target.into_vec();
     context
         .with_remote(async |remote| {
+            remote.refuse_ambiguous(&args.sources).await?;
+
+            // A relative source that has only one meaning also settles that of the target.
+            let sources = || args.sources.iter().map(|source| source.as_encoded_bytes());
+            if !args.no_clobber && !sources().all(is_relative) {
+                let names: Vec<_> = sources().filter_map(base_name).collect();
+                remote.refuse_ambiguous_target(&target, &names).await?;
+            }
+
             // The source decides how the other paths are read.
             let first = args.sources[0].as_encoded_bytes();
             remote.absolute(first, Needs::to_remove(first)).await?;

@@ -42,6 +42,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
     context
         .with_remote(async |remote| {
+            if !args.no_clobber {
+                let names: Vec<_> = sources.iter().filter_map(|source| name_of(source).ok()).collect();
+                remote.refuse_ambiguous_target(args.target.as_bytes(), &names).await?;
+            }
+
             let upload = Upload {
                 remote: remote.clone(),
                 env: context.env.clone(),

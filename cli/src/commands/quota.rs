@@ -34,6 +34,10 @@ pub enum Command {
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+    if let Command::Set { dir, .. } | Command::Rm { dir } = &command {
+        remote.refuse_ambiguous(&[dir]).await?;
+    }
+
     match command {
         Command::Set { dir, bytes, files } => {
             let dir = dir.as_bytes();

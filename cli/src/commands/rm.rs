@@ -32,6 +32,8 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
+            remote.refuse_ambiguous(&args.paths).await?;
+
             let mut each = Each::new();
             let mut removed = 0;
             for path in &args.paths {

@@ -2,7 +2,7 @@
 
 use super::undo;
 use crate::context::Context;
-use crate::error::{About, CliError};
+use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
@@ -18,6 +18,7 @@ use dfs_env::duration;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::tree::SNAPSHOTS_DIR;
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub enum Command {
         snapshot: Named,
         /// Also lock it; see `dfs snapshot lock`
         #[arg(long, value_name = "TIME", value_parser = future_time)]
-        lock_until: Option<Timestamp>,
+        lock_until: Option<LockEnd>,
     },
     /// List the snapshots of a directory, with the space that each holds alone
     Ls { dir: OsString },
@@ -66,7 +67,7 @@ pub enum Command {
         snapshot: Named,
         /// A UTC date or time, such as 2030-01-31 or 2030-01-31T12:00:00, or a duration, such as 30d
         #[arg(long, value_name = "TIME", value_parser = future_time)]
-        until: Timestamp,
+        until: LockEnd,
     },
     /// Show or change a directory's schedule; a period that is not given stays as it is
     Schedule(ScheduleArgs),
@@ -96,6 +97,53 @@ pub struct ScheduleArgs {
     off: bool,
 }
 
+impl ScheduleArgs {
+    fn is_change(&self) -> bool {
+        self.off || self.hourly.or(self.daily).or(self.weekly).is_some()
+    }
+}
+
+impl Command {
+    /// The directory, if the command does something to it that cannot be undone.
+    fn dir_at_risk(&self) -> Option<&OsString> {
+        match self {
+            Self::Create { snapshot, lock_until: Some(_) }
+            | Self::Rm(snapshot)
+            | Self::Restore { snapshot, to: None, .. }
+            | Self::Lock { snapshot, .. } => Some(&snapshot.dir),
+            Self::Schedule(args) => args.is_change().then_some(&args.dir),
+            Self::Create { .. } | Self::Restore { .. } | Self::Ls { .. } | Self::Diff { .. } => None,
+        }
+    }
+}
+
+/// When a lock ends.
+#[derive(Clone, Copy, Debug)]
+pub struct LockEnd {
+    time: Timestamp,
+    /// It was given with the unit `M`, which means months and is easily taken for minutes.
+    has_ambiguous_unit: bool,
+}
+
+impl LockEnd {
+    /// A person must spell the unit out. A script only gets a warning, or its snapshots would stop.
+    fn check_unit(self) -> Result {
+        if !self.has_ambiguous_unit {
+            return Ok(());
+        }
+
+        let line = format!(
+            "M means months, and a lock until {} cannot be shortened: write 'months' or 'min'",
+            format::utc_seconds(Some(self.time))
+        );
+        if std::io::stderr().is_terminal() {
+            return Err(CliError::Usage(line));
+        }
+        print_error(&format!("warning: {line}"));
+        Ok(())
+    }
+}
+
 fn name() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().try_map(|name| match name.as_bytes() {
         name if matches!(name, b"" | b"." | b"..") || name.len() > NAME_MAX || name.contains(&b'/') => {
@@ -105,28 +153,38 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
     })
 }
 
-fn future_time(text: &str) -> Result<Timestamp, &'static str> {
+fn future_time(text: &str) -> Result<LockEnd, &'static str> {
     let now = dfs_env::Env::real().clock.system();
     match arguments::utc_time(text).or_else(|| now.checked_add(duration::parse(text).ok()?)) {
-        Some(time) if (now..now + LOCK_MAX).contains(&time) => Ok(Timestamp::from_system(time)),
+        Some(time) if (now..now + LOCK_MAX).contains(&time) => {
+            Ok(LockEnd { time: Timestamp::from_system(time), has_ambiguous_unit: text.contains('M') })
+        }
         Some(_) => Err("expected a time within the next 100 years"),
         None => Err("expected a date such as 2030-01-31, or a duration such as 30d"),
     }
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+    remote.refuse_ambiguous(command.dir_at_risk().as_slice()).await?;
+
+    let mut lock_note = String::new();
+    if let Command::Create { lock_until: Some(end), .. } | Command::Lock { until: end, .. } = &command {
+        end.check_unit()?;
+        lock_note = format!("; it cannot be deleted until {}", format::utc_seconds(Some(end.time)));
+    }
+
     let (change, Named { dir, name }, outcome) = match command {
         Command::Create { snapshot, lock_until } => {
             let create = v1::CreateSnapshot {
                 name: snapshot.name.clone(),
-                locked_until: lock_until,
+                locked_until: lock_until.map(|end| end.time),
                 period: Period::None.into(),
             };
             (Op::CreateSnapshot(create), snapshot, "created")
         }
         Command::Rm(snapshot) => (Op::DeleteSnapshot(snapshot.name.clone()), snapshot, "deleted"),
         Command::Lock { snapshot, until } => (
-            Op::LockSnapshot(v1::LockSnapshot { name: snapshot.name.clone(), until: Some(until) }),
+            Op::LockSnapshot(v1::LockSnapshot { name: snapshot.name.clone(), until: Some(until.time) }),
             snapshot,
             "locked",
         ),
@@ -151,7 +209,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 
     let path = path_of(dir.as_bytes(), &name);
     let value = json::SnapshotName { name: json::Name::new(&name), path: json::Name::new(&path) };
-    context.output.summary(&value, &format!("{outcome} {}", format::name(&path)))
+    context.output.summary(&value, &format!("{outcome} {}{lock_note}", format::name(&path)))
 }
 
 fn path_of(dir: &[u8], name: &[u8]) -> Vec<u8> {
@@ -291,8 +349,7 @@ async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Res
     let hourly = args.hourly.unwrap_or(old.hourly);
     let daily = args.daily.unwrap_or(old.daily);
     let weekly = args.weekly.unwrap_or(old.weekly);
-    let is_change = args.off || args.hourly.or(args.daily).or(args.weekly).is_some();
-    if is_change {
+    if args.is_change() {
         remote.change_tree(dir, Op::SetSchedule(Schedule { hourly, daily, weekly, uid: 0 })).await?;
     }
 

@@ -9,7 +9,7 @@ use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use dfs_client::history::Selection;
 use dfs_client::v1::TrashEntry;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 #[derive(clap::Subcommand, Debug)]
@@ -34,8 +34,8 @@ pub enum Command {
     },
     /// Delete for good all that `ls` shows
     Empty {
-        #[arg(default_value = "/")]
-        path: OsString,
+        /// Default: /, unless that would delete entries outside the directory of `dfs cd`
+        path: Option<OsString>,
     },
 }
 
@@ -49,7 +49,12 @@ fn trash_path(path: &[u8]) -> Result<Vec<u8>> {
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
-    let (Command::Ls { path } | Command::Restore { path, .. } | Command::Empty { path }) = &command;
+    let path = match &command {
+        Command::Ls { path } | Command::Restore { path, .. } | Command::Empty { path: Some(path) } => {
+            path.as_os_str()
+        }
+        Command::Empty { path: None } => OsStr::new("/"),
+    };
     let history = remote.history();
     let shown = format::name(path.as_bytes());
     let typed = path.as_bytes();
@@ -91,13 +96,30 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let selection = id.map_or(if all { Selection::All } else { Selection::Latest }, Selection::One);
             undo::report(context, history.restore_trash(&path, &to, selection).await.about(shown)?)
         }
-        Command::Empty { .. } => {
-            let keys: Vec<_> =
-                history.trash(&path).await.about(&shown)?.iter().filter_map(|entry| entry.key).collect();
+        Command::Empty { path: given } => {
+            let entries = history.trash(&path).await.about(&shown)?;
+            if given.is_none() {
+                refuse_entries_outside(&remote.current_dir.get()?, &entries)?;
+            }
+
+            let keys: Vec<_> = entries.iter().filter_map(|entry| entry.key).collect();
             history.purge(&keys).await.about(shown)?;
             context.output.summary(&json::Purged { purged: keys.len() }, &format!("{} purged", keys.len()))
         }
     }
+}
+
+/// Without a path, the user may mean the directory of `dfs cd`, as with `dfs ls`.
+fn refuse_entries_outside(current: &[u8], entries: &[TrashEntry]) -> Result {
+    let names = Vec::from(components(current));
+    if entries.iter().all(|entry| Vec::from(components(&entry.path)).starts_with(&names)) {
+        return Ok(());
+    }
+
+    let current = format::name(current);
+    Err(CliError::Usage(format!(
+        "the trash has entries outside the current directory: give the path {current}, or / for all"
+    )))
 }
 
 fn row(entry: &TrashEntry) -> Vec<String> {

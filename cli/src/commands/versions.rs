@@ -32,6 +32,10 @@ pub struct Choice {
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
     let (Command::Ls { file } | Command::Cat(Choice { file, .. }) | Command::Restore(Choice { file, .. })) =
         &command;
+    if matches!(command, Command::Restore(_)) {
+        remote.refuse_ambiguous(&[file]).await?;
+    }
+
     let path = file.as_bytes();
     let (place, file) = remote.existing(path, Last::Follow).await?;
     if file.kind() != Kind::File {

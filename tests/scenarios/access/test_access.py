@@ -124,6 +124,11 @@ def test_a_confined_identity_cannot_leave_its_directory(cluster):
     cluster.dfs("rm", "/tenant/up")
     assert not (top / "up").is_symlink()
 
+    # In this mount, "." is the root for the tenant, but not for the admin.
+    for command in (["set", "--versions", "0", "."], ["chmod", "755", "."]):
+        cluster.refused(2, "is ambiguous", *command, cwd=top)
+        cluster.dfs("--credential", cluster.home / "tenant", *command, cwd=top)
+
 
 def test_a_read_only_identity_reads_everything_and_changes_nothing(cluster):
     make_tree(Path("tree"))

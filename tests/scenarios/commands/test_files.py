@@ -1,6 +1,7 @@
 """The file commands of dfs, and their paths."""
 
 import os
+import signal
 
 from harness.basics import MIB, UNPRIVILEGED, run
 
@@ -130,3 +131,73 @@ def test_paths_on_a_mounted_subdirectory_are_translated(cluster, top, dfs):
     dfs("mv", f"{top}/source/sub/small", top)
     assert (top / "small").exists()
     cluster.stop("part")
+
+
+def test_nothing_is_destroyed_through_an_ambiguous_path(cluster, top, dfs):
+    inside = {"cwd": top / "source"}
+    for name in ("both", "source/both", "outer"):
+        (top / name).write_text(name)
+    local = cluster.home / "outer"
+    local.write_text("new")
+    dfs("snapshot", "create", "/", "kept")
+
+    for command in (
+        "rm -r outer both",
+        "rm -f both",
+        "mv both moved",
+        "mv /both outer",
+        "mv /source/both .",
+        f"put {local} .",
+        f"put {local} both",
+        f"append {local} outer",
+        "set --versions 0 .",
+        "set --trash off --wait .",
+        "snapshot restore . kept",
+        "snapshot rm . kept",
+        "snapshot lock . kept --until 1h",
+        "snapshot create . locked --lock-until 1h",
+        "snapshot schedule . --daily 1",
+        "versions restore both",
+        "quota set . --files 1",
+        "quota rm .",
+    ):
+        cluster.refused(2, "is ambiguous", *command.split(), **inside)
+    assert [(top / name).read_text() for name in ("both", "outer")] == ["both", "outer"]
+
+    # These destroy nothing, or have one meaning.
+    for command in (
+        "snapshot ls .",
+        "snapshot schedule .",
+        "set --wait both",
+        f"put -n {local} .",
+        f"put {local} new",
+        "set --versions 2 ../both",
+        "set --versions 2 empty",
+        "mv new outer",
+        "rm outer",
+    ):
+        dfs(*command.split(), **inside)
+
+    dfs("rm", "both", env=cluster.environment | {"DFS_CWD": "/"}, **inside)
+    assert os.listdir(top) == ["source"]
+    assert (top / "source/both").exists()
+
+
+def test_trash_empty_needs_a_path_to_reach_beyond_the_directory_of_cd(cluster, dfs):
+    dfs("rm", "/source/empty", "/source/sub/small")
+    dfs("cd", "/source/sub")
+    cluster.refused(2, "outside the current directory", "trash", "empty")
+
+    dfs("cd", "/source")
+    assert cluster.json("trash", "empty")["purged"] == 2
+
+
+def test_a_put_that_timed_out_does_not_wait_for_its_data_again(cluster):
+    for name in cluster.chunkds:
+        cluster.processes[name].send_signal(signal.SIGSTOP)
+    log = cluster.dfs("--verbose", "--timeout", 3, "put", "-", "/file", input="data", check=False).stderr
+    cluster.kill(*cluster.chunkds)
+
+    assert "timed out" in log
+    assert "before the client ended" not in log
+    assert cluster.dfs("ls", "-a", "/").stdout == ""
