@@ -3,8 +3,10 @@
 import json
 import os
 import subprocess
+import time
 
-from harness.basics import need, run
+from harness.basics import need, refused, run
+from harness.loopback import Cluster
 
 
 def on_a_terminal(cluster, command):
@@ -109,3 +111,36 @@ def test_fsck_and_doctor_explain_a_lost_daemon(cluster, top):
     report = json.loads(cluster.dfs("doctor", "--json", check=False).stdout)
     assert not report["ok"], report
     assert any("start dfs-chunkd" in (check["fix"] or "") for check in report["checks"]), report
+
+
+def test_a_lock_shows_its_end_and_months_are_not_taken_for_minutes(cluster):
+    need("script")
+    assert "M means months" in on_a_terminal(cluster, "dfs snapshot create / a --lock-until 30M")
+    assert cluster.json("snapshot", "ls", "/") == []
+
+    shown = on_a_terminal(cluster, "dfs snapshot create / a --lock-until 1months")
+    assert cluster.json("snapshot", "ls", "/")[0]["locked_until"][:19] in shown
+    assert "warning: M means months" in cluster.dfs("snapshot", "lock", "/", "a", "--until", "2M").stderr
+
+
+def test_admin_commands_wait_for_a_leader_but_not_beyond_their_timeout(sandbox):
+    cluster = Cluster(sandbox, 3, 1, {"replicas": 1}).up()
+    cluster.wait_replicated()
+    cluster.kill(cluster.leader())
+    cluster.run("dfs-master", "backup", "--config", cluster.config("master-1"), cluster.home / "backup")
+
+    cluster.kill(cluster.leader())
+    began = time.monotonic()
+    cluster.refused(1, "cannot reach the cluster", "--timeout", 1, "jobs")
+    assert time.monotonic() - began < 15
+
+
+def test_check_config_reads_the_certificates_of_the_trace_collector(sandbox):
+    cluster = Cluster(sandbox, 1, 1)
+    for program in ("master", "chunkd"):
+        missing = str(cluster.home / "missing.pem")
+        telemetry = {"otlp_endpoint": "https://127.0.0.1:4318", "otlp_authority_file": missing}
+        cluster.configure(f"{program}-1", {"telemetry": telemetry})
+
+        check = ["--check-config", "--config", cluster.config(f"{program}-1")]
+        refused(2, "missing.pem: No such file", f"{cluster.programs}/dfs-{program}", *check)
