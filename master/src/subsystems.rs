@@ -15,6 +15,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::repair::Repairer;
+use crate::chunks::repair::drain::DrainWatch;
 use crate::chunks::replication_factor::ReplicationUpdater;
 use crate::chunks::scanner::ChunkScanner;
 use crate::chunks::task_queue::QueueKind;
@@ -136,6 +137,7 @@ impl Term for Subsystems {
         jobs.spawn(QueueWorker(chunks(), QueueKind::Seals));
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));
         jobs.spawn(Repairer(chunks()));
+        jobs.spawn(DrainWatch(chunks()));
         jobs.spawn(GarbageCollector::new(chunks(), found_empty));
         jobs.spawn(Compactor {
             manager: chunks(),

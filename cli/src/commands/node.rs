@@ -6,13 +6,13 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
-use dfs_client::v1::{ChangeNodeRequest, NodeStatus, StatusRequest};
+use dfs_client::v1::{ChangeNodeRequest, ListJobsRequest, NodeStatus, StatusRequest};
 use dfs_proto::limits::HEARTBEAT_MS;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// A daemon's count of chunks is that of its last heartbeat, and lacks the chunks that were created since.
-/// After this long, a heartbeat has counted all that were placed on it before its drain.
-const COUNT_IS_CURRENT_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MS);
+/// Up to release 0.2.0 the leader shows the count of a daemon's last heartbeat. Only one that arrives this
+/// long after the drain began has counted the chunks that were being written then.
+const COUNT_IS_CURRENT_AFTER: Duration = Duration::from_millis(2 * HEARTBEAT_MS);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -66,7 +66,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Drain { node, wait } => {
             let number = change_node(context, &node, Change::Drain).await?;
             if let Some(seconds) = wait {
-                wait_until_empty(context, number, Duration::from_secs(seconds)).await?;
+                wait_until_empty(context, &node.key, number, Duration::from_secs(seconds)).await?;
             }
             print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
         }
@@ -120,17 +120,41 @@ fn find_node(nodes: &[NodeStatus], name: &str) -> Result<u64> {
     }
 }
 
-/// Waits until a daemon has no chunk left.
-async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Result {
-    let mut left = None;
-    let progress = context.output.activity("draining");
-    tokio::time::sleep(COUNT_IS_CURRENT_AFTER).await;
+/// The current term, if its leader counts a draining daemon's chunks from the committed state.
+async fn term_with_exact_counts(context: &Context, key: &KeyFile) -> Option<u64> {
+    let term = context.status().await.ok()?.term;
+    let jobs = context.signing_admin(key).ok()?.call(ListJobsRequest::default()).await.ok()?.jobs;
+    jobs.iter().any(|job| job.name == "drain").then_some(term)
+}
 
-    let remaining = wait.saturating_sub(COUNT_IS_CURRENT_AFTER);
-    let empty = context.wait_for_status(StatusRequest::default(), remaining, |status| {
+/// Waits until a daemon has no chunk left.
+async fn wait_until_empty(context: &Context, key: &KeyFile, number: u64, wait: Duration) -> Result {
+    let began = Instant::now();
+    let id = format::node_id(number);
+    let progress = context.output.activity("draining");
+    let exact_term = term_with_exact_counts(context, key).await;
+    let limit = if exact_term.is_some() { wait } else { wait.max(2 * COUNT_IS_CURRENT_AFTER) };
+
+    let heading = format!("the drain of chunk daemon {id} waits");
+    let mut left = None;
+    let mut cause = String::new();
+    let empty = context.wait_for_status(StatusRequest::default(), limit, |status| {
         // One that was removed meanwhile has none either.
-        left = status.nodes.iter().find(|node| node.node == number).map_or(Some(0), reported_chunks);
-        left.inspect(|left| progress.set_message(format!("draining: {left} chunks left")));
+        let Some(node) = status.nodes.iter().find(|node| node.node == number) else { return Ok(true) };
+        if !node.draining {
+            return Err(CliError::Failed(format!("the drain of chunk daemon {id} was cancelled")));
+        }
+
+        left = if exact_term == Some(status.term) {
+            reported_chunks(node).or((node.state == "dead").then_some(node.chunks))
+        } else {
+            let seen_after = began.elapsed().saturating_sub(Duration::from_millis(node.last_seen_ms));
+            reported_chunks(node).filter(|chunks| *chunks > 0 || seen_after >= COUNT_IS_CURRENT_AFTER)
+        };
+
+        let warning = status.warnings.iter().find_map(|warning| warning.strip_prefix(&heading));
+        cause = warning.map(|text| format::name(text.as_bytes())).unwrap_or_default();
+        left.inspect(|left| progress.set_message(format!("draining: {left} chunks left{cause}")));
         Ok(left == Some(0))
     });
     if empty.await? {
@@ -139,5 +163,5 @@ async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Res
 
     let has = left
         .map_or_else(|| "has not reported its chunks".to_owned(), |left| format!("still has {left} chunks"));
-    Err(CliError::Failed(format!("chunk daemon {number:016x} {has} after {wait:?}")))
+    Err(CliError::Failed(format!("chunk daemon {id} {has} after {wait:?}{cause}")))
 }

@@ -1,17 +1,21 @@
 //! Chunk allocation: chooses the daemons for a client's new chunks and enforces the write quorum.
 
 use super::manager::ChunkManager;
+use super::nodes::PendingReplicas;
 use super::placement::{Candidate, NoPlace, min_free_space};
 use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::v1::{self, ErrorCode};
-use dfs_proto::{ByteLen, FsError};
+use dfs_proto::{ByteLen, FsError, NodeId};
 use std::time::Duration;
 
-/// Chooses daemons for the chunks that are to be allocated.
-pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -> Result<(), FsError> {
+/// Chooses daemons for the chunks that are to be allocated. Keep the result until that is applied.
+pub(crate) async fn place(
+    manager: &ChunkManager,
+    alloc: &mut v1::AllocChunks,
+) -> Result<PendingReplicas, FsError> {
     alloc.count = alloc.count.clamp(1, ALLOC_CHUNKS_MAX);
     let replicas =
         if alloc.replicas == 0 { manager.leader.replicas } else { alloc.replicas.min(REPLICAS_MAX) };
@@ -44,7 +48,9 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
     }
 
     alloc.count = u32::try_from(alloc.placements.len()).unwrap_or(1);
-    Ok(())
+    let chosen = alloc.placements.iter().flat_map(|placement| &placement.nodes).copied().map(NodeId);
+    let drained = || FsError::new(ErrorCode::ErrorNoNodes, "a chosen chunk daemon has just been drained");
+    manager.nodes.begin_replicas(chosen).ok_or_else(drained)
 }
 
 /// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of

@@ -8,7 +8,7 @@
 //! ```
 
 use super::manager::ChunkManager;
-use super::nodes::{OrderError, hex};
+use super::nodes::{OrderError, PendingReplicas, hex};
 use super::placement::{Health, Holder};
 use super::replicas::record_replica_error;
 use super::task_queue::Task;
@@ -79,7 +79,7 @@ pub struct ChunkSpec<'w> {
 pub enum RewriteError {
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
-    #[error("there are not enough chunk daemons with space")]
+    #[error("too few chunk daemons can take it: the others are down, draining or full; see `dfs node ls`")]
     NoPlace,
     #[error("a chunk daemon failed or timed out")]
     Failed,
@@ -93,6 +93,7 @@ pub struct RewrittenChunk<'t> {
     manager: &'t ChunkManager,
     pub id: ChunkId,
     pub description: v1::NewChunk,
+    _pending: PendingReplicas,
 }
 
 impl Drop for RewrittenChunk<'_> {
@@ -167,6 +168,9 @@ pub async fn reserve_placed(
     manager: &ChunkManager,
     new: v1::NewChunk,
 ) -> Result<RewrittenChunk<'_>, RewriteError> {
+    let pending =
+        manager.nodes.begin_replicas(new.nodes.iter().copied().map(NodeId)).ok_or(RewriteError::NoPlace)?;
+
     let fragments = new.form.map_or(0, |form| form.data + form.parity);
     let id =
         match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk { fragments })).await {
@@ -179,7 +183,7 @@ pub async fn reserve_placed(
             }
         };
     manager.rewrites.hold(id);
-    Ok(RewrittenChunk { manager, id, description: new })
+    Ok(RewrittenChunk { manager, id, description: new, _pending: pending })
 }
 
 impl RewrittenChunk<'_> {

@@ -253,6 +253,10 @@ impl v1::admin_server::Admin for AdminService {
             Change::Drain | Change::Undrain => term.chunks.nodes.set_draining(node, change == Change::Drain),
             Change::None => {}
         }
+        if change == Change::Undrain {
+            term.chunks.repairs.returned(node);
+        }
+        term.chunks.scanner.request_scan();
 
         tracing::info!(node = format_args!("{:016x}", node.get()), "{purpose}");
         Ok(Response::new(v1::ChangeNodeReply {}))

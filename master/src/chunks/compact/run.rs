@@ -56,7 +56,7 @@ struct CompactionQueue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Compacted,
-    /// There are not enough daemons with space.
+    /// Too few daemons are up, in use and have space.
     NoPlace,
     /// A source or a target failed; `suspect`: a source, as far as is known.
     Failed {

@@ -11,7 +11,10 @@ pub enum ConvertError {
     NotLeading(#[from] NotLeading),
     #[error(transparent)]
     Store(#[from] io::Error),
-    #[error("a conversion needs {needed} chunk daemons with {space}, and {available} are available")]
+    #[error(
+        "a conversion needs {needed} chunk daemons with {space}, and {available} are available; \
+         the others are down, draining or full"
+    )]
     NoPlace { needed: usize, space: &'static str, available: usize },
     #[error("no chunk id could be reserved")]
     NoChunkId,

@@ -75,6 +75,14 @@ struct Node {
     reported: bool,
     /// Chunks in its report that this cluster does not know. They are ignored.
     unknown: u64,
+    /// Each [`PendingReplicas`] that includes this daemon has a reference.
+    pending_replicas: Arc<()>,
+}
+
+/// Replicas whose daemons are chosen, and that the state does not list yet. A drain waits for this guard.
+#[must_use]
+pub struct PendingReplicas {
+    _references: Vec<Arc<()>>,
 }
 
 /// Client reports of failed appends. A daemon that sends heartbeats may still be unreachable or too slow for
@@ -463,6 +471,21 @@ impl Nodes {
         }
     }
 
+    /// Announces new replicas on these daemons. None: one was drained or removed since it was chosen.
+    pub fn begin_replicas(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<PendingReplicas> {
+        let table = self.table();
+        let reference = |id| {
+            let node = table.nodes.get(&id).filter(|node| !node.row.draining)?;
+            Some(Arc::clone(&node.pending_replicas))
+        };
+        Some(PendingReplicas { _references: nodes.into_iter().map(reference).collect::<Option<_>>()? })
+    }
+
+    /// How many replicas are being placed on a daemon. The number cannot rise while the daemon is draining.
+    pub fn pending_replicas(&self, node: NodeId) -> usize {
+        self.table().nodes.get(&node).map_or(0, |node| Arc::strong_count(&node.pending_replicas) - 1)
+    }
+
     /// A daemon was removed. Its stream ends.
     pub fn remove(&self, node: NodeId) {
         self.table().nodes.remove(&node);
@@ -560,6 +583,7 @@ impl Node {
             append_failures: None,
             reported: false,
             unknown: 0,
+            pending_replicas: Arc::default(),
         }
     }
 
@@ -657,6 +681,21 @@ mod tests {
         node.link = Some(Link { instance: 1, generation: 1, orders, pending: BTreeMap::new() });
         node.append_failures = append_failures;
         node
+    }
+
+    #[test]
+    fn a_placement_is_either_counted_by_a_drain_or_refused() {
+        let rows = [1, 2].map(|node| NodeRow { node, ..NodeRow::default() });
+        let nodes = Nodes::new(dfs_env::Env::real().clock, rows.into(), Duration::ZERO, Duration::MAX);
+        let both = [NodeId(1), NodeId(2)];
+
+        let earlier = nodes.begin_replicas(both);
+        nodes.set_draining(NodeId(2), true);
+        assert!(nodes.begin_replicas(both).is_none());
+        assert_eq!(both.map(|node| nodes.pending_replicas(node)), [1, 1]);
+
+        drop(earlier);
+        assert_eq!(both.map(|node| nodes.pending_replicas(node)), [0, 0]);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Repair and rebalancing: re-replicates chunks with missing or corrupt replicas, drops surplus replicas, and
 //! evens out the daemons.
 
+pub(crate) mod drain;
 mod members;
+mod obstacle;
 pub mod plan;
 pub(crate) mod queue;
 mod run;

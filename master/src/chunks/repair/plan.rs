@@ -273,7 +273,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Whether a daemon has space for the whole chunk.
-    fn fits(&self, candidate: &Candidate) -> bool {
+    pub(super) fn fits(&self, candidate: &Candidate) -> bool {
         candidate.free.get() >= self.length.get().saturating_add(RECORD_MAX as u64)
     }
 

@@ -230,6 +230,10 @@ impl Repairs {
         self.inner().backoffs.insert(chunk, now + BACKOFF);
     }
 
+    pub(super) fn is_backed_off(&self, chunk: ChunkId) -> bool {
+        self.inner().backoffs.contains_key(&chunk)
+    }
+
     /// Removes all state of a dropped chunk.
     pub fn dropped(&self, chunk: ChunkId) {
         self.forget(chunk);

@@ -6,7 +6,7 @@ use super::plan::{Step, Urgency};
 use super::queue::Claim;
 use super::targets::MoveTargets;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::nodes::{OrderError, hex};
+use crate::chunks::nodes::{OrderError, PendingReplicas, hex};
 use crate::chunks::placement::Candidate;
 use crate::chunks::replicas::{self, record_replica_error};
 use crate::chunks::stripe::{Member, Stripe};
@@ -67,11 +67,15 @@ impl BackgroundJob for Repairer {
             while running.len() < STEPS_AT_ONCE
                 && let Some((chunk, claim, step)) = next_step(&manager)
             {
+                let mut pending = None;
                 if let Step::Copy { to, .. } = &step {
+                    // The chunk scanner finds the chunk again.
+                    let Some(replica) = manager.nodes.begin_replicas([*to]) else { continue };
+                    pending = Some(replica);
                     repairs.begin(*to);
                     manager.nodes.expect_bytes(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
                 }
-                running.push(run_step(&manager, chunk, claim, step));
+                running.push(run_step(&manager, chunk, claim, step, pending));
             }
 
             tokio::select! {
@@ -234,6 +238,7 @@ async fn run_step(
     chunk: ChunkState,
     claim: Claims<'_>,
     step: Step,
+    _pending: Option<PendingReplicas>,
 ) -> Result<(), NotLeading> {
     let id = ChunkId(chunk.chunk);
     let again = match step {
@@ -426,7 +431,7 @@ fn takes_moves(manager: &ChunkManager) -> bool {
     manager.repairs.inner().waiting.len() < MOVES_MAX
 }
 
-fn subject<'a>(
+pub(super) fn subject<'a>(
     manager: &ChunkManager,
     stripe: Option<&Stripe>,
     member: &'a Member,

@@ -69,7 +69,12 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
 /// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated
 /// while too few daemons were up or had space, and could have more replicas now.
 pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate]) -> bool {
-    let leaves = |holder: &Holder| holder.health == Health::Dead || holder.draining;
+    // Even a spare chunk: its client could write to it after the drain has ended.
+    if holders.iter().any(|holder| holder.draining) {
+        return true;
+    }
+
+    let is_dead = |holder: &Holder| holder.health == Health::Dead;
     let could = |candidate: &Candidate| {
         let holds = chunk.nodes.contains(&candidate.node.get());
         candidate.is_open() && !holds && candidate.free.get() >= chunk.capacity
@@ -80,7 +85,7 @@ pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: 
     let could_grow = too_few && candidates.iter().any(could);
     // A backup may refer to committed bytes that no file uses any more.
     let has_bytes = chunk.live > 0 || chunk.committed > 0;
-    (has_bytes && holders.iter().any(leaves)) || (could_grow && (has_bytes || below_quorum))
+    (has_bytes && holders.iter().any(is_dead)) || (could_grow && (has_bytes || below_quorum))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use super::admission::Admission;
 use super::name_locks::Turn;
+use crate::chunks::nodes::PendingReplicas;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::namespace::leases::table::{ClaimId, Clock, Intent, Kind};
 use crate::namespace::link::SessionLink;
@@ -35,6 +36,8 @@ pub struct Change {
     admission: Admission,
     /// A file that it may enlarge by any amount.
     resized: Option<InodeNo>,
+    /// The replicas that it allocates. It may be applied even after its client has gone.
+    pub(super) pending_replicas: Option<PendingReplicas>,
 }
 
 /// The lease that a session wants on the directories whose entries it changes.
@@ -74,6 +77,7 @@ impl Change {
             link: Arc::clone(link),
             turn: None,
             claim,
+            pending_replicas: None,
             seen,
             parents: Vec::new(),
             on_parents: None,
@@ -104,6 +108,7 @@ impl Change {
             link: Arc::clone(link),
             turn: None,
             claim: None,
+            pending_replicas: None,
             seen,
             parents,
             on_parents,

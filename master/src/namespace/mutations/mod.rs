@@ -123,7 +123,7 @@ pub async fn mutate(
 
     let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
     let holds_leases = leased_change.is_some();
-    let change = match leased_change {
+    let mut change = match leased_change {
         Some(change) => change,
         None => {
             let admitted = if behind.is_some() {
@@ -184,8 +184,9 @@ pub async fn mutate(
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
-            if let Err(error) = place(&link.namespace.chunks, alloc).await {
-                return Ok(Done::Reply(reply(seq, failed(error))));
+            match place(&link.namespace.chunks, alloc).await {
+                Ok(pending) => change.pending_replicas = Some(pending),
+                Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
             }
         }
         Some(mutation::Op::Create(create)) if create.open => {

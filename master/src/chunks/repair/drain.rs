@@ -1,0 +1,127 @@
+//! The progress of drains: whether a daemon is empty, and if not, what it waits for. Repair moves the chunks.
+
+use super::obstacle::{self, Obstacle};
+use super::run::subject;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::{Candidate, Health};
+use crate::chunks::replicas;
+use crate::chunks::stripe::{Member, Stripe};
+use crate::leader::LeaderResult;
+use crate::leader::job::{PeriodicJob, Progress, record_error};
+use crate::state;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{ChunkState, NodeStatus};
+use dfs_proto::{ChunkId, NodeId};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The limit for counting a daemon's rows in the replica index.
+const COUNTED_MAX: usize = 1024;
+/// How many of its chunks are examined. Those that can move leave the index, so the others come to the front.
+const EXAMINED_MAX: usize = 16;
+
+/// The state of one drain.
+pub struct Drain {
+    node: NodeId,
+    /// Zero only if no data depends on the daemon, and none can be written to it any more.
+    pub chunks_left: u64,
+    obstacle: Option<Obstacle>,
+}
+
+impl Drain {
+    /// Examines a draining daemon. `unknown`: its chunks that the cluster does not know.
+    pub fn of(manager: &ChunkManager, daemon: &NodeStatus, unknown: u64) -> io::Result<Self> {
+        let node = NodeId(daemon.node);
+        // In this order: a replica is listed before it ceases to be pending.
+        let pending = manager.nodes.pending_replicas(node);
+        let (listed, examined) = listed_chunks(manager, node)?;
+
+        // A live daemon also deletes its files. A dead one will never report that.
+        let health = manager.nodes.health(node);
+        let is_count_outdated = health == Health::Dead && listed < COUNTED_MAX;
+        let stored = if is_count_outdated { unknown } else { daemon.chunks };
+        let chunks_left = stored.max((pending + listed) as u64);
+
+        let candidates = manager.nodes.candidates();
+        let obstacle = examined
+            .into_iter()
+            .filter_map(|chunk| obstacle_of(manager, chunk, &candidates))
+            .chain((unknown > 0).then_some(Obstacle::NewerBackup))
+            .chain((health == Health::Suspect).then_some(Obstacle::Silent))
+            .min();
+        Ok(Self { node, chunks_left, obstacle: obstacle.filter(|_| chunks_left > 0) })
+    }
+
+    /// `dfs node drain` finds the warning by this beginning.
+    fn heading(&self) -> String {
+        format!("the drain of chunk daemon {:016x} waits", self.node.get())
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        self.obstacle.map(|obstacle| format!("{}: {obstacle}", self.heading()))
+    }
+}
+
+/// How many chunks list a daemon and have or may get data, and the first of them.
+fn listed_chunks(manager: &ChunkManager, node: NodeId) -> io::Result<(usize, Vec<ChunkState>)> {
+    let kv = manager.kv();
+    let mut ids = state::chunks_on(&*kv, node, ChunkId(0), COUNTED_MAX)?.into_iter();
+    let may_have_more = ids.len() == COUNTED_MAX;
+
+    let may_have_data = |chunk: &ChunkState| chunk.phase() != Phase::Sealed || chunk.committed > 0;
+    let mut first = Vec::new();
+    while first.len() < EXAMINED_MAX
+        && let Some(id) = ids.next()
+    {
+        first.extend(state::chunk_state(&*kv, id)?.filter(may_have_data));
+    }
+    Ok((if may_have_more { COUNTED_MAX } else { first.len() + ids.len() }, first))
+}
+
+fn obstacle_of(manager: &ChunkManager, chunk: ChunkState, candidates: &[Candidate]) -> Option<Obstacle> {
+    let id = ChunkId(chunk.chunk);
+    if chunk.phase() != Phase::Sealed {
+        return manager.tasks.is_parked(id).then_some(Obstacle::Unsealed);
+    }
+    if !replicas::is_needed(manager, &chunk) {
+        return Some(if replicas::is_kept(manager, id) { Obstacle::NewerBackup } else { Obstacle::Garbage });
+    }
+
+    let stripe = Stripe::of(manager, &chunk);
+    let member = Member::of(manager, chunk);
+    let members = stripe.as_ref().map_or(std::slice::from_ref(&member), |stripe| &stripe.members);
+    let needed = members.iter().map(|member| member.state.wanted_replicas).sum();
+    let has_no_part =
+        |daemon: &&Candidate| !members.iter().any(|member| member.state.nodes.contains(&daemon.node.get()));
+
+    let subject = subject(manager, stripe.as_ref(), &member, &[]);
+    obstacle::of_replicas(&subject.replicas(), needed, candidates.iter().filter(has_no_part))
+        .or_else(|| manager.repairs.is_backed_off(id).then_some(Obstacle::Retrying))
+}
+
+/// The job that reports stalled drains as its errors.
+pub struct DrainWatch(pub Arc<ChunkManager>);
+
+impl PeriodicJob for DrainWatch {
+    /// It tells `dfs node drain` that this leader counts as [`Drain`] does.
+    const NAME: &'static str = "drain";
+    const ACTIVITY: &'static str = "examining the draining chunk daemons";
+    const TICK: Duration = Duration::from_secs(3);
+
+    fn progress(&self) -> Progress {
+        Progress::default().reading("draining_daemons", &self.0, |manager| {
+            manager.daemons().iter().filter(|daemon| daemon.draining).count() as u64
+        })
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        for (daemon, unknown, _) in self.0.nodes.status().iter().filter(|(daemon, ..)| daemon.draining) {
+            let drain = Drain::of(&self.0, daemon, *unknown)?;
+            if let Some(obstacle) = drain.obstacle.filter(|obstacle| *obstacle != Obstacle::Garbage) {
+                record_error(drain.heading(), obstacle);
+            }
+        }
+        Ok(())
+    }
+}

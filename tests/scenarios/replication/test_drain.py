@@ -1,0 +1,58 @@
+"""When a draining chunk daemon counts as empty, and what a stalled drain says."""
+
+import signal
+
+import pytest
+
+from harness.basics import PROGRAMS, released
+from harness.calls import write_synced
+from harness.loopback import Cluster
+
+
+def put(cluster):
+    source = cluster.home / "contents"
+    source.write_text("kept")
+    cluster.dfs("put", source, "/file")
+
+
+@pytest.mark.parametrize("old", ["nothing", "command", "servers"])
+def test_a_daemon_whose_heartbeats_stall_is_not_called_empty(sandbox, old):
+    servers = released("0.2.0") if old == "servers" else PROGRAMS
+    command = released("0.2.0") if old == "command" else PROGRAMS
+    cluster = Cluster(sandbox, 1, 1, {"replicas": 1}, programs=servers).up()
+    put(cluster)
+    cluster.processes["chunkd-1"].send_signal(signal.SIGSTOP)
+
+    node = cluster.node_id("chunkd-1")
+    done = cluster.dfs("node", "drain", node, "--wait", 0, programs=command, check=False)
+    assert done.returncode == 1, done
+    assert "chunks after" in done.stderr
+
+
+def test_a_stalled_drain_names_its_cause_and_ends_without_it(sandbox):
+    cluster = Cluster(sandbox, 1, 3, {"replicas": 2}).up()
+    cluster.dfs("node", "drain", "chunkd-3", "--wait", 0)
+    put(cluster)
+
+    cause = "too few chunk daemons are up and not draining"
+    cluster.dfs("node", "drain", "chunkd-1")
+    cluster.wait_shown(cause)
+    cluster.refused(1, f"{cause} (a chunk needs 2)", "node", "drain", "chunkd-1", "--wait", 0)
+    cluster.wait_for("the job names the cause", lambda: cause in cluster.dfs("jobs").stdout)
+
+    cluster.dfs("node", "undrain", "chunkd-3")
+    cluster.dfs("node", "drain", "chunkd-1", "--wait", 60)
+    assert "the drain of" not in cluster.dfs("status").stdout
+
+
+def test_a_mount_writes_no_spare_chunk_to_an_emptied_daemon(sandbox):
+    cluster = Cluster(sandbox, 1, 2, {"replicas": 1}).up()
+    cluster.dfs("node", "drain", "chunkd-2")
+    top = cluster.mount()
+    write_synced(top / "before", b"before")
+    cluster.dfs("node", "undrain", "chunkd-2")
+    cluster.dfs("node", "drain", "chunkd-1", "--wait", 60)
+
+    write_synced(top / "after", b"after")
+    cluster.kill("chunkd-1")
+    assert cluster.dfs("--timeout", 20, "cat", "/after").stdout == "after"
