@@ -17,7 +17,7 @@ use dfs_env::Env;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{
     BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketKeys, BucketLocation,
-    ForgetNewerRequest,
+    ForgetNewerRequest, ReleaseBackupRequest,
 };
 use std::fs;
 use std::io::{self, Write};
@@ -25,6 +25,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Streaming;
+
+/// How long a failed backup tries to release its hold, which may need an election, and the pause in between.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RELEASE_RETRY: Duration = Duration::from_millis(500);
 
 fn failed(text: impl std::fmt::Display) -> StartError {
     StartError::Failed(text.to_string().replace('\n', " "))
@@ -50,7 +54,32 @@ pub async fn backup_and_keep(
     out: &Path,
     keep: Option<Duration>,
 ) -> Result<String, StartError> {
-    let keep_s = keep.map(|keep| keep.as_secs());
+    let mut hold = None;
+    let result = download(env, config, out, keep.map(|keep| keep.as_secs()), &mut hold).await;
+
+    // The leader cannot tell that a backup has failed after it was sent.
+    if let (Err(error), Some(BackupHold { id, .. })) = (&result, hold)
+        && timeout(RELEASE_TIMEOUT, release_hold(env, config, id)).await.is_err()
+    {
+        return Err(failed(format!("{error}; its chunks may still be held: run `dfs backup release {id}`")));
+    }
+    result
+}
+
+async fn release_hold(env: &Env, config: &Config, id: u64) {
+    while call_leader(env, config, ReleaseBackupRequest { id, ..Default::default() }).await.is_err() {
+        tokio::time::sleep(RELEASE_RETRY).await;
+    }
+}
+
+/// Receives and verifies a backup. Sets `hold` as soon as the leader names it.
+async fn download(
+    env: &Env,
+    config: &Config,
+    out: &Path,
+    keep_s: Option<u64>,
+    hold: &mut Option<BackupHold>,
+) -> Result<String, StartError> {
     let shown = out.display();
     if out.try_exists().map_err(|error| failed(format!("{shown}: {error}")))? {
         return Err(StartError::Usage(format!("{shown} exists already: a backup overwrites nothing")));
@@ -75,6 +104,7 @@ pub async fn backup_and_keep(
             )));
         }
 
+        *hold = part.hold;
         draft.add(env, &part.data).await?;
         at += part.data.len() as u64;
         progress.set_message(format!(
@@ -172,8 +202,10 @@ impl Draft {
             named.map_err(|error| {
                 io::Error::other(format!("cannot be renamed to {}: {error}", out.display()))
             })?;
-            fs::remove_file(&path)?;
-            fs::File::open(dir)?.sync_all()?;
+
+            // A failed backup loses its hold, so its file must not stay.
+            let synced = fs::remove_file(&path).and_then(|()| fs::File::open(dir)?.sync_all());
+            synced.inspect_err(|_| drop(fs::remove_file(&out)))?;
             Ok(index)
         };
         env.blocking(finish).await.map_err(wrong)

@@ -91,7 +91,8 @@ async fn send(
 
         let length = data.len() as u64;
         let proof = prove(&backups.leader.master.key, call_ms, offset, last, &data);
-        let part = BackupPart { data, last, proof, hold: hold.filter(|_| last) };
+        // Every part names the hold, so that a receiver that fails at any point can release it.
+        let part = BackupPart { data, last, proof, hold };
         let bound = Duration::from_millis(BACKUP_PROGRESS_MS);
         match tokio::time::timeout(bound, parts.send(Ok(part))).await {
             Ok(Ok(())) => {}
