@@ -6,6 +6,9 @@
 //!      │  ▲                           report, then heartbeats; commands run concurrently
 //!      └──┘ the next master, or the leader that one names; 50 ms to 1 s between attempts
 //! ```
+//!
+//! While the leader is silent, the daemon stays attached and asks the other masters. It leaves early only for
+//! a leader of a later term, so a leader that is merely slow keeps its daemons.
 
 use crate::access::Access;
 use crate::data_dir::cluster_history::History;
@@ -23,12 +26,14 @@ use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
 };
 use dfs_proto::{ChunkId, Epoch, FeatureLevel, FsError, FsResult, Versions, v1};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -37,6 +42,9 @@ use tonic::Streaming;
 const PAUSE_MS: (u64, u64) = (50, 1_000);
 /// How many masters in a row may name another one before a pause.
 const REDIRECTS: u32 = 4;
+/// How long the leader may be silent before the other masters are asked, and the pause between two questions.
+const PROBE_AFTER: Duration = Duration::from_millis(HEARTBEAT_MS * 3 / 2);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// What is not sealed is reported again so often. A replica of a chunk that was given to another daemon at
 /// this address, which lost its disk, comes to be after the first report, and is needed by nobody once the
 /// chunk is sealed without it.
@@ -82,6 +90,8 @@ enum End {
     Redirect(String),
     /// It was the leader, and the stream ended.
     Detached(FsError),
+    /// It was the leader, and this master has been elected since.
+    Superseded(String),
     Failed(FsError),
 }
 
@@ -117,6 +127,12 @@ impl ControlStream {
                     continue;
                 }
                 End::Redirect(_) => {}
+                End::Superseded(leader) => {
+                    tracing::warn!(master = address, leader, "detached from the master: another one leads");
+                    hint = Some(leader);
+                    pause_ms = PAUSE_MS.0;
+                    last_error.clear();
+                }
                 End::Detached(error) => {
                     tracing::warn!(master = address, %error, "detached from the master");
                     pause_ms = PAUSE_MS.0;
@@ -223,13 +239,55 @@ impl ControlStream {
 
         let every_ms = if welcome.heartbeat_ms == 0 { HEARTBEAT_MS } else { welcome.heartbeat_ms };
         self.attached.store(true, Ordering::Relaxed);
+        let leader = if first.leader.is_empty() { address } else { &first.leader };
+        let heard = Notify::new();
         let end = tokio::select! {
             error = self.send_reports(&frames, Duration::from_millis(every_ms)) => End::Detached(error),
-            error = self.listen(&mut orders, &frames) => End::Detached(error),
+            error = self.listen(&mut orders, &frames, &heard) => End::Detached(error),
+            successor = self.await_successor(leader, welcome.term, &heard) => End::Superseded(successor),
         };
 
         self.attached.store(false, Ordering::Relaxed);
         end
+    }
+
+    /// Searches for the leader of a later term whenever nothing is `heard` from this one.
+    async fn await_successor(&self, leader: &str, term: u64, heard: &Notify) -> String {
+        loop {
+            let search = async {
+                tokio::time::sleep(PROBE_AFTER).await;
+                self.find_successor(leader, term).await
+            };
+            tokio::select! {
+                biased;
+                () = heard.notified() => {}
+                Some(successor) = search => return successor,
+            }
+        }
+    }
+
+    /// None: no master is known to be another one. A hello to the leader itself would replace the stream.
+    async fn find_successor(&self, leader: &str, term: u64) -> Option<String> {
+        let mut others = self.learned_masters.lock().clone();
+        others.remove(others.iter().position(|address| address == leader)?);
+
+        let await_election = |address: String| async move {
+            while self.term_led_by(&address).await.is_none_or(|led| led <= term) {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+            address
+        };
+        let mut probes: FuturesUnordered<_> = others.into_iter().map(await_election).collect();
+        probes.next().await
+    }
+
+    /// None: this master does not lead, answer, or admit the daemon.
+    async fn term_led_by(&self, address: &str) -> Option<u64> {
+        let (frames, outgoing) = mpsc::channel(1);
+        let bound = Duration::from_millis(2 * CONNECT_MS);
+        let (_, first) =
+            tokio::time::timeout(bound, self.open(address, &frames, outgoing)).await.ok()?.ok()?;
+        first.welcome.map(|welcome| welcome.term)
     }
 
     async fn open(
@@ -373,7 +431,12 @@ impl ControlStream {
     }
 
     /// Carries out orders until the stream ends.
-    async fn listen(&self, orders: &mut Streaming<v1::OrderFrame>, frames: &Frames) -> FsError {
+    async fn listen(
+        &self,
+        orders: &mut Streaming<v1::OrderFrame>,
+        frames: &Frames,
+        heard: &Notify,
+    ) -> FsError {
         let slots = Arc::new(Semaphore::new(ORDERS_AT_ONCE));
         // A master that answers heartbeats must go on doing so; on others the connection's own pings are
         // relied on.
@@ -395,6 +458,7 @@ impl ControlStream {
                 }
                 Err(_) => continue,
             };
+            heard.notify_one();
             self.access.update(frame.tokens);
             self.copier.forms.tiers.update(frame.tiers);
             answers_beats |= frame.heartbeat > 0;

@@ -158,6 +158,8 @@ async fn admit(
     let ended = manager.leader.ended();
     manager.repairs.returned(id);
     frame.masters = master.node.voters();
+    // The daemon may know this master by another name than the one in that list.
+    frame.leader = master.node.leadership().borrow().leader.clone().unwrap_or_default();
 
     let link = NodeLink {
         reports: ReportQueue::new(Arc::clone(&manager), id, generation),
