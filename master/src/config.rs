@@ -32,6 +32,8 @@ pub struct Config {
     pub data: PathBuf,
     /// The secret shared with the other masters and the chunk daemons.
     pub key: ClusterKey,
+    /// The file that the next start reads `key` from. None: it did not come from a regular file.
+    pub key_file: Option<PathBuf>,
     /// Whether all connections use TLS.
     pub tls: bool,
     /// Whether peers need a credential, and how long a certificate is valid.
@@ -232,6 +234,7 @@ impl Config {
             advertise: String::new(),
             data: data.to_owned(),
             key,
+            key_file: None,
             tls: false,
             authentication: Authentication::Off,
             certificate_lifetime: Duration::from_secs(CERTIFICATE_LIFETIME_S),
@@ -437,6 +440,7 @@ impl File {
             listen,
             data: self.data,
             key,
+            key_file: Some(self.cluster_key_file).filter(|path| path.is_file()),
             tls: self.tls,
             authentication: self.authentication,
             certificate_lifetime: Duration::from_secs(

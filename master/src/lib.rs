@@ -28,6 +28,7 @@ pub mod config;
 pub mod encryption;
 mod fsck;
 mod history;
+mod key_files;
 mod leader;
 mod monitor;
 pub mod namespace;
@@ -117,6 +118,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     let master =
         MasterContext::new(env, Arc::clone(&node), config.key, keys, authority, address.clone(), settings);
     access::authority::follow(&master).await;
+    tokio::spawn(key_files::watch(Arc::clone(&master), config.key_file));
 
     let supervisor = Supervisor::new(Arc::clone(&master));
     let (stop, stopped) = oneshot::channel();

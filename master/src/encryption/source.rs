@@ -85,7 +85,7 @@ impl KeySource {
         self.parse(&text.map_err(|error| self.error(error))?)
     }
 
-    fn parse(&self, text: &[u8]) -> Result<Vec<WrappingKey>, KeyError> {
+    pub(crate) fn parse(&self, text: &[u8]) -> Result<Vec<WrappingKey>, KeyError> {
         WrappingKey::parse_all(text)
             .ok_or_else(|| self.error("expected one key of 64 hex digits on each line"))
     }

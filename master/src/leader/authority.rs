@@ -56,6 +56,27 @@ impl MasterAuthority {
         Arc::clone(&self.current.borrow())
     }
 
+    /// Writes the file again if it has been removed, damaged or replaced with an older one.
+    pub async fn repair_file(&self, env: &Env) -> io::Result<()> {
+        let file = self.file.lock().await;
+        let path = file.clone();
+        let current = self.current();
+        let disk = env.disk.clone();
+
+        let repair = move || {
+            let stored = match disk.read(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Some(v1::Authorities::default()),
+                text => decode_seeds(&text?),
+            };
+            if stored.is_none_or(|stored| stored.version < current.row.version) {
+                PrivateFile::replace(&path)?.commit(encode_seeds(&current.row).as_bytes())?;
+                tracing::warn!(file = %path.display(), "rewrote the file of the certificate authorities");
+            }
+            Ok(())
+        };
+        env.blocking(repair).await
+    }
+
     /// Stores and uses these authorities if they are newer.
     pub async fn adopt(&self, env: &Env, row: v1::Authorities) -> io::Result<()> {
         let file = self.file.lock().await;

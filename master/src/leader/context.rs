@@ -34,6 +34,8 @@ pub struct MasterContext {
     pub node: Arc<raft::Node>,
     pub key: ClusterKey,
     pub keys: KeyStore,
+    /// The result of the last check of the key files.
+    pub key_warnings: watch::Sender<Vec<String>>,
     /// None: authentication is off.
     pub authority: Option<MasterAuthority>,
     pub cluster_id: String,
@@ -95,7 +97,19 @@ impl MasterContext {
         let cluster_id = key.cluster_id();
         let stopping = watch::Sender::new(false);
         let refusals = Refusals::observing(&env);
-        Arc::new(Self { env, node, key, keys, authority, cluster_id, address, settings, refusals, stopping })
+        Arc::new(Self {
+            env,
+            node,
+            key,
+            keys,
+            key_warnings: watch::Sender::default(),
+            authority,
+            cluster_id,
+            address,
+            settings,
+            refusals,
+            stopping,
+        })
     }
 
     /// Whether every peer must have a credential.

@@ -15,7 +15,11 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Code, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Response, Status};
+
+/// The response header of `Describe` for each warning about a key file.
+const KEY_WARNING_HEADER: &str = "dfs-key-warning-bin";
 
 /// How long a master may take to describe itself, connection included.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2 * limits::MASTER_PROBE_MS);
@@ -28,10 +32,11 @@ const FIRST_SURVEYS: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 
 /// What a master has reported of itself.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Description {
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
+    key_warnings: Vec<String>,
 }
 
 /// Why a master could not be asked.
@@ -62,6 +67,11 @@ impl Upgrades {
         self.survey.lock()
     }
 
+    /// What the other masters said of their key files in the last survey.
+    pub fn key_warnings(&self) -> Vec<String> {
+        self.survey().values().flatten().flat_map(|master| master.key_warnings.clone()).collect()
+    }
+
     /// Adds the supported level and the clock offset from the last survey.
     pub fn annotate(&self, master: &mut MasterStatus) {
         if let Some(Ok(description)) = self.survey().get(&master.id) {
@@ -72,8 +82,15 @@ impl Upgrades {
 }
 
 /// This master's answer to `Describe`.
-pub fn describe(master: &MasterContext) -> DescribeReply {
-    DescribeReply { max_level: FeatureLevel::NEWEST.get(), now_ms: master.env.clock.system_ms() }
+pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
+    let mut response = Response::new(DescribeReply {
+        max_level: FeatureLevel::NEWEST.get(),
+        now_ms: master.env.clock.system_ms(),
+    });
+    for warning in &*master.key_warnings.borrow() {
+        response.metadata_mut().append_bin(KEY_WARNING_HEADER, MetadataValue::from_bytes(warning.as_bytes()));
+    }
+    response
 }
 
 async fn ask(master: &MasterContext, address: &str) -> Result<Description, SurveyError> {
@@ -83,13 +100,21 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
             .map_err(|error| SurveyError::Connect { address: address.to_owned(), source: error.into() })?;
         match AdminClient::new(channel).describe(DescribeRequest {}).await {
             Ok(reply) => {
+                let headers = reply.metadata().get_all_bin(KEY_WARNING_HEADER);
+                let key_warnings = headers
+                    .iter()
+                    .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
+                    .collect();
+
                 let DescribeReply { max_level, now_ms } = reply.into_inner();
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
-                Ok(Description { max_level: FeatureLevel::of(max_level), clock_offset_ms })
+                Ok(Description { max_level: FeatureLevel::of(max_level), clock_offset_ms, key_warnings })
             }
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(Description { max_level: FeatureLevel::V1, clock_offset_ms: None })
-            }
+            Err(status) if status.code() == Code::Unimplemented => Ok(Description {
+                max_level: FeatureLevel::V1,
+                clock_offset_ms: None,
+                key_warnings: Vec::new(),
+            }),
             Err(status) => Err(SurveyError::Call(status)),
         }
     };
@@ -99,9 +124,13 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
 /// Asks all masters, learners included, at the same time.
 async fn survey(master: &MasterContext) -> Survey {
     let status = master.node.status();
-    let own = Description { max_level: FeatureLevel::NEWEST, clock_offset_ms: Some(0) };
+    let own = || Description {
+        max_level: FeatureLevel::NEWEST,
+        clock_offset_ms: Some(0),
+        key_warnings: Vec::new(),
+    };
     let asked = status.members.iter().map(|member| async move {
-        (member.id, if member.id == status.id { Ok(own) } else { ask(master, &member.address).await })
+        (member.id, if member.id == status.id { Ok(own()) } else { ask(master, &member.address).await })
     });
     join_all(asked).await.into_iter().collect()
 }

@@ -263,7 +263,7 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn describe(&self, _: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeReply>, Status> {
-        Ok(Response::new(upgrade::describe(&self.master)))
+        Ok(upgrade::describe(&self.master))
     }
 
     async fn upgrade(

@@ -80,6 +80,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         })
         .collect();
 
+    let key_warnings = master.key_warnings.borrow().clone();
     Ok(StatusReply {
         leader: String::new(),
         cluster_id: master.cluster_id.clone(),
@@ -87,6 +88,8 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         applied: raft.applied,
         snapshot: raft.snapshot,
         warnings: [
+            key_warnings,
+            term.leader.upgrades.key_warnings(),
             membership::warnings(&masters, |id| master.node.is_silent(id)),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
             drain_warnings,

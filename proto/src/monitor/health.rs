@@ -3,6 +3,10 @@
 use crate::v1::StatusReply;
 use crate::v1::TierStatus;
 
+/// How a status warning begins if a master's key file has been lost or changed.
+#[doc(hidden)]
+pub const KEY_FILE_WARNING: &str = "do not restart the master";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Healthy,
@@ -50,6 +54,11 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
             "further chunk daemons needed for writes",
         ),
         (Health::Degraded, status.nodes.iter().map(|node| node.failed_directories).sum(), "failed disks"),
+        (
+            Health::Degraded,
+            status.warnings.iter().filter(|warning| warning.starts_with(KEY_FILE_WARNING)).count() as u64,
+            "lost or changed key files of masters",
+        ),
         (Health::Degraded, status.under_replicated, "under-replicated chunks"),
         (Health::Degraded, status.repair.unwrap_or_default().flawed, "damaged replicas"),
     ];
