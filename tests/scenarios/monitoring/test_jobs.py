@@ -61,6 +61,7 @@ def test_a_failing_conversion_shows_its_cause_which_outlasts_the_recovery(sandbo
 
     failing = jobs(cluster)["conversion"]
     cause = "a conversion needs 4 chunk daemons with free space, and 3 are available"
+    cause += "; the others are down, draining or full"
     assert failing["last_error"]["message"] == f"converting data: {cause}"
     assert began <= datetime.fromisoformat(failing["last_error"]["time"]).timestamp() <= time.time()
     assert failing["progress"] == {"waiting_bytes": MIB, "converted_bytes": 0}
