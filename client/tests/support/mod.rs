@@ -103,17 +103,10 @@ impl Cluster {
         let mut peers = self.peers.clone();
         peers.extend(self.master_cables.iter().map(|(id, cable)| (*id, cable.address.clone())));
 
+        let data = self.dir.path().join(format!("master-{id}"));
+        let key = ClusterKey::new(KEY).expect("long enough");
         let config = dfs_master::Config {
-            audit: Default::default(),
-            telemetry: Default::default(),
-            encryption: dfs_master::encryption::EncryptionConfig::default(),
-            id,
-            listen: self.peers[&id].clone(),
             advertise: peers[&id].clone(),
-            data: self.dir.path().join(format!("master-{id}")),
-            key: ClusterKey::new(KEY).expect("long enough"),
-            tls: false,
-            authentication: dfs_proto::access::Authentication::Off,
             certificate_lifetime: Duration::from_secs(3600),
             peers,
             join: false,
@@ -138,6 +131,7 @@ impl Cluster {
             raft_heartbeat_ms: 100,
             raft_election_ms: 500,
             storage: Storage::Disk,
+            ..dfs_master::Config::new(id, &self.peers[&id], &data, key)
         };
 
         let master = dfs_master::start(Env::real(), config).await.expect("a master");
