@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")
+        .type_attribute(".dfs.v1.DrainProgress", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.OverviewReply", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())

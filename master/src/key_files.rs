@@ -4,7 +4,6 @@
 use crate::encryption::{Fingerprint, KeySource};
 use crate::leader::context::MasterContext;
 use crate::state::keyring;
-use dfs_proto::monitor::health::KEY_FILE_WARNING;
 use dfs_proto::token::ClusterKey;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +22,7 @@ pub async fn watch(master: Arc<MasterContext>, cluster_key_file: Option<PathBuf>
                 cluster_key_problem(&master, cluster_key_file.as_deref()).await,
                 authorities_problem(&master).await,
             ];
-            let warning = |problem| format!("{KEY_FILE_WARNING} at {}: {problem}", master.address);
+            let warning = |problem| format!("do not restart the master at {}: {problem}", master.address);
             let warnings: Vec<_> = problems.into_iter().flatten().map(warning).collect();
 
             let previous = master.key_warnings.send_replace(warnings.clone());

@@ -5,7 +5,7 @@ use crate::error::CliError;
 use crate::json::Finding;
 use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
-use dfs_client::v1::{Role, StatusReply, StatusRequest};
+use dfs_client::v1::{OverviewRequest, Role, StatusReply, StatusRequest};
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;
@@ -224,6 +224,7 @@ impl Report {
         );
 
         self.check_cluster(&status);
+        self.check_health(context).await;
         Ok(())
     }
 
@@ -293,8 +294,15 @@ impl Report {
                 "follow docs/operations/secure.md",
             );
         }
+    }
 
-        for (_, problem) in health::problems(status) {
+    async fn check_health(&mut self, context: &Context) {
+        let problems = match context.overview(OverviewRequest::default()).await {
+            Ok(overview) => health::overview_problems(&overview),
+            Err(_) => vec![(health::Health::Unavailable, "the leader no longer answers".to_owned())],
+        };
+
+        for (_, problem) in problems {
             self.fail(
                 "cluster",
                 &problem,

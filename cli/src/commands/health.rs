@@ -3,11 +3,12 @@
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, format, json};
-use dfs_proto::monitor::health::{Health, problems};
+use dfs_proto::monitor::health::{Health, overview_problems};
+use dfs_proto::v1::OverviewRequest;
 
 pub async fn run(context: &Context) -> Result {
-    let (problems, open_alerts) = match context.status().await {
-        Ok(status) => (problems(&status), Some(status.open_alerts)),
+    let (problems, open_alerts) = match context.overview(OverviewRequest::default()).await {
+        Ok(overview) => (overview_problems(&overview), overview.status.map(|status| status.open_alerts)),
         Err(CliError::Failed(cause)) => (vec![(Health::Unavailable, cause)], None),
         Err(error) => return Err(error),
     };

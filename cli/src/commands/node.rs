@@ -6,13 +6,14 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
-use dfs_client::v1::{ChangeNodeRequest, ListJobsRequest, NodeStatus, StatusRequest};
+use dfs_client::v1::{ChangeNodeRequest, NodeStatus, OverviewReply, OverviewRequest};
 use dfs_proto::limits::HEARTBEAT_MS;
 use std::time::{Duration, Instant};
 
 /// Up to release 0.2.0 the leader shows the count of a daemon's last heartbeat. Only one that arrives this
 /// long after the drain began has counted the chunks that were being written then.
 const COUNT_IS_CURRENT_AFTER: Duration = Duration::from_millis(2 * HEARTBEAT_MS);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -66,7 +67,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Drain { node, wait } => {
             let number = change_node(context, &node, Change::Drain).await?;
             if let Some(seconds) = wait {
-                wait_until_empty(context, &node.key, number, Duration::from_secs(seconds)).await?;
+                wait_until_empty(context, number, Duration::from_secs(seconds)).await?;
             }
             print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
         }
@@ -120,48 +121,57 @@ fn find_node(nodes: &[NodeStatus], name: &str) -> Result<u64> {
     }
 }
 
-/// The current term, if its leader counts a draining daemon's chunks from the committed state.
-async fn term_with_exact_counts(context: &Context, key: &KeyFile) -> Option<u64> {
-    let term = context.status().await.ok()?.term;
-    let jobs = context.signing_admin(key).ok()?.call(ListJobsRequest::default()).await.ok()?.jobs;
-    jobs.iter().any(|job| job.name == "drain").then_some(term)
+/// The chunks that a daemon has left, `elapsed` after its drain began. None: that is not known yet.
+fn chunks_left(overview: &OverviewReply, number: u64, elapsed: Duration) -> Result<Option<u64>> {
+    // One that was removed meanwhile has none either.
+    let Some(node) = overview.nodes().iter().find(|node| node.node == number) else { return Ok(Some(0)) };
+    if !node.draining {
+        let id = format::node_id(number);
+        return Err(CliError::Failed(format!("the drain of chunk daemon {id} was cancelled")));
+    }
+
+    if let Some(drain) = overview.drain_of(number) {
+        let is_known = reported_chunks(node).is_some() || node.state == "dead";
+        return Ok(is_known.then_some(drain.chunks_left));
+    }
+
+    let seen_after = elapsed.saturating_sub(Duration::from_millis(node.last_seen_ms));
+    Ok(reported_chunks(node).filter(|chunks| *chunks > 0 || seen_after >= COUNT_IS_CURRENT_AFTER))
 }
 
 /// Waits until a daemon has no chunk left.
-async fn wait_until_empty(context: &Context, key: &KeyFile, number: u64, wait: Duration) -> Result {
+async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Result {
     let began = Instant::now();
-    let id = format::node_id(number);
     let progress = context.output.activity("draining");
-    let exact_term = term_with_exact_counts(context, key).await;
-    let limit = if exact_term.is_some() { wait } else { wait.max(2 * COUNT_IS_CURRENT_AFTER) };
 
-    let heading = format!("the drain of chunk daemon {id} waits");
-    let mut left = None;
-    let mut cause = String::new();
-    let empty = context.wait_for_status(StatusRequest::default(), limit, |status| {
-        // One that was removed meanwhile has none either.
-        let Some(node) = status.nodes.iter().find(|node| node.node == number) else { return Ok(true) };
-        if !node.draining {
-            return Err(CliError::Failed(format!("the drain of chunk daemon {id} was cancelled")));
-        }
-
-        left = if exact_term == Some(status.term) {
-            reported_chunks(node).or((node.state == "dead").then_some(node.chunks))
-        } else {
-            let seen_after = began.elapsed().saturating_sub(Duration::from_millis(node.last_seen_ms));
-            reported_chunks(node).filter(|chunks| *chunks > 0 || seen_after >= COUNT_IS_CURRENT_AFTER)
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let elapsed = began.elapsed();
+        let overview = match context.overview(OverviewRequest::default()).await {
+            // The masters may be unavailable for a while.
+            Err(CliError::Failed(_)) if elapsed < wait => continue,
+            overview => overview?,
         };
 
-        let warning = status.warnings.iter().find_map(|warning| warning.strip_prefix(&heading));
-        cause = warning.map(|text| format::name(text.as_bytes())).unwrap_or_default();
-        left.inspect(|left| progress.set_message(format!("draining: {left} chunks left{cause}")));
-        Ok(left == Some(0))
-    });
-    if empty.await? {
-        return Ok(());
-    }
+        let drain = overview.drain_of(number);
+        let mut state = match chunks_left(&overview, number, elapsed)? {
+            Some(0) => return Ok(()),
+            Some(left) => format!("still has {left} chunks"),
+            None => "has not reported its chunks".to_owned(),
+        };
+        let limit = if drain.is_some() { wait } else { wait.max(2 * COUNT_IS_CURRENT_AFTER) };
+        let is_over = elapsed >= limit;
+        if is_over {
+            state += &format!(" after {wait:?}");
+        }
+        if let Some(stalled) = drain.filter(|drain| !drain.obstacle.is_empty()) {
+            state += &format!(": {}", format::name(stalled.obstacle.as_bytes()));
+        }
 
-    let has = left
-        .map_or_else(|| "has not reported its chunks".to_owned(), |left| format!("still has {left} chunks"));
-    Err(CliError::Failed(format!("chunk daemon {id} {has} after {wait:?}{cause}")))
+        let line = format!("chunk daemon {} {state}", format::node_id(number));
+        if is_over {
+            return Err(CliError::Failed(line));
+        }
+        progress.set_message(line);
+    }
 }

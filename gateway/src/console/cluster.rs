@@ -5,7 +5,7 @@ use super::user::User;
 use crate::http::{Failure, Field, Parameters};
 use dfs_client::v1;
 use dfs_client::v1::change_node_request::Change;
-use dfs_proto::monitor::health::{Health, problems};
+use dfs_proto::monitor::health::{Health, overview_problems};
 use serde::Serialize;
 
 const CLIENTS_SHOWN: usize = 200;
@@ -38,8 +38,8 @@ pub struct Cluster {
 
 impl Cluster {
     fn new(mut overview: v1::OverviewReply, alerts: Vec<v1::Alert>) -> Self {
+        let (verdicts, problems): (Vec<_>, Vec<_>) = overview_problems(&overview).into_iter().unzip();
         let status = overview.status.take().unwrap_or_default();
-        let (verdicts, problems): (Vec<_>, Vec<_>) = problems(&status).into_iter().unzip();
         let health = match verdicts.first() {
             None | Some(Health::Healthy) => "Healthy",
             Some(Health::Degraded) => "Degraded",

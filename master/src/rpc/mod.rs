@@ -10,6 +10,7 @@ mod keys;
 mod metrics;
 pub mod monitor;
 mod overview;
+pub mod servers;
 mod session;
 mod session_stream;
 mod status;

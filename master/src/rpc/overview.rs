@@ -20,6 +20,7 @@ impl v1::overview_server::Overview for AdminService {
 pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<OverviewReply, Status> {
     let mut overview = OverviewReply::default();
     let mut status = status::overview(term)?;
+    super::servers::report::add_to(term, &mut status, &mut overview)?;
     status::add_levels_and_clocks(term, &mut status)?;
 
     if request.sessions {

@@ -1,7 +1,6 @@
 //! Cluster status: collects the figures and warnings that `dfs status` shows.
 
 use crate::chunks::nodes::{admission, millis};
-use crate::chunks::repair::drain::Drain;
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
 use crate::chunks::write_quorum;
@@ -45,15 +44,8 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let flawed = term.chunks.repairs.faults_by_node();
 
     let mut nodes = term.chunks.nodes.status();
-    let mut drain_warnings = Vec::new();
-    for (node, unknown, _) in &mut nodes {
+    for (node, ..) in &mut nodes {
         node.flawed = flawed.get(&NodeId(node.node)).copied().unwrap_or(0);
-        if node.draining {
-            let drain = Drain::of(&term.chunks, node, *unknown)
-                .map_err(|error| failed("reading a daemon's chunks", error))?;
-            node.chunks = drain.chunks_left;
-            drain_warnings.extend(drain.warning());
-        }
     }
 
     let space = term.chunks.nodes.space();
@@ -92,7 +84,6 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             term.leader.upgrades.key_warnings(),
             membership::warnings(&masters, |id| master.node.is_silent(id)),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
-            drain_warnings,
             super::storage::warnings(&storage),
             Vec::from_iter(
                 (open_alerts > 0)

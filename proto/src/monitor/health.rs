@@ -1,11 +1,6 @@
 //! The verdict on a cluster's status, for `dfs health` and the console.
 
-use crate::v1::StatusReply;
-use crate::v1::TierStatus;
-
-/// How a status warning begins if a master's key file has been lost or changed.
-#[doc(hidden)]
-pub const KEY_FILE_WARNING: &str = "do not restart the master";
+use crate::v1::{OverviewReply, StatusReply, TierStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -15,6 +10,16 @@ pub enum Health {
 }
 
 /// What is wrong, the worst first.
+#[must_use]
+pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
+    let counts = [(Health::Degraded, overview.faulty_key_files, "lost or changed key files of masters")];
+
+    let mut found: Vec<_> = overview.status.iter().flat_map(problems).chain(describe(counts)).collect();
+    found.sort_by_key(|(health, _)| *health != Health::Unavailable);
+    found
+}
+
+/// Those of [`overview_problems`] that the status alone shows.
 #[must_use]
 pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
     let up = status.nodes.iter().filter(|node| node.state == "up").count() as u64;
@@ -54,19 +59,17 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
             "further chunk daemons needed for writes",
         ),
         (Health::Degraded, status.nodes.iter().map(|node| node.failed_directories).sum(), "failed disks"),
-        (
-            Health::Degraded,
-            status.warnings.iter().filter(|warning| warning.starts_with(KEY_FILE_WARNING)).count() as u64,
-            "lost or changed key files of masters",
-        ),
         (Health::Degraded, status.under_replicated, "under-replicated chunks"),
         (Health::Degraded, status.repair.unwrap_or_default().flawed, "damaged replicas"),
     ];
 
     let is_full = status.total_bytes > 0 && status.free_bytes == 0;
-    let found = counts
-        .into_iter()
-        .filter(|(_, count, _)| *count > 0)
-        .map(|(health, count, what)| (health, format!("{what}: {count}")));
-    found.chain(is_full.then(|| (Health::Degraded, "no free space".to_owned()))).collect()
+    describe(counts).chain(is_full.then(|| (Health::Degraded, "no free space".to_owned()))).collect()
+}
+
+fn describe(
+    counts: impl IntoIterator<Item = (Health, u64, &'static str)>,
+) -> impl Iterator<Item = (Health, String)> {
+    let found = counts.into_iter().filter(|(_, count, _)| *count > 0);
+    found.map(|(health, count, what)| (health, format!("{what}: {count}")))
 }

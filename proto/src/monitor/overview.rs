@@ -1,6 +1,6 @@
 //! Builds and reads the cluster's overview.
 
-use crate::v1::{OverviewReply, SessionStatus, StatusReply};
+use crate::v1::{DrainProgress, NodeStatus, OverviewReply, SessionStatus, StatusReply};
 
 impl From<StatusReply> for OverviewReply {
     /// All that a leader before 0.3.0 reports.
@@ -10,6 +10,18 @@ impl From<StatusReply> for OverviewReply {
 }
 
 impl OverviewReply {
+    /// The chunk daemons of the status.
+    #[must_use]
+    pub fn nodes(&self) -> &[NodeStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.nodes)
+    }
+
+    /// None: the chunk daemon is not draining, or the leader is older than 0.3.0.
+    #[must_use]
+    pub fn drain_of(&self, node: u64) -> Option<&DrainProgress> {
+        self.drains.iter().find(|drain| drain.node == node)
+    }
+
     /// Whether a session of the status is dormant.
     #[must_use]
     pub fn is_dormant(&self, session: &SessionStatus) -> bool {

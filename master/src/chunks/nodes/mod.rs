@@ -255,6 +255,11 @@ impl Nodes {
         }
     }
 
+    /// How many of a daemon's chunks this cluster does not know.
+    pub fn unknown_chunks(&self, node: NodeId) -> u64 {
+        self.table().nodes.get(&node).map_or(0, |node| node.unknown)
+    }
+
     /// Delivers a daemon's response to an order.
     pub fn done(&self, node: NodeId, generation: u64, done: OrderDone) {
         let waiting = self

@@ -4,13 +4,13 @@ use super::obstacle::{self, Obstacle};
 use super::run::subject;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::{Candidate, Health};
-use crate::chunks::replicas;
 use crate::chunks::stripe::{Member, Stripe};
+use crate::chunks::{replicas, write_quorum};
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, record_error};
 use crate::state;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{ChunkState, NodeStatus};
+use dfs_proto::v1::{ChunkState, DrainProgress, NodeStatus};
 use dfs_proto::{ChunkId, NodeId};
 use std::io;
 use std::sync::Arc;
@@ -30,9 +30,10 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Examines a draining daemon. `unknown`: its chunks that the cluster does not know.
-    pub fn of(manager: &ChunkManager, daemon: &NodeStatus, unknown: u64) -> io::Result<Self> {
+    /// Examines a draining daemon.
+    pub fn of(manager: &ChunkManager, daemon: &NodeStatus) -> io::Result<Self> {
         let node = NodeId(daemon.node);
+        let unknown = manager.nodes.unknown_chunks(node);
         // In this order: a replica is listed before it ceases to be pending.
         let pending = manager.nodes.pending_replicas(node);
         let (listed, examined) = listed_chunks(manager, node)?;
@@ -53,7 +54,14 @@ impl Drain {
         Ok(Self { node, chunks_left, obstacle: obstacle.filter(|_| chunks_left > 0) })
     }
 
-    /// `dfs node drain` finds the warning by this beginning.
+    pub fn progress(&self) -> DrainProgress {
+        let mut progress = DrainProgress::default();
+        progress.node = self.node.get();
+        progress.chunks_left = self.chunks_left;
+        progress.obstacle = self.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
+        progress
+    }
+
     fn heading(&self) -> String {
         format!("the drain of chunk daemon {:016x} waits", self.node.get())
     }
@@ -61,6 +69,16 @@ impl Drain {
     pub fn warning(&self) -> Option<String> {
         self.obstacle.map(|obstacle| format!("{}: {obstacle}", self.heading()))
     }
+}
+
+/// The warning if so many of all `daemons` are draining that writes need fewer replicas than usual.
+pub fn quorum_warning(manager: &ChunkManager, daemons: usize) -> Option<String> {
+    let leader = &manager.leader;
+    let usual = state::write_quorum::required(leader.master.settings.min_replicas, leader.replicas, daemons);
+    let now = write_quorum::required(manager, 0, leader.replicas);
+    (now < usual).then(|| {
+        format!("draining has lowered the write quorum from {usual} to {now}: add or undrain a chunk daemon")
+    })
 }
 
 /// How many chunks list a daemon and have or may get data, and the first of them.
@@ -104,7 +122,6 @@ fn obstacle_of(manager: &ChunkManager, chunk: ChunkState, candidates: &[Candidat
 pub struct DrainWatch(pub Arc<ChunkManager>);
 
 impl PeriodicJob for DrainWatch {
-    /// It tells `dfs node drain` that this leader counts as [`Drain`] does.
     const NAME: &'static str = "drain";
     const ACTIVITY: &'static str = "examining the draining chunk daemons";
     const TICK: Duration = Duration::from_secs(3);
@@ -116,8 +133,8 @@ impl PeriodicJob for DrainWatch {
     }
 
     async fn pass(&mut self) -> LeaderResult {
-        for (daemon, unknown, _) in self.0.nodes.status().iter().filter(|(daemon, ..)| daemon.draining) {
-            let drain = Drain::of(&self.0, daemon, *unknown)?;
+        for daemon in self.0.daemons().iter().filter(|daemon| daemon.draining) {
+            let drain = Drain::of(&self.0, daemon)?;
             if let Some(obstacle) = drain.obstacle.filter(|obstacle| *obstacle != Obstacle::Garbage) {
                 record_error(drain.heading(), obstacle);
             }

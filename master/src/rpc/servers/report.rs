@@ -1,0 +1,37 @@
+//! The parts of the overview and of the metrics that concern taking servers out of service.
+
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::repair::drain::{self, Drain};
+use crate::leader::store_failed;
+use crate::subsystems::Subsystems;
+use dfs_proto::v1::{OverviewReply, StatusReply};
+use std::io;
+use tonic::Status;
+
+pub fn add_to(
+    term: &Subsystems,
+    status: &mut StatusReply,
+    overview: &mut OverviewReply,
+) -> Result<(), Status> {
+    let own_key_files = term.leader.master.key_warnings.borrow().len();
+    overview.faulty_key_files = (own_key_files + term.leader.upgrades.key_warnings().len()) as u64;
+
+    add_drains(&term.chunks, status, overview)
+        .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
+}
+
+fn add_drains(
+    manager: &ChunkManager,
+    status: &mut StatusReply,
+    overview: &mut OverviewReply,
+) -> io::Result<()> {
+    for node in status.nodes.iter_mut().filter(|node| node.draining) {
+        let drain = Drain::of(manager, node)?;
+        node.chunks = drain.chunks_left;
+        status.warnings.extend(drain.warning());
+        overview.drains.push(drain.progress());
+    }
+
+    status.warnings.extend(drain::quorum_warning(manager, status.nodes.len()));
+    Ok(())
+}
