@@ -2,8 +2,23 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
-        "types", "meta", "session", "chunk", "control", "raft", "admin", "access", "tree", "audit",
-        "monitor", "storage", "takeover", "dormant", "jobs", "overview",
+        "types",
+        "meta",
+        "session",
+        "chunk",
+        "control",
+        "maintenance",
+        "raft",
+        "admin",
+        "access",
+        "tree",
+        "audit",
+        "monitor",
+        "storage",
+        "takeover",
+        "dormant",
+        "jobs",
+        "overview",
     ]
     .map(|f| format!("proto/{f}.proto"));
 
@@ -17,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".dfs.v1.DrainProgress", "#[non_exhaustive]")
+        .type_attribute(".dfs.v1.MaintenanceStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.OverviewReply", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())

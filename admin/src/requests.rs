@@ -8,6 +8,7 @@ use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change as NodeChange;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::jobs_client::JobsClient;
+use dfs_proto::v1::maintenance_client::MaintenanceClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::overview_client::OverviewClient;
 use futures::future::BoxFuture;
@@ -16,6 +17,7 @@ use tonic::{Code, Status, Streaming};
 
 /// Enough for the list of all identities.
 const IDENTITIES_REPLY_MAX: usize = 512 << 20;
+const NO_MAINTENANCE: &str = "the leader is too old for this command: upgrade dfs-master to 0.3.0 or later";
 const NO_IDENTITIES: &str = "this master does not support identities: upgrade dfs-master";
 
 /// A message that the leader answers. Callers leave its `now_ms` and `proof` at their defaults.
@@ -34,6 +36,10 @@ pub trait Request: Clone + Send + Sync {
 
 pub fn admin(channel: Channel) -> AdminClient<Channel> {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}
+
+fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
+    MaintenanceClient::new(channel)
 }
 
 fn monitor(channel: Channel) -> MonitorClient<Channel> {
@@ -109,6 +115,10 @@ request!(ChangeMasterRequest => v1::ChangeMasterReply, admin.change_master,
     signed |request| (master_purpose(request), request.id));
 request!(ChangeNodeRequest => v1::ChangeNodeReply, admin.change_node,
     signed |request| (node_purpose(request.change()), request.node));
+request!(SetMaintenanceRequest => v1::SetMaintenanceReply, maintenance.set,
+    signed |request| (format!("maintenance of node {:016x} for {} s", request.node, request.seconds), 0),
+    too_old NO_MAINTENANCE);
+request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop, too_old NO_MAINTENANCE);
 request!(EvictRequest => v1::EvictReply, admin.evict, signed |request| ("evict", request.session));
 request!(UpgradeRequest => v1::UpgradeReply, admin.upgrade, signed |_| ("upgrade cluster", 0));
 

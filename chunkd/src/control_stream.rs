@@ -157,7 +157,7 @@ impl ControlStream {
     }
 
     /// The addresses to try: the learned ones, then those of the settings.
-    fn master_addresses(&self) -> Vec<String> {
+    pub fn master_addresses(&self) -> Vec<String> {
         let mut known = self.learned_masters.lock().clone();
         for address in &self.masters {
             if !known.contains(address) {
@@ -310,7 +310,7 @@ impl ControlStream {
         Ok((orders, first.ok_or_else(ended)?))
     }
 
-    fn hello(&self) -> v1::NodeHello {
+    pub fn hello(&self) -> v1::NodeHello {
         let info = &self.info;
         let message = [info.node.to_le_bytes(), info.instance.to_le_bytes()].concat();
         let may_hold_chunks =
@@ -335,6 +335,7 @@ impl ControlStream {
             rack: info.rack.clone(),
             proof: self.access.cluster_key.iter().flat_map(|key| key.mac("node hello", &message)).collect(),
             instance: info.instance,
+            stopping_for_s: 0,
         }
     }
 

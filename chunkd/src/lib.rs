@@ -6,6 +6,7 @@
 //! * `forms/`: the erasure codec, and reads from fragments and cloud tiers. `replication/` builds on it.
 //! * `read_stream.rs`: verified reads from another daemon, for both.
 //! * `control_stream.rs`: heartbeats to the leader and commands from it.
+//! * `stop_notice.rs`: the request for maintenance at a clean stop.
 //! * `access.rs`: the checks of peers and access tokens.
 //! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
 
@@ -18,6 +19,7 @@ mod metrics;
 mod read_stream;
 mod replication;
 mod server;
+mod stop_notice;
 pub mod store;
 
 pub use config::Config;
@@ -56,6 +58,7 @@ pub struct Daemon {
     store: Store,
     awaiting_admission: Arc<AtomicBool>,
     attached: Arc<AtomicBool>,
+    control: ControlStream,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
     _locks: Vec<Box<dyn Any + Send + Sync>>,
@@ -205,7 +208,7 @@ impl Daemon {
                 }
                 context.drained().await;
             }),
-            tokio::spawn(control.run(stopping)),
+            tokio::spawn(control.clone().run(stopping)),
             tokio::spawn(scrub),
         ];
 
@@ -225,6 +228,7 @@ impl Daemon {
             store,
             awaiting_admission,
             attached,
+            control,
             stop,
             tasks,
             _locks: claim.locks,
@@ -263,6 +267,12 @@ impl Daemon {
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// As [`Self::shutdown`], and asks the leader to defer repair until the daemon is back, at most so long.
+    pub async fn shutdown_for(self, absence: Duration) {
+        let control = self.control.clone();
+        join(self.shutdown(), stop_notice::send(&control, absence)).await;
     }
 
     /// Ends all streams, makes everything durable that was written, and lets go of the data directories.

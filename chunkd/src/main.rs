@@ -3,6 +3,8 @@
 use clap::Parser;
 use dfs_chunkd::{Config, Daemon, StartError};
 use dfs_env::Env;
+use dfs_env::duration::{self, Unit};
+use dfs_proto::limits::MAINTENANCE_MAX_S;
 use dfs_telemetry::Program;
 use dfs_telemetry::logging::{self, Destination, Filter};
 use sd_notify::NotifyState;
@@ -37,10 +39,20 @@ struct Options {
     /// as a new daemon
     #[arg(long, value_name = "NODE", value_parser = node_number)]
     erase: Option<u64>,
+    /// At a clean stop, ask the leader to defer repair until the daemon is back, at most this long
+    #[arg(long, value_name = "TIME", value_parser = maintenance_time)]
+    maintenance_on_stop: Option<Duration>,
 }
 
 fn node_number(text: &str) -> Result<u64, &'static str> {
     u64::from_str_radix(text, 16).map_err(|_| "not a daemon's number as `dfs node ls` shows it")
+}
+
+fn maintenance_time(text: &str) -> Result<Duration, &'static str> {
+    match duration::parse_whole(text, Unit::Seconds) {
+        Ok(seconds @ ..=MAINTENANCE_MAX_S) => Ok(Duration::from_secs(seconds)),
+        _ => Err("expected a duration of up to 24h, such as 10m"),
+    }
 }
 
 fn main() -> ExitCode {
@@ -88,7 +100,7 @@ fn run(options: &Options) -> Result<(), StartError> {
 
     let runtime = dfs_env::runtime::build("dfs-chunkd")
         .map_err(|error| StartError::Failed(format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(serve(env, config));
+    let result = runtime.block_on(serve(env, config, options.maintenance_on_stop.unwrap_or_default()));
 
     // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not
     // waited for.
@@ -96,7 +108,7 @@ fn run(options: &Options) -> Result<(), StartError> {
     result
 }
 
-async fn serve(env: Env, config: Config) -> Result<(), StartError> {
+async fn serve(env: Env, config: Config, maintenance: Duration) -> Result<(), StartError> {
     let failed = |error: std::io::Error| StartError::Failed(format!("signals: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
@@ -126,7 +138,7 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
     }
     notify_systemd(&[NotifyState::Stopping]);
     tracing::info!("stopping");
-    daemon.shutdown().await;
+    daemon.shutdown_for(maintenance).await;
     Ok(())
 }
 

@@ -2,7 +2,9 @@
 
 use crate::format;
 use crate::output::table;
-use dfs_client::v1::{MasterStatus, NodeStatus, StatusReply, TierBackup, TierStatus, Timestamp};
+use dfs_client::v1::{
+    MasterStatus, NodeStatus, OverviewReply, StatusReply, TierBackup, TierStatus, Timestamp,
+};
 use dfs_proto::time::skew_warning;
 
 /// Whether `dfs cluster upgrade` would raise the level now.
@@ -39,7 +41,7 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
 }
 
 /// The chunk daemons, for people.
-pub fn node_table(nodes: &[NodeStatus]) -> String {
+pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
     let rows: Vec<Vec<String>> = nodes
         .iter()
         .map(|node| {
@@ -49,6 +51,9 @@ pub fn node_table(nodes: &[NodeStatus]) -> String {
                 node.host.clone(),
                 node.rack.clone(),
                 match (node.draining, reported_chunks(node)) {
+                    (false, _) if overview.maintenance_s(node.node).is_some() => {
+                        format!("{}, maintenance", node.state)
+                    }
                     (false, _) => node.state.clone(),
                     (true, Some(0)) => format!("{}, drained", node.state),
                     (true, _) => format!("{}, draining", node.state),
@@ -96,6 +101,7 @@ mod tests {
     fn a_daemon_that_a_new_leader_has_not_heard_from_is_not_taken_for_empty() {
         let node = |total_bytes| NodeStatus { total_bytes, draining: true, ..NodeStatus::default() };
         assert_eq!((reported_chunks(&node(0)), reported_chunks(&node(1))), (None, Some(0)));
-        assert!(node_table(&[node(0)]).contains("draining") && node_table(&[node(1)]).contains("drained"));
+        let table = |total_bytes| node_table(&[node(total_bytes)], &OverviewReply::default());
+        assert!(table(0).contains("draining") && table(1).contains("drained"));
     }
 }

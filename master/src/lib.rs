@@ -129,6 +129,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         .add_service(rpc::control_service(&supervisor))
         .add_service(rpc::identities_service(&supervisor))
         .add_service(rpc::monitor_service(&supervisor))
+        .add_service(rpc::servers::maintenance_service(&supervisor))
         .add_service(rpc::jobs_service(&supervisor))
         .add_service(rpc::overview_service(&supervisor))
         .add_service(dfs_telemetry::log_service::service(Arc::clone(&master) as _))

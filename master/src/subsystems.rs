@@ -11,6 +11,7 @@ use crate::chunks::compact::{self, Compactions, Compactor};
 use crate::chunks::convert::{Converter, Examiner};
 use crate::chunks::defragment::Defragmenter;
 use crate::chunks::gc::GarbageCollector;
+use crate::chunks::maintenance::MaintenanceUpkeep;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
 use crate::chunks::reencrypt::Reencryptor;
@@ -138,6 +139,7 @@ impl Term for Subsystems {
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));
         jobs.spawn(Repairer(chunks()));
         jobs.spawn(DrainWatch(chunks()));
+        jobs.spawn(MaintenanceUpkeep(chunks()));
         jobs.spawn(GarbageCollector::new(chunks(), found_empty));
         jobs.spawn(Compactor {
             manager: chunks(),

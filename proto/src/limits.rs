@@ -146,6 +146,8 @@ pub const APPEND_PROGRESS_MS: u64 = 2_000;
 pub const HEARTBEAT_MS: u64 = 1_000;
 pub const NODE_SUSPECT_MS: u64 = 3_000;
 pub const NODE_DEAD_MS: u64 = 10_000;
+/// The longest maintenance window of a chunk daemon.
+pub const MAINTENANCE_MAX_S: u64 = 86_400;
 /// How long sealing waits for daemons that do not answer before it goes on without them.
 pub const SEAL_WAIT_MS: u64 = 2_000;
 /// How long one attempt to connect may take.

@@ -355,6 +355,7 @@ impl system::Op {
         let feature = |level, name| Some(Feature { level, name });
         let (cost, feature) = match self {
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),
+            Self::SetMaintenance(_) => (Cost::Bounded, feature(FeatureLevel::V7, "stored maintenance")),
             Self::IndexParents(_) => (Cost::ManyRows, feature(FeatureLevel::V3, "access control")),
             Self::Init(v1::Init { level, .. }) | Self::RaiseLevel(v1::RaiseLevel { level }) => {
                 (Cost::Bounded, feature(FeatureLevel::of(*level), "this command"))

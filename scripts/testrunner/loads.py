@@ -25,6 +25,7 @@ LOADS: dict[str, float] = {
     "tier/outages": WAITING,
     "cluster/rolling_restart": WAITING,
     "callers/signals": WAITING,
+    "replication/maintenance": WAITING,
     "replication/min_replicas": WAITING,
     "monitoring/prometheus": WAITING,
     "erasure/repair": WAITING,

@@ -13,7 +13,7 @@ from harness import faults
 # The faults for each of the cluster's lists of nodes.
 LANES = {
     "mounts": [faults.cut, faults.pause, faults.kill],
-    "chunkds": [faults.cut, faults.pause, faults.kill],
+    "chunkds": [faults.cut, faults.pause, faults.kill, faults.reboot],
     "masters": [faults.cut, faults.pause, faults.kill],
 }
 LONGEST_SECONDS = 120

@@ -40,6 +40,19 @@ def kill(node):
     node.start()
 
 
+@contextmanager
+def reboot(chunkd):
+    """A clean stop as under systemd, which asks for maintenance. Another fault may hide the leader."""
+    logged = chunkd.log.stat().st_size
+    assert chunkd.stop() == 0
+    assert b"for maintenance" in chunkd.log.read_bytes()[logged:]
+    yield
+
+    logged = chunkd.log.stat().st_size
+    chunkd.start()
+    wait_for(f"{chunkd.name} has started", lambda: b"daemon started" in chunkd.log.read_bytes()[logged:])
+
+
 def replace_leader(cluster):
     leader = cluster.leader()
     with kill(leader):

@@ -152,6 +152,7 @@ class NetworkedCluster:
         for name in self.network.chunkds:
             own = {"host": name, "data": [self.work / "data" / name]}
             self.chunkds.append(self._server("dfs-chunkd", name, self._identity(name, "chunkd") | own))
+            self.chunkds[-1].command += ["--maintenance-on-stop", "1m"]
         self._configure("cli", self._identity("cli", "admin"))
 
         for node in self.masters + self.chunkds:

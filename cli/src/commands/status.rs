@@ -117,7 +117,7 @@ fn to_text(status: &StatusReply, overview: &OverviewReply) -> String {
     ));
     text.push_str(&master_table(&status.masters));
     text.push('\n');
-    text.push_str(&node_table(&status.nodes));
+    text.push_str(&node_table(&status.nodes, overview));
 
     if !status.sessions.is_empty() {
         text.push('\n');

@@ -62,6 +62,8 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("mv", one::<Moved>),
     ("node drain", one::<NodeChange>),
     ("node ls", one::<Vec<Node>>),
+    ("node maintenance", one::<Maintenance>),
+    ("node ok-to-stop", one::<StopVerdict>),
     ("node remove", one::<NodeChange>),
     ("node undrain", one::<NodeChange>),
     ("put", one::<Copied>),

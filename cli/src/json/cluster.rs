@@ -110,7 +110,7 @@ impl Status {
             upgrade_available: cluster_status::is_upgrade_available(status),
             upgrade_blockers: status.upgrade_blockers.clone(),
             masters: list(&status.masters),
-            nodes: list(&status.nodes),
+            nodes: Node::list(&status.nodes, overview),
             sessions: status.sessions.iter().map(|session| Session::new(session, overview)).collect(),
             files: status.files,
             orphans: status.orphans,
@@ -187,6 +187,8 @@ pub struct Node {
     pub state: String,
     /// Whether it is drained, or being drained.
     pub draining: bool,
+    /// The seconds that are left of its maintenance, if it is under maintenance.
+    pub maintenance_s: Option<u64>,
     /// The number of its chunks.
     pub chunks: u64,
     /// Its damaged or missing replicas.
@@ -205,8 +207,12 @@ pub struct Node {
     pub clock_offset_ms: Option<i64>,
 }
 
-impl From<&v1::NodeStatus> for Node {
-    fn from(node: &v1::NodeStatus) -> Self {
+impl Node {
+    pub fn list(nodes: &[v1::NodeStatus], overview: &v1::OverviewReply) -> Vec<Self> {
+        nodes.iter().map(|node| Self::new(node, overview)).collect()
+    }
+
+    fn new(node: &v1::NodeStatus, overview: &v1::OverviewReply) -> Self {
         Self {
             node: format::node_id(node.node),
             address: node.address.clone(),
@@ -214,6 +220,7 @@ impl From<&v1::NodeStatus> for Node {
             rack: node.rack.clone(),
             state: node.state.clone(),
             draining: node.draining,
+            maintenance_s: overview.maintenance_s(node.node),
             chunks: node.chunks,
             flawed: node.flawed,
             total_bytes: node.total_bytes,
@@ -353,6 +360,32 @@ impl From<v1::StateCacheStatus> for StateCache {
     fn from(cache: v1::StateCacheStatus) -> Self {
         Self { watched: cache.watched, hits: cache.hits }
     }
+}
+
+/// The maintenance that was set or ended.
+#[derive(Serialize, JsonSchema)]
+pub struct Maintenance {
+    /// The ids of the chunk daemons.
+    pub nodes: Vec<String>,
+    /// How long it lasts; 0 if it was ended.
+    pub seconds: u64,
+    /// False below feature level 7.
+    pub survives_elections: bool,
+}
+
+/// Whether servers can be stopped together.
+#[derive(Serialize, JsonSchema)]
+pub struct StopVerdict {
+    /// True if they can.
+    pub ok: bool,
+    /// The ids of the chunk daemons that were checked.
+    pub nodes: Vec<String>,
+    /// The ids of the masters that were checked.
+    pub masters: Vec<u64>,
+    /// Why they cannot.
+    pub obstacles: Vec<String>,
+    /// Risks that waiting would not remove.
+    pub notes: Vec<String>,
 }
 
 /// The chunk daemon that was changed.

@@ -11,6 +11,7 @@ pub(crate) mod convert;
 pub mod defragment;
 pub(crate) mod gc;
 pub(crate) mod locations;
+pub(crate) mod maintenance;
 pub(crate) mod manager;
 pub(crate) mod nodes;
 pub mod placement;

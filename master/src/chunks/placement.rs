@@ -16,10 +16,19 @@ pub struct Holder {
     pub domain: Domain,
     pub health: Health,
     pub draining: bool,
+    pub in_maintenance: bool,
     /// It has sent a full chunk report since it attached.
     pub reported: bool,
     /// How full it is, in thousandths.
     pub fill: u64,
+}
+
+impl Holder {
+    /// Whether it is dead, but expected back.
+    #[must_use]
+    pub fn is_expected_back(&self) -> bool {
+        self.in_maintenance && self.health == Health::Dead
+    }
 }
 
 /// Whether a daemon can be relied on.

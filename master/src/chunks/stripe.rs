@@ -6,7 +6,7 @@ use super::placement::{Health, Holder};
 use super::repair::plan::ReplicaFault;
 use super::replicas;
 use bytes::Bytes;
-use dfs_proto::v1::{ChunkState, Locator};
+use dfs_proto::v1::{ChunkState, Form, Locator};
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::BTreeMap;
 
@@ -42,10 +42,25 @@ impl Member {
         self.holders.iter().filter(|holder| self.faults.get(&holder.node).is_none_or(|fault| !fault.missing))
     }
 
+    /// The holders whose file has no known fault.
+    pub fn undamaged(&self) -> impl Iterator<Item = &Holder> {
+        self.holders.iter().filter(|holder| !self.faults.contains_key(&holder.node))
+    }
+
     pub fn is_intact(&self) -> bool {
-        self.holders
-            .iter()
-            .any(|holder| holder.health != Health::Dead && !self.faults.contains_key(&holder.node))
+        self.undamaged().any(|holder| holder.health != Health::Dead)
+    }
+}
+
+/// How many replicas the undamaged files that pass a test are worth. K fragments are worth one, and each
+/// further fragment another.
+pub fn copies(form: Form, members: &[Member], counts: impl Fn(&Member, &Holder) -> bool) -> usize {
+    let files =
+        members.iter().map(|member| member.undamaged().filter(|holder| counts(member, holder)).count());
+    if form.is_coded() {
+        (files.filter(|count| *count > 0).count() + 1).saturating_sub(form.data as usize)
+    } else {
+        files.sum()
     }
 }
 

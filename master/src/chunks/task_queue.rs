@@ -172,6 +172,13 @@ impl TaskQueue {
         self.inner().parked.len()
     }
 
+    /// Whether a replica awaits a check, and so may turn out to be missing.
+    pub fn doubts(&self, node: NodeId, chunk: ChunkId) -> bool {
+        let inner = self.inner();
+        inner.overflowed.contains(&node)
+            || inner.known[QueueKind::Replicas as usize].contains(&Task::Reconcile { node, chunk })
+    }
+
     /// The number of queued and running tasks.
     pub fn pending(&self, queue_kind: QueueKind) -> u64 {
         self.inner().known[queue_kind as usize].len() as u64

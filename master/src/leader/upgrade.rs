@@ -135,6 +135,18 @@ async fn survey(master: &MasterContext) -> Survey {
     join_all(asked).await.into_iter().collect()
 }
 
+/// What these masters say of their key files now.
+pub async fn key_warnings_of(master: &MasterContext, ids: &[u64]) -> Vec<String> {
+    let mut found = survey(master).await;
+    found.retain(|id, _| ids.contains(id));
+
+    let mut warnings: Vec<_> = found.into_values().flatten().flat_map(|other| other.key_warnings).collect();
+    if ids.contains(&master.node.status().id) {
+        warnings.extend_from_slice(&master.key_warnings.borrow());
+    }
+    warnings
+}
+
 /// The job that polls the masters for their feature levels and clocks.
 pub struct LevelSurvey(pub Arc<LeaderState>);
 

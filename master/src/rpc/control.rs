@@ -4,6 +4,7 @@
 //! connection polls it. The report queue bounds the input, and the order queue bounds the output.
 
 use super::{HELLO_WAIT, identify};
+use crate::chunks::maintenance;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
@@ -143,6 +144,10 @@ async fn admit(
         ..OrderFrame::default()
     };
 
+    if hello.stopping_for_s > 0 {
+        maintenance::begin_for_stop(&manager, &hello).await?;
+        return Ok((Ok(frame), Stage::Over));
+    }
     if admission == Admission::AfterReport {
         return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
     }
@@ -183,8 +188,8 @@ async fn register(
     known: Option<NodeRow>,
 ) -> LeaderResult<NodeRow> {
     let NodeHello { node, address, host, rack, .. } = hello.clone();
-    let draining = known.as_ref().is_some_and(|known| known.draining);
-    let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), draining };
+    let before = known.clone().unwrap_or_default();
+    let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), ..before };
     if known.as_ref() != Some(&row) {
         manager
             .leader

@@ -62,6 +62,7 @@ impl Source for Supervisor<Subsystems> {
         let Some(term) = term else { return };
         if let Ok(status) = overview(&term) {
             members(scrape, &status, raft.last_log);
+            super::servers::report::scrape(scrape, &term.chunks, &status);
             storage(scrape, &status);
             super::storage::scrape(scrape, &status.storage.unwrap_or_default());
         }

@@ -292,6 +292,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::NoteLeases(op)) => session::note_leases(s, op),
         Some(system::Op::DropReplica(op)) => lifecycle::drop_replica(s, op),
         Some(system::Op::DrainNode(op)) => nodes::drain(s, op),
+        Some(system::Op::SetMaintenance(op)) => nodes::set_maintenance(s, op),
         Some(system::Op::RemoveNode(op)) => nodes::remove(s, op),
         Some(system::Op::ForgetNewer(_)) => {
             s.cluster.newer.clear();

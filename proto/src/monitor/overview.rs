@@ -16,6 +16,12 @@ impl OverviewReply {
         self.status.as_ref().map_or(&[], |status| &status.nodes)
     }
 
+    /// The seconds that are left of a chunk daemon's maintenance.
+    #[must_use]
+    pub fn maintenance_s(&self, node: u64) -> Option<u64> {
+        self.maintenance.iter().find(|window| window.node == node).map(|window| window.seconds_left)
+    }
+
     /// None: the chunk daemon is not draining, or the leader is older than 0.3.0.
     #[must_use]
     pub fn drain_of(&self, node: u64) -> Option<&DrainProgress> {

@@ -38,6 +38,8 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/Renew", "amucM"),
     ("Identities/GetAccessKey", "aM"),
     ("Identities/Delegate", "aM"),
+    ("Maintenance/Set", "aM"),
+    ("Maintenance/CheckStop", "aM"),
     ("Monitor/Top", "aM"),
     ("Monitor/ReadAudit", "aM"),
     ("Monitor/ListAlerts", "aM"),

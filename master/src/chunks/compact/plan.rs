@@ -368,6 +368,7 @@ mod tests {
             domain: Domain { host: format!("host{node}"), rack: String::new() },
             health: Health::Up,
             draining: false,
+            in_maintenance: false,
             reported: true,
             fill: 500,
         }

@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod health_log;
 mod load;
 mod sample;
+mod windows;
 
 use super::placement::{self, Candidate, Domain, Health, Holder};
 use crate::leader::clock_skew;
@@ -13,7 +14,7 @@ use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_M
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -77,6 +78,8 @@ struct Node {
     unknown: u64,
     /// Each [`PendingReplicas`] that includes this daemon has a reference.
     pending_replicas: Arc<()>,
+    /// The window that is in force. `row` has the one that is stored.
+    maintenance: Option<windows::Window>,
 }
 
 /// Replicas whose daemons are chosen, and that the state does not list yet. A drain waits for this guard.
@@ -117,6 +120,8 @@ pub struct Nodes {
     map: Mutex<Table>,
     /// Counts attaches and detaches, so that orders can wait for a daemon to come back.
     links: watch::Sender<u64>,
+    /// Held while maintenance windows are stored, so that an older one never overwrites a newer one.
+    pub(super) window_turn: tokio::sync::Mutex<()>,
 }
 
 struct Table {
@@ -137,9 +142,20 @@ impl Nodes {
     /// The registry at an election: all registered daemons, none attached yet. A daemon is dead after a
     /// silence of `dead_after`.
     pub fn new(clock: Arc<dyn Clock>, rows: Vec<NodeRow>, now: Duration, dead_after: Duration) -> Self {
-        let nodes = rows.into_iter().map(|row| (NodeId(row.node), Node::new(row, now, dead_after))).collect();
+        let load = |row: NodeRow| {
+            let maintenance =
+                row.maintenance.map(|stored| windows::Window::of(stored, clock.system_ms(), now));
+            (NodeId(row.node), Node { maintenance, ..Node::new(row, now, dead_after) })
+        };
+        let nodes = rows.into_iter().map(load).collect();
         let table = Table { nodes, next_order: 1, next_generation: 1, population: None };
-        Self { clock, dead_after, map: Mutex::new(table), links: watch::Sender::new(0) }
+        Self {
+            clock,
+            dead_after,
+            map: Mutex::new(table),
+            links: watch::Sender::new(0),
+            window_turn: tokio::sync::Mutex::default(),
+        }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -177,8 +193,8 @@ impl Nodes {
 
         let id = NodeId(row.node);
         let node = table.nodes.entry(id).or_insert_with(|| Node::new(row.clone(), now, self.dead_after));
-        // `row` may have been read before the latest drain or undrain.
-        node.row = NodeRow { draining: node.row.draining, ..row };
+        // `row` may have been read before the latest change of these.
+        node.row = NodeRow { draining: node.row.draining, maintenance: node.row.maintenance, ..row };
         node.seen = now;
         node.unknown = 0;
         node.reported = false;
@@ -252,6 +268,9 @@ impl Nodes {
         {
             node.unknown += unknown;
             node.reported |= last;
+            if last {
+                node.note_return();
+            }
         }
     }
 
@@ -372,6 +391,12 @@ impl Nodes {
             .collect()
     }
 
+    /// The attached daemons whose chunk report is complete, and that were heard from after `since`.
+    pub fn confirmed_since(&self, since: Duration) -> BTreeSet<NodeId> {
+        let is_confirmed = |node: &Node| node.link.is_some() && node.reported && node.seen > since;
+        self.table().nodes.iter().filter(|(_, node)| is_confirmed(node)).map(|(id, _)| *id).collect()
+    }
+
     /// Whether a daemon is unknown, or has been silent too long to wait for. Its replicas may still count.
     pub fn is_gone(&self, node: NodeId) -> bool {
         let now = self.clock.boot();
@@ -432,6 +457,7 @@ impl Nodes {
                 domain: node.map(Node::domain).unwrap_or_default(),
                 health: node.map_or(Health::Dead, |node| node.health(now)),
                 draining: node.is_some_and(|node| node.row.draining),
+                in_maintenance: node.is_some_and(|node| node.maintenance_left(now).is_some()),
                 reported: node.is_some_and(|node| node.reported),
                 fill: node.and_then(|node| node.heartbeat.as_ref()).map_or(1000, |beat| {
                     placement::fill(ByteLen(beat.free_bytes), ByteLen(beat.total_bytes))
@@ -589,6 +615,7 @@ impl Node {
             reported: false,
             unknown: 0,
             pending_replicas: Arc::default(),
+            maintenance: None,
         }
     }
 

@@ -1,12 +1,16 @@
 //! Repair policy for the members of a stripe. A fragment is planned as a chunk with one replica, under two
 //! more rules: it keeps apart from the other fragments, and it is as urgent as a replicated chunk that
 //! tolerates as many further losses.
+//!
+//! While a chunk has more than its last copy, the planner sees a dead daemon under maintenance as suspect. It
+//! then neither replaces that daemon's file nor relies on it.
 
 use super::plan::Replicas;
 use crate::chunks::placement::{Candidate, Domain, Health, Holder, crowding};
-use crate::chunks::stripe::{Member, Stripe};
+use crate::chunks::stripe::{self, Member, Stripe};
 use dfs_proto::NodeId;
 use dfs_proto::limits::RECORD_MAX;
+use dfs_proto::v1::Form;
 use std::borrow::Cow;
 
 /// What the planner sees of a chunk or a fragment.
@@ -22,9 +26,20 @@ pub struct Subject<'a> {
 impl<'a> Subject<'a> {
     /// A chunk that has only replicas.
     pub fn plain(member: &'a Member, candidates: &'a [Candidate]) -> Self {
+        Self::new(member, candidates, can_wait(Form::default(), std::slice::from_ref(member), false))
+    }
+
+    fn new(member: &'a Member, candidates: &'a [Candidate], can_wait: bool) -> Self {
+        let mut holders = Cow::Borrowed(member.holders.as_slice());
+        if can_wait {
+            for holder in holders.to_mut().iter_mut().filter(|holder| holder.is_expected_back()) {
+                holder.health = Health::Suspect;
+            }
+        }
+
         Self {
             member,
-            holders: Cow::Borrowed(&member.holders),
+            holders,
             candidates: Cow::Borrowed(candidates),
             used: member.state.live > 0,
             elsewhere: None,
@@ -41,7 +56,7 @@ impl<'a> Subject<'a> {
         let mut subject = Self {
             used: stripe.chunk.live > 0,
             elsewhere: has_tier.then_some(1),
-            ..Self::plain(member, candidates)
+            ..Self::new(member, candidates, can_wait(stripe.chunk.form(), &stripe.members, has_tier))
         };
 
         if member.state.is_fragment() {
@@ -54,8 +69,10 @@ impl<'a> Subject<'a> {
                 subject.elsewhere = Some((intact + 1).saturating_sub(needed) + usize::from(has_tier));
             }
 
-            subject
-                .keep_apart(&others().flat_map(|other| &other.holders).filter(is_alive).collect::<Vec<_>>());
+            let keeps_its_place = |holder: &&Holder| is_alive(holder) || holder.in_maintenance;
+            let neighbours: Vec<_> =
+                others().flat_map(|other| &other.holders).filter(keeps_its_place).collect();
+            subject.keep_apart(&neighbours);
         }
 
         subject
@@ -94,7 +111,8 @@ impl<'a> Subject<'a> {
             .cloned()
             .collect();
 
-        for holder in self.holders.to_mut() {
+        let is_awaited = |holder: &Holder| holder.in_maintenance && holder.health == Health::Suspect;
+        for holder in self.holders.to_mut().iter_mut().filter(|holder| !is_awaited(holder)) {
             holder.draining |= best.is_some_and(|best| best < rank(holder.node, &holder.domain));
         }
     }
@@ -105,17 +123,24 @@ impl<'a> Subject<'a> {
     }
 }
 
+/// Whether a chunk has a holder that is expected back, and tolerates a further loss until then.
+fn can_wait(form: Form, members: &[Member], has_tier: bool) -> bool {
+    members.iter().flat_map(|member| &member.holders).any(Holder::is_expected_back)
+        && stripe::copies(form, members, |_, holder| holder.health != Health::Dead) + usize::from(has_tier)
+            > 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::chunks::placement::Spread;
     use crate::chunks::repair::plan::{Step, Urgency};
     use dfs_proto::ByteLen;
-    use dfs_proto::v1::{ChunkState, Form};
+    use dfs_proto::v1::ChunkState;
     use std::collections::BTreeMap;
 
     /// Plans the first fragment of a 2+2 stripe. A daemon's tens are its host; from 90 on it is dead, and
-    /// below 10 it is nearly full.
+    /// below 10 it is nearly full. From 100 on it is under maintenance.
     fn plan(holders: [u64; 4], spare: &[u64]) -> (Option<Urgency>, Option<u64>) {
         let daemon = |node: &u64| Candidate {
             node: NodeId(*node),
@@ -141,6 +166,7 @@ mod tests {
                 domain: daemon.domain,
                 health: daemon.health,
                 draining: false,
+                in_maintenance: daemon.node.get() >= 100,
                 reported: true,
             }],
             faults: BTreeMap::new(),
@@ -174,5 +200,12 @@ mod tests {
             (Some(50), None),
             "rebalancing keeps the spread"
         );
+    }
+
+    #[test]
+    fn maintenance_defers_a_rebuild_unless_no_further_loss_is_tolerated() {
+        assert_eq!(plan([100, 20, 30, 40], &[50]), (None, None));
+        assert_eq!(plan([100, 90, 30, 40], &[50]).1, Some(50));
+        assert_eq!(plan([100, 110, 30, 40], &[50]).1, Some(50));
     }
 }

@@ -65,6 +65,7 @@ mod tests {
             domain: Domain::default(),
             health: *health,
             draining: node == 1,
+            in_maintenance: false,
             reported: true,
             fill: 0,
         };

@@ -237,6 +237,7 @@ impl<'a> Replicas<'a> {
                 domain: candidate.domain.clone(),
                 health: candidate.health,
                 draining: false,
+                in_maintenance: false,
                 reported: true,
                 fill: candidate.fill(),
             });
@@ -419,7 +420,7 @@ mod tests {
                 let fill = node.fill();
                 let Candidate { node, domain, health, draining, .. } = node.clone();
                 let reported = !self.silent.contains(&node);
-                Holder { node, domain, health, draining, reported, fill }
+                Holder { node, domain, health, draining, in_maintenance: false, reported, fill }
             };
             self.chunk.nodes.iter().map(holder).collect()
         }

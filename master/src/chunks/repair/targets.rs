@@ -103,6 +103,7 @@ mod tests {
             domain: one.domain.clone(),
             health: one.health,
             draining: false,
+            in_maintenance: false,
             reported: true,
             fill: one.fill(),
         };

@@ -75,6 +75,9 @@ pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: 
     }
 
     let is_dead = |holder: &Holder| holder.health == Health::Dead;
+    // A seal would give up the replica of a daemon that is under maintenance.
+    let can_wait = holders.iter().filter(|holder| !is_dead(holder)).count() > 1;
+    let is_lost = |holder: &Holder| is_dead(holder) && !(holder.in_maintenance && can_wait);
     let could = |candidate: &Candidate| {
         let holds = chunk.nodes.contains(&candidate.node.get());
         candidate.is_open() && !holds && candidate.free.get() >= chunk.capacity
@@ -85,7 +88,7 @@ pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: 
     let could_grow = too_few && candidates.iter().any(could);
     // A backup may refer to committed bytes that no file uses any more.
     let has_bytes = chunk.live > 0 || chunk.committed > 0;
-    (has_bytes && holders.iter().any(is_dead)) || (could_grow && (has_bytes || below_quorum))
+    (has_bytes && holders.iter().any(is_lost)) || (could_grow && (has_bytes || below_quorum))
 }
 
 #[cfg(test)]

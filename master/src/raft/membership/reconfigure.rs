@@ -393,6 +393,11 @@ impl Node {
         self.shared.crowded.store(false, Ordering::Release);
     }
 
+    /// The masters that respond now, may vote, and have nearly caught up.
+    pub(crate) async fn current_masters(&self) -> BTreeSet<u64> {
+        self.probe_members(&self.group()).await.1
+    }
+
     /// The masters that respond, and those of them that have nearly caught up.
     async fn probe_members(&self, group: &Group) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let asked = group.nodes.iter().filter(|(id, _)| **id != self.id).map(|(id, address)| async move {

@@ -4,8 +4,11 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair::drain::{self, Drain};
 use crate::leader::store_failed;
 use crate::subsystems::Subsystems;
-use dfs_proto::v1::{OverviewReply, StatusReply};
+use dfs_proto::NodeId;
+use dfs_proto::v1::{MaintenanceStatus, OverviewReply, StatusReply};
+use dfs_telemetry::Scrape;
 use std::io;
+use std::time::Duration;
 use tonic::Status;
 
 pub fn add_to(
@@ -16,6 +19,7 @@ pub fn add_to(
     let own_key_files = term.leader.master.key_warnings.borrow().len();
     overview.faulty_key_files = (own_key_files + term.leader.upgrades.key_warnings().len()) as u64;
 
+    add_maintenance(&term.chunks, status, overview);
     add_drains(&term.chunks, status, overview)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
 }
@@ -34,4 +38,32 @@ fn add_drains(
 
     status.warnings.extend(drain::quorum_warning(manager, status.nodes.len()));
     Ok(())
+}
+
+fn add_maintenance(manager: &ChunkManager, status: &mut StatusReply, overview: &mut OverviewReply) {
+    for (node, left) in manager.nodes.windows() {
+        let mut window = MaintenanceStatus::default();
+        window.node = node.get();
+        window.seconds_left = left.as_secs().max(1);
+
+        status.warnings.push(format!(
+            "chunk daemon {:016x} is under maintenance for another {}: its repair is deferred",
+            window.node,
+            humantime::format_duration(Duration::from_secs(window.seconds_left))
+        ));
+        overview.maintenance.push(window);
+    }
+}
+
+pub fn scrape(scrape: &mut Scrape, manager: &ChunkManager, status: &StatusReply) {
+    let windows = manager.nodes.windows();
+    scrape.gauges(
+        "cluster_chunkd_maintenance",
+        "Whether a chunk daemon is under maintenance",
+        "node",
+        status
+            .nodes
+            .iter()
+            .map(|node| (format!("{:016x}", node.node), windows.contains_key(&NodeId(node.node)))),
+    );
 }

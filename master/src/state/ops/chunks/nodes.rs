@@ -1,4 +1,4 @@
-//! Chunk daemon commands: register, drain and remove.
+//! Chunk daemon commands: register, drain, maintenance and remove.
 
 use crate::state::context::ApplyContext;
 use crate::state::keys;
@@ -12,13 +12,13 @@ pub fn register(s: &mut ApplyContext<'_>, op: &v1::RegisterNode) -> OpResult<Bod
     if op.node == 0 || op.address.is_empty() {
         return refused(ErrorCode::ErrorInvalid, "a chunk daemon without number or address");
     }
-    let draining = s.tx.find_node(NodeId(op.node))?.is_some_and(|row| row.draining);
+    let known = s.tx.find_node(NodeId(op.node))?.unwrap_or_default();
     let row = NodeRow {
         node: op.node,
         address: op.address.clone(),
         host: op.host.clone(),
         rack: op.rack.clone(),
-        draining,
+        ..known
     };
     s.tx.put_row(keys::node(NodeId(op.node)), &row);
     Ok(Body::Empty(v1::Empty {}))
@@ -35,6 +35,14 @@ fn existing(s: &ApplyContext<'_>, node: NodeId) -> OpResult<NodeRow> {
 pub fn drain(s: &mut ApplyContext<'_>, op: &v1::DrainNode) -> OpResult<Body> {
     let mut row = existing(s, NodeId(op.node))?;
     row.draining = op.drain;
+    s.tx.put_row(keys::node(NodeId(op.node)), &row);
+    Ok(Body::Empty(v1::Empty {}))
+}
+
+/// Stores or removes a daemon's maintenance window.
+pub fn set_maintenance(s: &mut ApplyContext<'_>, op: &v1::SetMaintenance) -> OpResult<Body> {
+    let mut row = existing(s, NodeId(op.node))?;
+    row.maintenance = op.window;
     s.tx.put_row(keys::node(NodeId(op.node)), &row);
     Ok(Body::Empty(v1::Empty {}))
 }

@@ -1,4 +1,7 @@
-//! `dfs node`: lists, drains and removes chunk daemons.
+//! `dfs node`: lists, drains and removes chunk daemons, and prepares the stop of a server.
+
+mod maintenance;
+mod names;
 
 use crate::admin::KeyFile;
 use crate::cluster_status::{node_table, reported_chunks};
@@ -6,7 +9,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
-use dfs_client::v1::{ChangeNodeRequest, NodeStatus, OverviewReply, OverviewRequest};
+use dfs_client::v1::{ChangeNodeRequest, OverviewReply, OverviewRequest};
 use dfs_proto::limits::HEARTBEAT_MS;
 use std::time::{Duration, Instant};
 
@@ -19,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub enum Command {
     /// List the chunk daemons
     Ls,
+    /// Defer the repair of a chunk daemon's data while it is away, unless data is down to its last copy
+    Maintenance(maintenance::Args),
+    /// Exit with status 0 if the cluster keeps serving all data without these servers, and otherwise with 1
+    OkToStop(maintenance::StopArgs),
     /// Place no new replicas on a chunk daemon, and move its replicas to others
     Drain {
         #[command(flatten)]
@@ -57,13 +64,15 @@ pub struct Node {
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Ls => {
-            let status = context.status().await?;
+            let overview = context.overview(OverviewRequest::default()).await?;
             if context.output.json {
-                context.output.value(&json::list::<_, json::Node>(&status.nodes))
+                context.output.value(&json::Node::list(overview.nodes(), &overview))
             } else {
-                context.output.text(&node_table(&status.nodes))
+                context.output.text(&node_table(overview.nodes(), &overview))
             }
         }
+        Command::Maintenance(args) => maintenance::set(context, args).await,
+        Command::OkToStop(args) => maintenance::check_stop(context, args).await,
         Command::Drain { node, wait } => {
             let number = change_node(context, &node, Change::Drain).await?;
             if let Some(seconds) = wait {
@@ -90,35 +99,10 @@ fn print_state(context: &Context, number: u64, state: &'static str) -> Result {
 
 /// Returns the id of the changed daemon.
 async fn change_node(context: &Context, node: &Node, change: Change) -> Result<u64> {
-    let number = find_node(&context.status().await?.nodes, &node.name)?;
+    let number = names::one_daemon(&context.status().await?.nodes, &node.name)?;
     let request = ChangeNodeRequest { node: number, change: change.into(), ..Default::default() };
     context.signing_admin(&node.key)?.call(request).await?;
     Ok(number)
-}
-
-/// The number of the daemon that is meant.
-fn find_node(nodes: &[NodeStatus], name: &str) -> Result<u64> {
-    let by_number = u64::from_str_radix(name, 16).ok();
-    let matching = |is_meant: &dyn Fn(&NodeStatus) -> bool| {
-        nodes.iter().filter(|node| is_meant(node)).map(|node| node.node).collect::<Vec<_>>()
-    };
-
-    let mut found = matching(&|node| Some(node.node) == by_number || node.address == name);
-    if found.is_empty() && !name.is_empty() {
-        let is_host =
-            |host: &str| host.trim_matches(['[', ']']).eq_ignore_ascii_case(name.trim_matches(['[', ']']));
-        found = matching(&|node| {
-            is_host(&node.host) || node.address.rsplit_once(':').is_some_and(|(host, _)| is_host(host))
-        });
-    }
-
-    match found[..] {
-        [number] => Ok(number),
-        [] => Err(CliError::Failed(format!("there is no chunk daemon {name}"))),
-        _ => Err(CliError::Failed(format!(
-            "{name} matches several chunk daemons: give a number from `dfs node ls`"
-        ))),
-    }
 }
 
 /// The chunks that a daemon has left, `elapsed` after its drain began. None: that is not known yet.

@@ -1,0 +1,153 @@
+//! Whether chunk daemons can be stopped now. It reads each of their chunks, because the scanner's counts may
+//! be minutes old, and relies only on daemons that are heard from after the question.
+
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::stripe::{self, Member, Stripe};
+use crate::chunks::write_quorum;
+use crate::state;
+use dfs_proto::limits::NODE_SUSPECT_MS;
+use dfs_proto::v1::{CheckStopReply, ChunkState, NodeStatus};
+use dfs_proto::{ChunkId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+/// Chunks examined at once. Each is a random read of the state store.
+const PAGE: usize = 128;
+const POLL: Duration = Duration::from_millis(100);
+
+/// What a stop does to a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Risk {
+    Unreadable,
+    /// It is down to its last copy, and would not be once the cluster has recovered.
+    AlreadyDegraded,
+    /// It is down to its last copy, as at any such stop.
+    LastCopy,
+}
+
+impl Risk {
+    /// `is_whole`: it lacks nothing on the other daemons.
+    const fn of(copies_left: usize, is_whole: bool) -> Option<Self> {
+        match (copies_left, is_whole) {
+            (0, _) => Some(Self::Unreadable),
+            (1, false) => Some(Self::AlreadyDegraded),
+            (1, true) => Some(Self::LastCopy),
+            _ => None,
+        }
+    }
+}
+
+struct Stop<'a> {
+    manager: &'a ChunkManager,
+    stopping: &'a BTreeSet<NodeId>,
+    /// The other daemons that are known to work.
+    staying: BTreeSet<NodeId>,
+}
+
+/// Adds what speaks against stopping these daemons.
+pub async fn check(
+    manager: &ChunkManager,
+    stopping: &BTreeSet<NodeId>,
+    reply: &mut CheckStopReply,
+) -> io::Result<()> {
+    let daemons = manager.daemons();
+    let staying = &await_heartbeats(manager, &daemons).await - stopping;
+    let stop = Stop { manager, stopping, staying };
+
+    let mut obstacles = Vec::new();
+    for (risk, count) in stop.count_risks().await? {
+        match risk {
+            Risk::Unreadable => obstacles.push(format!("{count} chunks would be unreadable")),
+            Risk::AlreadyDegraded => obstacles.push(format!(
+                "{count} chunks already lack a replica or fragment, and would be down to their last copy"
+            )),
+            Risk::LastCopy => reply.notes.push(format!(
+                "{count} chunks will be down to their last copy, so maintenance does not defer their repair"
+            )),
+        }
+    }
+    obstacles.extend(stop.quorum_obstacle(&daemons));
+
+    if !obstacles.is_empty() {
+        let is_absent = |node| !stop.staying.contains(&node) && !stopping.contains(&node);
+        obstacles.extend(daemons.iter().filter(|daemon| is_absent(NodeId(daemon.node))).map(|daemon| {
+            format!("chunk daemon {:016x} at {} is down or still starting", daemon.node, daemon.address)
+        }));
+    }
+    reply.obstacles.extend(obstacles);
+    Ok(())
+}
+
+/// The daemons that show that they work, within the time after which they would be suspect.
+async fn await_heartbeats(manager: &ChunkManager, daemons: &[NodeStatus]) -> BTreeSet<NodeId> {
+    let asked = manager.now();
+    let deadline = asked + Duration::from_millis(NODE_SUSPECT_MS);
+    loop {
+        tokio::time::sleep(POLL).await;
+        let confirmed = manager.nodes.confirmed_since(asked);
+        let is_decided = |node| confirmed.contains(&node) || manager.nodes.is_gone(node);
+        if daemons.iter().all(|daemon| is_decided(NodeId(daemon.node))) || manager.now() >= deadline {
+            return confirmed;
+        }
+    }
+}
+
+impl Stop<'_> {
+    fn quorum_obstacle(&self, daemons: &[NodeStatus]) -> Option<String> {
+        let writable = |among: &BTreeSet<NodeId>| {
+            daemons.iter().filter(|daemon| !daemon.draining && among.contains(&NodeId(daemon.node))).count()
+        };
+        let needed = write_quorum::required(self.manager, 0, self.manager.leader.replicas);
+        let left = writable(&self.staying);
+        (left < needed && writable(self.stopping) > 0)
+            .then(|| format!("a write needs {needed} chunk daemons (min_replicas), and {left} would be left"))
+    }
+
+    async fn count_risks(&self) -> io::Result<BTreeMap<Risk, u64>> {
+        let kv = self.manager.kv();
+        let mut counts = BTreeMap::new();
+        for node in self.stopping {
+            let mut after = Some(ChunkId(0));
+            while let Some(cursor) = after {
+                let page = state::chunks_on(&*kv, *node, cursor, PAGE)?;
+                for id in &page {
+                    if let Some(risk) =
+                        state::chunk_state(&*kv, *id)?.and_then(|part| self.risk_to(part, *node))
+                    {
+                        *counts.entry(risk).or_default() += 1;
+                    }
+                }
+
+                after = page.last().copied();
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(counts)
+    }
+
+    /// The risk to the chunk of a replica or fragment on `found_on`. Only its first stopping daemon counts it.
+    fn risk_to(&self, part: ChunkState, found_on: NodeId) -> Option<Risk> {
+        let manager = self.manager;
+        let Stripe { chunk, members } = Stripe::of(manager, &part)
+            .unwrap_or_else(|| Stripe { chunk: part.clone(), members: vec![Member::of(manager, part)] });
+        let mut holders = members.iter().flat_map(|member| &member.holders);
+        if chunk.live == 0 || holders.find(|holder| self.stopping.contains(&holder.node))?.node != found_on {
+            return None;
+        }
+
+        let stays = |member: &Member, node: NodeId| {
+            self.staying.contains(&node) && !manager.tasks.doubts(node, ChunkId(member.state.chunk))
+        };
+        let is_whole = members.iter().all(|member| {
+            let present = member
+                .undamaged()
+                .filter(|holder| stays(member, holder.node) || self.stopping.contains(&holder.node));
+            present.count() >= member.state.wanted_replicas as usize
+        });
+
+        let local = stripe::copies(chunk.form(), &members, |member, holder| stays(member, holder.node));
+        let has_tier = chunk.form().tier != 0 && manager.tiers.is_reachable(chunk.form().tier);
+        Risk::of(local + usize::from(has_tier), is_whole)
+    }
+}
