@@ -28,6 +28,7 @@ LOADS: dict[str, float] = {
     "replication/maintenance": WAITING,
     "replication/min_replicas": WAITING,
     "monitoring/prometheus": WAITING,
+    "erasure/hosts": WAITING,
     "erasure/repair": WAITING,
     "access/encryption": WAITING,
     "access/become_secure": WAITING,

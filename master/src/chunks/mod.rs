@@ -10,6 +10,7 @@ pub mod compact;
 pub(crate) mod convert;
 pub mod defragment;
 pub(crate) mod gc;
+pub(crate) mod host_loss;
 pub(crate) mod locations;
 pub(crate) mod maintenance;
 pub(crate) mod manager;

@@ -5,7 +5,7 @@ use super::lost_files::Lost;
 use super::{AT_ONCE, PAGE, Replies, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
-use crate::chunks::{reencrypt, replicas, tiers};
+use crate::chunks::{host_loss, reencrypt, replicas, tiers};
 use crate::leader::LeaderResult;
 use crate::state;
 use dfs_bucket::chunk_objects::ChunkObjects;
@@ -21,11 +21,15 @@ pub async fn check(
     lost: &mut Lost,
 ) -> LeaderResult {
     let mut after = ChunkId(0);
+    let mut dependence = host_loss::Dependence::default();
     while manager.uses_forms() {
         let mut page = state::chunks(&*manager.kv(), after, PAGE).map_err(FsError::from)?;
         let Some(last) = page.last() else { break };
         after = ChunkId(last.chunk);
         page.retain(|chunk| chunk.form.is_some() && chunk.live > 0);
+        for stripe in page.iter().filter_map(|chunk| Stripe::of(manager, chunk)) {
+            dependence.note(&manager.nodes, &stripe);
+        }
 
         let mut checks = futures::stream::iter(page)
             .map(|chunk| check_chunk(manager, chunk, deep))
@@ -36,7 +40,7 @@ pub async fn check(
         }
     }
 
-    Ok(())
+    report(replies, reply, &dependence.warnings()).await
 }
 
 /// Returns a problem, and an entry for [`Lost`].

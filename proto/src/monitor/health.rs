@@ -12,7 +12,10 @@ pub enum Health {
 /// What is wrong, the worst first.
 #[must_use]
 pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
-    let counts = [(Health::Degraded, overview.faulty_key_files, "lost or changed key files of masters")];
+    let counts = [
+        (Health::Degraded, overview.faulty_key_files, "lost or changed key files of masters"),
+        (Health::Degraded, overview.host_dependent_chunks, "chunks that depend on one host"),
+    ];
 
     let mut found: Vec<_> = overview.status.iter().flat_map(problems).chain(describe(counts)).collect();
     found.sort_by_key(|(health, _)| *health != Health::Unavailable);

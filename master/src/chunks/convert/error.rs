@@ -1,5 +1,6 @@
 //! Why a conversion failed. `dfs status` and `dfs jobs` show these texts.
 
+use crate::chunks::host_loss::TooFewHosts;
 use crate::chunks::nodes::OrderError;
 use crate::chunks::rewrite::RewriteError;
 use crate::leader::NotLeading;
@@ -16,6 +17,8 @@ pub enum ConvertError {
          the others are down, draining or full"
     )]
     NoPlace { needed: usize, space: &'static str, available: usize },
+    #[error(transparent)]
+    Hosts(#[from] TooFewHosts),
     #[error("no chunk id could be reserved")]
     NoChunkId,
     #[error("no chunk daemon serves the data")]

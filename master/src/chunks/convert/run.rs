@@ -6,9 +6,10 @@ use super::plan::{Batch, Class, Failure, TIER_AT_ONCE};
 use super::{build, examine};
 use crate::chunks::compact::{self, plan::Recipe};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::placement;
 use crate::chunks::rewrite::{self, ChunkSpec, RewriteError};
+use crate::chunks::stripe::Stripe;
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
+use crate::chunks::{host_loss, placement};
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
@@ -85,7 +86,7 @@ async fn run_batch(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
         Err(error) => {
             record_error("converting data", &error);
             let cause = error.to_string();
-            let lacks_place = matches!(error, ConvertError::NoPlace { .. });
+            let lacks_place = matches!(error, ConvertError::NoPlace { .. } | ConvertError::Hosts(_));
             Err(if lacks_place { Failure::NoPlace(cause) } else { Failure::Failed { cause } })
         }
     };
@@ -209,6 +210,10 @@ fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<V
         target.width()
     };
 
+    if candidates.len() >= needed && must_survive_host_loss(manager, spec, target) {
+        host_loss::check_spread(target, needed, candidates.iter().map(|one| one.domain.host.as_str()))?;
+    }
+
     let space =
         if is_held { "a tenth of their space free, while backups keep the old chunks" } else { "free space" };
     let no_place = ConvertError::NoPlace { needed, space, available: candidates.len() };
@@ -217,4 +222,13 @@ fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<V
     let nodes = nodes.ok_or(no_place)?;
     nodes.iter().for_each(|node| manager.nodes.expect_bytes(*node, length.cast_signed()));
     Ok(nodes)
+}
+
+/// Stripes that already depend on one host may be compacted, or their space would never be freed.
+fn must_survive_host_loss(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> bool {
+    let loses_nothing = |source: &ChunkState| {
+        source.form == Some(target)
+            && Stripe::of(manager, source).is_some_and(|stripe| host_loss::critical_host(&stripe).is_some())
+    };
+    host_loss::applies(&manager.nodes, target, spec.replicas) && !spec.sources.iter().all(loses_nothing)
 }

@@ -446,6 +446,23 @@ impl Nodes {
         self.table().nodes.values().filter(|node| !node.row.draining).count()
     }
 
+    /// The host of each daemon that is registered and not drained.
+    pub fn hosts(&self) -> Vec<String> {
+        self.table()
+            .nodes
+            .values()
+            .filter(|node| !node.row.draining)
+            .map(|node| node.row.host.clone())
+            .collect()
+    }
+
+    /// Whether [`Self::hosts`] has different ones. An outage does not change that.
+    pub fn has_several_hosts(&self) -> bool {
+        let table = self.table();
+        let mut hosts = table.nodes.values().filter(|node| !node.row.draining).map(|node| &node.row.host);
+        hosts.next().is_some_and(|first| hosts.any(|host| host != first))
+    }
+
     /// The daemons that hold a chunk's replicas. An unknown daemon is dead.
     pub fn holders(&self, chunk: &v1::ChunkState) -> Vec<Holder> {
         let now = self.clock.boot();

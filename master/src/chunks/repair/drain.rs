@@ -5,7 +5,7 @@ use super::run::subject;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::{Candidate, Health};
 use crate::chunks::stripe::{Member, Stripe};
-use crate::chunks::{replicas, write_quorum};
+use crate::chunks::{host_loss, replicas, write_quorum};
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, record_error};
 use crate::state;
@@ -114,7 +114,16 @@ fn obstacle_of(manager: &ChunkManager, chunk: ChunkState, candidates: &[Candidat
         |daemon: &&Candidate| !members.iter().any(|member| member.state.nodes.contains(&daemon.node.get()));
 
     let subject = subject(manager, stripe.as_ref(), &member, &[]);
-    obstacle::of_replicas(&subject.replicas(), needed, candidates.iter().filter(has_no_part))
+    let closed = stripe
+        .as_ref()
+        .map_or_else(Vec::new, |stripe| host_loss::closed_hosts(&manager.nodes, stripe, &member));
+    let others = candidates.iter().filter(has_no_part);
+    let allowed = others.clone().filter(|daemon| !closed.contains(&daemon.domain.host.as_str()));
+
+    obstacle::of_replicas(&subject.replicas(), needed, others)
+        .or_else(|| {
+            obstacle::of_replicas(&subject.replicas(), needed, allowed).and(Some(Obstacle::TooFewHosts))
+        })
         .or_else(|| manager.repairs.is_backed_off(id).then_some(Obstacle::Retrying))
 }
 

@@ -13,6 +13,11 @@ pub enum Obstacle {
          or store the files with fewer replicas or fragments"
     )]
     TooFewDaemons { needed: u32 },
+    #[error(
+        "erasure-coded data would not survive the loss of one host: add or start a chunk daemon on a host \
+         with fewer fragments, or choose another code"
+    )]
+    TooFewHosts,
     #[error("the chunk daemons that could take a chunk are full: free space, or add a daemon")]
     NoSpace,
     #[error("an open chunk cannot be sealed: start its chunk daemons, or free space on them")]

@@ -5,6 +5,7 @@ use super::members::Subject;
 use super::plan::{Step, Urgency};
 use super::queue::Claim;
 use super::targets::MoveTargets;
+use crate::chunks::host_loss;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{OrderError, PendingReplicas, hex};
 use crate::chunks::placement::Candidate;
@@ -437,15 +438,15 @@ pub(super) fn subject<'a>(
     member: &'a Member,
     candidates: &'a [Candidate],
 ) -> Subject<'a> {
-    match stripe {
-        Some(stripe) => Subject::in_stripe(
-            stripe,
-            member,
-            manager.tiers.is_reachable(stripe.chunk.form().tier),
-            candidates,
-        ),
-        None => Subject::plain(member, candidates),
+    let Some(stripe) = stripe else { return Subject::plain(member, candidates) };
+    let has_tier = manager.tiers.is_reachable(stripe.chunk.form().tier);
+    let mut subject = Subject::in_stripe(stripe, member, has_tier, candidates);
+
+    if member.state.is_fragment() && !subject.candidates.is_empty() {
+        let closed = host_loss::closed_hosts(&manager.nodes, stripe, member);
+        subject.candidates.to_mut().retain(|one| !closed.contains(&one.domain.host.as_str()));
     }
+    subject
 }
 
 fn enqueue(manager: &ChunkManager, id: ChunkId, subject: &Subject<'_>) -> bool {

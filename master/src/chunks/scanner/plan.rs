@@ -1,5 +1,6 @@
 //! Scanner policy: how a chunk is counted, and when an open chunk must be sealed to get another replica.
 
+use crate::chunks::host_loss::Dependence;
 use crate::chunks::nodes::Nodes;
 use crate::chunks::placement::{Candidate, Health, Holder};
 use crate::chunks::replicas;
@@ -24,6 +25,8 @@ pub struct ScanSummary {
     pub fenced: u64,
     /// Sealed chunks with live bytes that repair has no source for.
     pub lost: u64,
+    /// Erasure-coded chunks that depend on one host.
+    pub dependence: Dependence,
     /// Bytes of all replicas of the chunks that only backups hold.
     pub held_bytes: u64,
     /// The data by form.
@@ -60,6 +63,7 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
     // Two fragments on one daemon protect like one.
     let daemons: BTreeSet<NodeId> = holders.map(|holder| holder.node).collect();
     scan_summary.under_replicated += u64::from(daemons.len() < wanted);
+    scan_summary.dependence.note(nodes, stripe);
     if stripe.chunk.form().tier == 0 {
         scan_summary.unavailable += u64::from(!stripe.is_readable_from(|holder| !nodes.is_gone(holder.node)));
         scan_summary.lost += u64::from(stripe.chunk.live > 0 && !stripe.is_readable_from(is_alive));

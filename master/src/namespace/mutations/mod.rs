@@ -14,7 +14,7 @@ use super::opens::{Access, Ticket};
 use super::reply::{Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
-use crate::chunks::write_quorum;
+use crate::chunks::{host_loss, write_quorum};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::history::views;
 use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
@@ -194,6 +194,11 @@ pub async fn mutate(
         }
         Some(mutation::Op::CopyRange(copy)) if !repeated => {
             if let Err(error) = write_quorum::check_copy(&link.namespace.chunks, copy) {
+                return Ok(Done::Reply(reply(seq, failed(error))));
+            }
+        }
+        Some(mutation::Op::SetAttr(set)) if !repeated => {
+            if let Err(error) = host_loss::check_policy(&link.namespace.chunks, set) {
                 return Ok(Done::Reply(reply(seq, failed(error))));
             }
         }

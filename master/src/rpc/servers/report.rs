@@ -19,6 +19,10 @@ pub fn add_to(
     let own_key_files = term.leader.master.key_warnings.borrow().len();
     overview.faulty_key_files = (own_key_files + term.leader.upgrades.key_warnings().len()) as u64;
 
+    let dependence = term.chunks.scanner.summary().dependence.clone();
+    overview.host_dependent_chunks = dependence.chunks();
+    status.warnings.extend(dependence.warnings());
+
     add_maintenance(&term.chunks, status, overview);
     add_drains(&term.chunks, status, overview)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
@@ -56,6 +60,12 @@ fn add_maintenance(manager: &ChunkManager, status: &mut StatusReply, overview: &
 }
 
 pub fn scrape(scrape: &mut Scrape, manager: &ChunkManager, status: &StatusReply) {
+    scrape.gauge(
+        "cluster_host_dependent_chunks",
+        "Erasure-coded chunks that the loss of one host would make unreadable",
+        manager.scanner.summary().dependence.chunks(),
+    );
+
     let windows = manager.nodes.windows();
     scrape.gauges(
         "cluster_chunkd_maintenance",
