@@ -24,6 +24,7 @@ pub mod access;
 pub mod backup;
 pub mod chunks;
 mod commands;
+mod common_settings;
 pub mod config;
 pub mod encryption;
 mod fsck;
@@ -94,6 +95,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     }
 
     let settings = Settings {
+        common: common_settings::of(&config),
         replicas: config.replicas,
         chunk_size: config.chunk_size,
         root_owner: config.root_owner,

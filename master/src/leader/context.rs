@@ -15,6 +15,7 @@ use dfs_proto::v1::{self, Command, ErrorCode, System, SystemAnswer, system_answe
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use dfs_telemetry::trace;
 use ipnet::IpNet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +50,8 @@ pub struct MasterContext {
 /// The part of the configuration that the leader needs.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// Those that must be equal on all masters, as text.
+    pub common: BTreeMap<&'static str, String>,
     pub replicas: u32,
     pub chunk_size: u64,
     pub root_owner: (u32, u32),

@@ -37,6 +37,8 @@ struct Description {
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
     key_warnings: Vec<String>,
+    /// The settings that should equal the leader's, and do not.
+    differing_settings: Vec<&'static str>,
 }
 
 /// Why a master could not be asked.
@@ -72,6 +74,17 @@ impl Upgrades {
         self.survey().values().flatten().flat_map(|master| master.key_warnings.clone()).collect()
     }
 
+    /// One warning for each master whose settings differed from the leader's in the last survey.
+    pub fn settings_warnings(&self) -> Vec<String> {
+        let warning = |(id, answer): (&u64, &Result<Description, SurveyError>)| {
+            let keys = answer.as_ref().ok()?.differing_settings.join(", ");
+            (!keys.is_empty()).then(|| {
+                format!("master {id} differs from the leader in {keys}, which must be equal on all masters")
+            })
+        };
+        self.survey().iter().filter_map(warning).collect()
+    }
+
     /// Adds the supported level and the clock offset from the last survey.
     pub fn annotate(&self, master: &mut MasterStatus) {
         if let Some(Ok(description)) = self.survey().get(&master.id) {
@@ -83,14 +96,26 @@ impl Upgrades {
 
 /// This master's answer to `Describe`.
 pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
+    let setting =
+        |(key, value): (&&str, &String)| v1::CommonSetting { key: (*key).to_owned(), value: value.clone() };
     let mut response = Response::new(DescribeReply {
         max_level: FeatureLevel::NEWEST.get(),
+        common_settings: master.settings.common.iter().map(setting).collect(),
         now_ms: master.env.clock.system_ms(),
     });
     for warning in &*master.key_warnings.borrow() {
         response.metadata_mut().append_bin(KEY_WARNING_HEADER, MetadataValue::from_bytes(warning.as_bytes()));
     }
     response
+}
+
+/// A setting that only one of two releases reports does not differ.
+fn differing_settings(master: &MasterContext, theirs: &[v1::CommonSetting]) -> Vec<&'static str> {
+    let differing = |setting: &v1::CommonSetting| {
+        let (key, own) = master.settings.common.get_key_value(setting.key.as_str())?;
+        (*own != setting.value).then_some(*key)
+    };
+    theirs.iter().filter_map(differing).collect()
 }
 
 async fn ask(master: &MasterContext, address: &str) -> Result<Description, SurveyError> {
@@ -106,14 +131,21 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { max_level, now_ms } = reply.into_inner();
+                let DescribeReply { max_level, now_ms, common_settings } = reply.into_inner();
+                let differing_settings = differing_settings(master, &common_settings);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
-                Ok(Description { max_level: FeatureLevel::of(max_level), clock_offset_ms, key_warnings })
+                Ok(Description {
+                    max_level: FeatureLevel::of(max_level),
+                    clock_offset_ms,
+                    key_warnings,
+                    differing_settings,
+                })
             }
             Err(status) if status.code() == Code::Unimplemented => Ok(Description {
                 max_level: FeatureLevel::V1,
                 clock_offset_ms: None,
                 key_warnings: Vec::new(),
+                differing_settings: Vec::new(),
             }),
             Err(status) => Err(SurveyError::Call(status)),
         }
@@ -128,6 +160,7 @@ async fn survey(master: &MasterContext) -> Survey {
         max_level: FeatureLevel::NEWEST,
         clock_offset_ms: Some(0),
         key_warnings: Vec::new(),
+        differing_settings: Vec::new(),
     };
     let asked = status.members.iter().map(|member| async move {
         (member.id, if member.id == status.id { Ok(own()) } else { ask(master, &member.address).await })
