@@ -1,10 +1,17 @@
 # Prometheus alert rules for dfs. docs/operations/troubleshooting.md says what to do about each.
+# A cluster is a job, or the targets of a job that share a `cluster` label.
 groups:
   - name: dfs
     interval: 5s
     rules:
+      # Masters that are down export nothing, so their cluster is known by its failed scrapes or by its past.
       - alert: DfsNoLeader
-        expr: max by (job) (dfs_master_leader) == 0 or absent(dfs_master_leader)
+        expr: |
+          (
+            group by (job, cluster) (last_over_time(dfs_master_leader[1d]) or up{job=~"dfs.*"} == 0)
+            unless on (job, cluster) dfs_master_leader == 1
+          )
+          or on () absent(dfs_master_leader)
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -28,7 +35,7 @@ groups:
         annotations:
           summary: "Master {{ $labels.master }} does not answer the leader"
       - alert: DfsChunkdDown
-        expr: dfs_cluster_chunkd_up == 0
+        expr: dfs_cluster_chunkd_up == 0 unless dfs_cluster_chunkd_maintenance == 1
         for: 10s
         labels: {severity: warning}
         annotations:
@@ -63,6 +70,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} chunks have too few replicas"
+      - alert: DfsDataOnOneHost
+        expr: dfs_cluster_host_dependent_chunks > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} erasure-coded chunks depend on one host"
       - alert: DfsScrubErrors
         expr: increase(dfs_chunkd_scrub_errors_total[1h]) > 0
         labels: {severity: warning}
@@ -93,7 +106,7 @@ groups:
         annotations:
           summary: "Master {{ $labels.master }} lags behind the leader"
       - alert: DfsFrequentElections
-        expr: max by (job) (delta(dfs_master_raft_elections_total[15m])) > 5
+        expr: max by (job, cluster) (delta(dfs_master_raft_elections_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "The masters keep holding elections"
