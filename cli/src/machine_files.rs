@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 pub const SETTINGS_DIR: &str = "/etc/dfs";
 const CLUSTER_KEY: &str = "cluster.key";
 const WRAPPING_KEY: &str = "wrapping.key";
+const FOUNDING_MARKER: &str = "NEW-CLUSTER";
 /// A database does not survive a soft mount's timeout, so new machines mount hard.
 const HARD_MOUNTS: &str = "\
 # Hard mounts: programs wait during an outage. `-o soft` overrides this, and the dfs command still times out.
@@ -237,6 +238,11 @@ impl MachineFiles {
             self.write(self.data[0].join(SEEDS_FILE), Reader::Daemon, encode_seeds(authorities))?;
         }
         self.write(self.settings(), Reader::Everyone, settings)
+    }
+
+    /// Lets a master with `bootstrap = false` create the file system, once.
+    pub fn write_founding_marker(&mut self) -> Result {
+        self.write(self.data[0].join(FOUNDING_MARKER), Reader::Daemon, "")
     }
 
     /// Writes the credential, and the settings that name it.

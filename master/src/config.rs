@@ -43,6 +43,8 @@ pub struct Config {
     pub peers: BTreeMap<u64, String>,
     /// This master is added to an existing cluster with `dfs master add`, and never forms one.
     pub join: bool,
+    /// Whether an empty data directory is enough to form a cluster. Otherwise it needs the founding marker.
+    pub bootstrap: bool,
     /// The default replication factor, which a file may override. Decided at the first start of a cluster.
     pub replicas: u32,
     /// The default chunk size in bytes, which a file may override. Decided at the first start of a cluster.
@@ -116,6 +118,7 @@ struct File {
     peers: Vec<Peer>,
     #[serde(default)]
     join: bool,
+    bootstrap: Option<bool>,
     #[serde(default = "replicas")]
     replicas: u32,
     #[serde(default = "chunk_size")]
@@ -240,6 +243,7 @@ impl Config {
             certificate_lifetime: Duration::from_secs(CERTIFICATE_LIFETIME_S),
             peers: BTreeMap::new(),
             join: false,
+            bootstrap: true,
             replicas: replicas(),
             chunk_size: chunk_size().get(),
             root_owner: (0, 0),
@@ -365,10 +369,9 @@ impl Config {
 
     fn check_peers(&self) -> Result<(), ConfigError> {
         let fail = |text: String| Err(ConfigError(text));
-        if self.join && !self.peers.is_empty() {
+        if self.join && self.peers.len() == 1 {
             return fail(
-                "join = true and [[peers]] exclude each other: a joining master learns its peers from the \
-                 cluster; remove one of them"
+                "join = true and a group of one in [[peers]] exclude each other: remove one of them"
                     .to_owned(),
             );
         }
@@ -394,7 +397,9 @@ impl Config {
             ));
         }
 
-        if self.peers.len().is_multiple_of(2) {
+        // Otherwise the list only gives addresses, and an existing group may have any size.
+        let forms_cluster = self.bootstrap && !self.join;
+        if forms_cluster && self.peers.len().is_multiple_of(2) {
             return fail(format!(
                 "{} masters survive no more failures than {}: use 1, 3, 5 or 7",
                 self.peers.len(),
@@ -448,6 +453,7 @@ impl File {
             ),
             peers,
             join: self.join,
+            bootstrap: self.bootstrap.unwrap_or(true),
             replicas: self.replicas,
             chunk_size: self.chunk_size.get(),
             root_owner: (self.root_uid, self.root_gid),
@@ -606,5 +612,8 @@ mod tests {
         assert!(check(&format!("{LEAST}{}", group(3))).is_ok());
         let error = check(&format!("{LEAST}{}", group(2))).map(|_| ()).expect_err("even");
         assert!(error.contains("2 masters survive no more failures than 1"), "{error}");
+        for setting in ["join = true", "bootstrap = false"] {
+            assert!(check(&format!("{LEAST}{setting}\n{}", group(2))).is_ok());
+        }
     }
 }

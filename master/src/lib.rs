@@ -180,6 +180,7 @@ fn raft_config(config: &Config, address: &str) -> RaftConfig {
         address: address.to_owned(),
         peers,
         join: config.join,
+        bootstrap: config.bootstrap,
         dir: config.data.clone(),
         cluster_id: config.key.cluster_id(),
         key: config.key.clone(),

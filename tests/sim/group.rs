@@ -109,6 +109,7 @@ impl Group<'_> {
                 address: address(id),
                 peers: peers.map(|id| (id, address(id))).collect(),
                 join: id > size,
+                bootstrap: true,
                 dir: "/data".into(),
                 cluster_id: key.cluster_id(),
                 key,

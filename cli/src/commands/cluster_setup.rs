@@ -79,8 +79,9 @@ pub fn init(context: &Context, args: &Init) -> Result {
     files.write_master(
         1,
         &secrets,
-        &format!("replicas = {}\nencrypt = {}\n", args.replicas, args.encrypt),
+        &format!("bootstrap = false\nreplicas = {}\nencrypt = {}\n", args.replicas, args.encrypt),
     )?;
+    files.write_founding_marker()?;
     files.write_credential(&admin)?;
 
     print_report(

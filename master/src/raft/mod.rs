@@ -52,6 +52,8 @@ pub struct RaftConfig {
     pub peers: BTreeMap<u64, String>,
     /// This master joins an existing cluster, and never forms one.
     pub join: bool,
+    /// Whether an empty data directory is enough to form a cluster. Otherwise it needs the founding marker.
+    pub bootstrap: bool,
     /// The data directory; not used with simulated storage.
     pub dir: PathBuf,
     /// The cluster id, derived from the cluster key.

@@ -5,7 +5,7 @@ use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
 use super::membership::admission_after_disk_loss::Admission;
-use super::membership::bootstrap::form_cluster;
+use super::membership::bootstrap;
 use super::membership::rollback::{self, Detector};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
@@ -176,7 +176,7 @@ impl Node {
         let detector =
             Detector { id, raft: raft.clone(), network: network.clone(), shared: Arc::clone(&shared) };
 
-        let mut tasks = vec![
+        let tasks = vec![
             spawn_vital(fails.clone(), admission.run()),
             spawn_vital(fails.clone(), detector.run()),
             tokio::spawn(Arc::clone(&marks).keep()),
@@ -189,13 +189,8 @@ impl Node {
             tokio::spawn(purge(raft.clone(), shared.purges())),
             tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
             tokio::spawn(watch_disk_space(Arc::clone(&shared))),
+            tokio::spawn(bootstrap::run(raft.clone(), network.clone(), Arc::clone(&shared), config.clone())),
         ];
-        if !config.join {
-            let raft = raft.clone();
-            let network = network.clone();
-            let shared = Arc::clone(&shared);
-            tasks.push(tokio::spawn(form_cluster(raft, network, shared, config.id, config.peers)));
-        }
         Ok(Arc::new(Self {
             id: config.id,
             address: config.address,

@@ -11,6 +11,7 @@ use super::log::LogStore;
 use super::log::disk::DiskLog;
 #[cfg(any(test, feature = "sim"))]
 use super::log::sim::SimLog;
+use super::voter::high_water_marks;
 use super::voter::joining::Joining;
 use crate::start_error::StartError;
 use crate::storage::checkpoint::Checkpoints;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, StartError> {
-    let others = config.join || config.peers.len() > 1;
+    let others = may_have_others(config);
     match &config.storage {
         #[cfg(any(test, feature = "sim"))]
         Storage::Sim(storage) => open_sim(storage, &config.cluster_id, config.id, others),
@@ -47,6 +48,13 @@ pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, Start
     }
 }
 
+/// Whether other masters may have what this one's data directory lacks.
+fn may_have_others(config: &RaftConfig) -> bool {
+    let has = |name| matches!(config.storage, Storage::Disk) && config.dir.join(name).exists();
+    let has_always_been_alone = has("IDENTITY") && !has(high_water_marks::FILE);
+    config.join || config.peers.len() > 1 || !(config.bootstrap || has_always_been_alone)
+}
+
 const LOG: &str = "log";
 /// The directory of a replacement log, and the one to which the replaced log is moved.
 const NEXT_LOG: &str = "log.next";
@@ -55,9 +63,9 @@ const OLD_LOG: &str = "log.old";
 /// Advice for the operator when a data directory is damaged beyond repair. An older copy of the directory is
 /// no remedy: the master would vote with outdated state.
 pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start \
-    this master on an empty one (with `peers` or `join = true` in its settings); otherwise run `dfs-master \
-    recover` on an intact master, or `dfs-master restore` with a backup; never put back an older copy of \
-    the directory";
+    this master on an empty one (with `peers`, `join = true` or `bootstrap = false` in its settings); \
+    otherwise run `dfs-master recover` on an intact master, or `dfs-master restore` with a backup; never put \
+    back an older copy of the directory";
 
 /// A master's storage, open.
 pub struct Opened {

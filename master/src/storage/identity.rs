@@ -5,7 +5,7 @@
 //! refuses the directory before it opens the log, a checkpoint or the state store.
 
 use super::files::replace_file;
-use super::join_marker;
+use super::{founding_marker, join_marker};
 use crate::start_error::StartError;
 use dfs_proto::FeatureLevel;
 use parking_lot::Mutex;
@@ -233,6 +233,7 @@ pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
         let harmless = name == "LOCK"
             || name == "lost+found"
             || name == "IDENTITY.tmp"
+            || name == founding_marker::FILE
             || name == dfs_env::tls::authority::SEEDS_FILE
             || of_a_recovery;
         if !harmless && !join_marker::is_marker(&name) {

@@ -6,6 +6,7 @@
 pub(crate) mod checkpoint;
 pub(crate) mod disk_reserve;
 pub(crate) mod files;
+pub(crate) mod founding_marker;
 pub(crate) mod identity;
 pub(crate) mod join_marker;
 pub(crate) mod log_record;

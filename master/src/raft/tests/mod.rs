@@ -112,6 +112,7 @@ fn config(id: u64, peers: BTreeMap<u64, String>, storage: Storage, dir: &Path) -
         address: peers[&id].clone(),
         peers,
         join: false,
+        bootstrap: true,
         dir: dir.to_owned(),
         cluster_id: key().cluster_id(),
         key: key(),

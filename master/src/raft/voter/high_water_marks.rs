@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FILE: &str = "PEERS";
+pub(crate) const FILE: &str = "PEERS";
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
 /// The newest leader that a master has accepted, and the last committed entry that it has acknowledged.
