@@ -56,11 +56,13 @@ pub enum Defect {
     LostLockUnfenced,
     /// A client drops a file's buffered data when a call that waits for it times out.
     TimedOutDataDropped,
+    /// A master takes Raft messages from a master of another cluster history.
+    ForeignLogAccepted,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -75,6 +77,7 @@ impl Defect {
         Self::TermUnchecked,
         Self::WipedMasterCounts,
         Self::RollbackUnnoticed,
+        Self::ForeignLogAccepted,
         Self::SlowAppendResent,
         Self::SilentTransfer,
         Self::QuorumIgnored,

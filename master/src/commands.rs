@@ -2,7 +2,7 @@
 //!
 //! Raft treats a [`Command`] and its [`Outcome`] as opaque. It calls this module to pack commands into a log
 //! entry, to refuse commands while the disks are full, to estimate the cost of an entry, to apply it, and to
-//! read the feature level.
+//! read the feature level and the cluster history.
 
 use crate::state::{
     self, Applied, Kv, WriteSet, cluster_row, fail, feature_level, is_answered, is_undecided,
@@ -22,6 +22,15 @@ use std::io;
 /// When the store cannot be read, or is of a level that this program does not support.
 pub fn applied_level(kv: &dyn Kv) -> io::Result<FeatureLevel> {
     feature_level::current(kv)
+}
+
+/// The cluster history of the applied state, as a number; None before the cluster's first command.
+///
+/// # Errors
+/// When the store cannot be read.
+pub fn applied_history(kv: &dyn Kv) -> io::Result<Option<u64>> {
+    let history = cluster_row(kv)?.map(|row| dfs_proto::history::of_hash_key(&row.hash_key));
+    history.map(|digits| u64::from_str_radix(&digits, 16).map_err(invalid)).transpose()
 }
 
 /// Stamps commands with the leader's time, always later than the stamp before.

@@ -51,6 +51,10 @@ pub struct Load {
     /// Leaders do not read. A read barrier is a heartbeat too, and would hide the lack of others.
     pub no_reads: bool,
     pub acknowledged: Vec<u64>,
+    /// A master that starts with these settings instead of its own, and creates a file system of its own.
+    pub stranger: Option<RaftConfig>,
+    /// From now on masters start with `bootstrap = false`.
+    pub no_bootstrap: bool,
     next_row: u64,
     initialized: bool,
     running: BTreeMap<u64, Arc<Node>>,
@@ -66,6 +70,7 @@ impl Load {
 pub struct Master {
     pub storage: Arc<SimStorage>,
     pub downlink: Downlink,
+    pub config: RaftConfig,
 }
 
 pub struct Group<'a> {
@@ -122,7 +127,9 @@ impl Group<'_> {
             };
 
             let mut env = env(&SimDisk::default(), &Clocks::new(seed ^ (id << 8)), seed ^ (id << 8));
-            group.masters.insert(id, Master { storage, downlink: Downlink::of(&mut env) });
+            group
+                .masters
+                .insert(id, Master { storage, downlink: Downlink::of(&mut env), config: config.clone() });
             let load = Rc::clone(&group.load);
             group.sim.host(host(id), move || run_master(env.clone(), config.clone(), Rc::clone(&load)));
         }
@@ -283,6 +290,12 @@ fn has_rows(id: u64, kv: &dyn Kv, rows: &[u64]) -> Result<(), Violation> {
 
 async fn run_master(env: dfs_env::Env, config: RaftConfig, load: Rc<RefCell<Load>>) -> turmoil::Result {
     let id = config.id;
+    let stranger = load.borrow().stranger.clone().filter(|stranger| stranger.id == id);
+    if let Some(config) = stranger {
+        return run_stranger(env, config).await;
+    }
+
+    let config = RaftConfig { bootstrap: !load.borrow().no_bootstrap, ..config };
     let listener = env.net.listen(&config.address).await?;
     let node = Node::start(env, config).await?;
     load.borrow_mut().running.insert(id, Arc::clone(&node));
@@ -294,6 +307,27 @@ async fn run_master(env: dfs_env::Env, config: RaftConfig, load: Rc<RefCell<Load
         violation = read(id, &node, &load) => Err(violation.into()),
         _ = futures::future::join(write(&node, &load), change_members(&node, &load)) => Ok(()),
     }
+}
+
+/// Runs a master outside the workload. If it comes to lead, it creates a file system after a random pause.
+async fn run_stranger(env: dfs_env::Env, config: RaftConfig) -> turmoil::Result {
+    let pause = Duration::from_millis(env.random() % 500);
+    let listener = env.net.listen(&config.address).await?;
+    let node = Node::start(env, config).await?;
+    let server = rpc::server(Tuning::default()).add_service(node.service());
+
+    let create = async {
+        until_leading(&node).await;
+        sleep(pause).await;
+        propose(&node, init(8)).await
+    };
+    Ok(futures::future::join(server.serve_with_incoming(rpc::incoming(listener)), create).await.0?)
+}
+
+/// The first command of a file system. Each `history` makes a different one.
+fn init(history: u8) -> Op {
+    let hash_key = vec![history; 16].into();
+    Op::Init(v1::Init { hash_key, replicas: 1, chunk_size: 1 << 20, ..v1::Init::default() })
 }
 
 async fn until_leading(node: &Node) {
@@ -326,9 +360,7 @@ async fn write(node: &Node, load: &RefCell<Load>) {
     loop {
         until_leading(node).await;
         if !load.borrow().initialized {
-            let hash_key = vec![7; 16].into();
-            let init = v1::Init { hash_key, replicas: 1, chunk_size: 1 << 20, ..v1::Init::default() };
-            let done = propose(node, Op::Init(init)).await.is_some();
+            let done = propose(node, init(7)).await.is_some();
             load.borrow_mut().initialized |= done;
             continue;
         }

@@ -35,6 +35,7 @@ mod seals;
 mod seeds;
 mod shared;
 mod slow_link;
+mod strangers;
 mod strikes;
 mod unsynced;
 mod vm;
@@ -64,6 +65,7 @@ const POWER_SEEDS: Count = Count { full: 25, short: 5 };
 const POWER_FIRST_SEED: u64 = 36;
 const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
 const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
+const STRANGER_SEEDS: Count = Count { full: 500, short: 4 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
 /// Eight seeds have every combination of the variants. In seed 48 the leader resumes its search beside an
 /// append in flight.
@@ -98,6 +100,8 @@ enum Scenario {
     Wipes,
     /// The same, with older copies of their directories.
     Rollbacks,
+    /// The same, with other processes that have a master's id.
+    Strangers,
     /// The same, with a follower behind a slow link.
     SlowLink,
     /// A lone master starts on an empty disk.
@@ -121,7 +125,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -130,6 +134,7 @@ impl Scenario {
         Self::Masters,
         Self::Wipes,
         Self::Rollbacks,
+        Self::Strangers,
         Self::SlowLink,
         Self::EmptyMaster,
         Self::LostQuorum,
@@ -152,6 +157,7 @@ impl Scenario {
             Self::Masters => world::run(seed, faults::Plan::masters),
             Self::Wipes => amnesia::wipes(seed),
             Self::Rollbacks => amnesia::rollbacks(seed),
+            Self::Strangers => strangers::run(seed),
             Self::SlowLink => slow_link::run(seed),
             Self::EmptyMaster => mishaps::empty_master(seed),
             Self::LostQuorum => mishaps::lost_quorum(seed),
@@ -176,6 +182,7 @@ impl Scenario {
             Self::Masters => "files_survive_wiped_and_throttled_masters",
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
+            Self::Strangers => "no_stranger_takes_the_place_of_a_master",
             Self::Contention => "competing_clients_take_turns",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
@@ -307,6 +314,11 @@ fn a_master_that_went_back_in_time_loses_nothing() {
 }
 
 #[test]
+fn no_stranger_takes_the_place_of_a_master() {
+    seeds::covering(Scenario::Strangers, seeds::chosen(STRANGER_SEEDS), strangers::MUST.iter().copied());
+}
+
+#[test]
 fn a_follower_catches_up_over_a_slow_link() {
     seeds::covering(
         Scenario::SlowLink,
@@ -366,6 +378,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::PurgedEarly => (Scenario::World, "no readable checkpoint", 2),
         Defect::WipedMasterCounts => (Scenario::Wipes, "I11:", 1),
         Defect::RollbackUnnoticed => (Scenario::Rollbacks, "I11:", 1),
+        Defect::ForeignLogAccepted => (Scenario::Strangers, "I21:", 1),
         Defect::SlowAppendResent => (Scenario::SlowLink, "slow link:", 1),
         Defect::SilentTransfer => (Scenario::SlowLink, "started elections", 1),
         Defect::HistoryUnchecked => (Scenario::EmptyMaster, "I11:", 1),

@@ -50,6 +50,16 @@ pub struct Envelope {
     /// Which restore or recovery began the sender's group; 0: none.
     #[prost(uint64, tag = "20")]
     pub group: u64,
+    /// The sender's cluster history; 0: it knows none, or is of release 0.2.0 or earlier.
+    #[prost(fixed64, tag = "120")]
+    pub history: u64,
+}
+
+impl Envelope {
+    /// Whether the sender acts as the receiver's leader.
+    pub fn is_from_leader(&self) -> bool {
+        matches!(self.body, Some(Body::Append(_) | Body::Snapshot(_)))
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

@@ -97,16 +97,7 @@ impl Node {
         let empty = joining.active() && last.is_none() && lock.is_some();
         let level = KnownLevel::open(lock.is_some().then_some(&config.dir));
         let level = Arc::new(level.map_err(|error| failed(&error))?);
-        let group = Arc::new(Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level)));
-        // A master without peers knows only its own address, which it never looks up.
-        let addresses = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
-        let auth = Auth {
-            id: config.id,
-            cluster: config.cluster_id.clone(),
-            key: config.key.clone(),
-            group,
-            addresses: Arc::new(addresses),
-        };
+        let group = Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level));
         let shared = ReplicaState::new(
             env.clone(),
             config.cluster_id.clone(),
@@ -127,6 +118,21 @@ impl Node {
         if shared.joining.is_admitted() && shared.rollback.arm(start) {
             shared.elections.bar(Bar::Starting);
         }
+
+        let is_catching_up = shared.joining.active() && start != Position::default();
+        if bootstrap::may_form(&config) && config.peers.len() == 1 && !is_catching_up {
+            shared.history.set_founds_alone();
+        }
+
+        // A master without peers knows only its own address, which it never looks up.
+        let addresses = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
+        let auth = Auth {
+            id: config.id,
+            cluster: config.cluster_id.clone(),
+            key: config.key.clone(),
+            group: Arc::new(group.with_history(Arc::clone(&shared.history))),
+            addresses: Arc::new(addresses),
+        };
         let network = Network::new(auth.clone(), &shared, config.heartbeat);
         let machine = StateMachine(Arc::clone(&shared));
         let raft = Raft::new(config.id, settings, network.clone(), log.clone(), machine).await;

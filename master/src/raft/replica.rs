@@ -4,6 +4,7 @@
 use super::checkpointer::{CheckpointBuilder, Next};
 use super::leader_lease::LeaderLease;
 use super::service::backpressure::Backlog;
+use super::transport::history::KnownHistory;
 use super::types::{Answers, Entry, Payload};
 use super::voter::candidacy::Elections;
 use super::voter::high_water_marks::Marks;
@@ -56,6 +57,7 @@ pub struct ReplicaState {
     /// Held while Raft processes an append from another master.
     pub appending: tokio::sync::Mutex<()>,
     level: Arc<KnownLevel>,
+    pub(crate) history: Arc<KnownHistory>,
     pub(crate) exports: Exports,
     export_number: AtomicU64,
     pub(super) applied: Mutex<(Option<LogId>, StoredMembership)>,
@@ -96,6 +98,8 @@ impl ReplicaState {
             None => (0, 0),
         };
         let last_snapshot = Mutex::new(last_snapshot);
+        let history = Arc::new(KnownHistory::default());
+        history.read_from(&*store)?;
 
         Ok(Self {
             env,
@@ -113,6 +117,7 @@ impl ReplicaState {
             backlog: Backlog::default(),
             appending: tokio::sync::Mutex::default(),
             level: Arc::default(),
+            history,
             exports,
             export_number,
             applied,
@@ -182,6 +187,7 @@ impl ReplicaState {
         let row = raft_meta::applied_row(Some(&entry.log_id), &members);
         writes.insert(applied_key().into(), Some(row.encode_to_vec()));
         self.exports.apply(&*self.store, writes)?;
+        self.history.read_from(&*self.store)?;
         *self.applied.lock() = (Some(entry.log_id), members);
         self.check_whether_a_snapshot_is_due(entry.log_id.index);
         Ok(Answers(answers))
@@ -265,6 +271,7 @@ impl ReplicaState {
         }
 
         self.store.replace(Some(data))?;
+        self.history.read_from(&*self.store)?;
         let applied = self.store.applied()?;
         *self.last_snapshot.lock() = (applied.0.map_or(0, |id| id.index), data.length()?);
         *self.applied.lock() = applied;

@@ -5,6 +5,7 @@
 //! old for that level refuses the message, and its own messages are refused, so it neither votes nor
 //! acknowledges entries.
 
+use super::history::KnownHistory;
 use crate::raft::codec::{Body, Envelope};
 use crate::storage::files::invalid;
 use crate::storage::identity::{self, KnownLevel};
@@ -55,6 +56,7 @@ pub struct Group {
     /// records the choice.
     empty: Mutex<Option<PathBuf>>,
     level: Arc<KnownLevel>,
+    history: Arc<KnownHistory>,
 }
 
 impl Group {
@@ -64,12 +66,18 @@ impl Group {
             number: AtomicU64::new(number),
             empty: Mutex::new(empty.then_some(dir)),
             level: Arc::default(),
+            history: Arc::default(),
         }
     }
 
     /// The same group, with the feature level that the state machine raises too.
     pub fn with_level(self, level: Arc<KnownLevel>) -> Self {
         Self { level, ..self }
+    }
+
+    /// The same group, with the cluster history that the state machine sets too.
+    pub fn with_history(self, history: Arc<KnownHistory>) -> Self {
+        Self { history, ..self }
     }
 
     fn number(&self) -> u64 {
@@ -114,7 +122,14 @@ impl Group {
 impl Auth {
     /// Builds a signed message.
     pub fn seal(&self, to: u64, call: u64, body: Body) -> v1::RaftMessage {
-        let envelope = Envelope { from: self.id, to, call, group: self.group.number(), body: Some(body) };
+        let envelope = Envelope {
+            from: self.id,
+            to,
+            call,
+            group: self.group.number(),
+            history: self.group.history.get(),
+            body: Some(body),
+        };
         let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };
         let mut body = Vec::with_capacity(envelope.encoded_len() + levels.encoded_len());
         envelope.encode(&mut body).and_then(|()| levels.encode(&mut body)).expect("a vector grows as needed");
@@ -166,8 +181,9 @@ impl Auth {
             )));
         }
 
+        self.group.history.check(self.id, &envelope)?;
         self.group.check(envelope.group)?;
-        if matches!(envelope.body, Some(Body::Append(_) | Body::Snapshot(_))) {
+        if envelope.is_from_leader() {
             self.group.begins();
             self.group.level.raise(committed);
         }
@@ -301,7 +317,7 @@ mod tests {
         let one = auth(1, b"0123456789abcdef");
         let two = auth(2, b"0123456789abcdef");
         let probe = || Body::Probe(ProbeRow::default());
-        let envelope = Envelope { from: 3, to: 1, call: 7, group: 0, body: Some(probe()) };
+        let envelope = Envelope { from: 3, to: 1, call: 7, body: Some(probe()), ..Envelope::default() };
         let body = Bytes::from(envelope.encode_to_vec());
         let proof = one.key.mac(MESSAGE, &body).to_vec().into();
         let old = v1::RaftMessage { version: 1, body, proof, ..two.seal(1, 7, probe()) };

@@ -1,6 +1,7 @@
 //! The Raft transport: authenticated connections to the other masters, and the messages sent over them.
 
 pub(crate) mod auth;
+pub(crate) mod history;
 pub(crate) mod log_position;
 pub(crate) mod network;
 mod replication;

@@ -1,0 +1,75 @@
+//! Processes that have a master's id and are not that master, in a group that has grown from one master.
+
+use crate::group::{Change, Group};
+use crate::seeds::Report;
+use crate::workload::Violation;
+use dfs_master::raft::RaftConfig;
+use dfs_master::state;
+use dfs_master::storage::{SimStorage, Storage};
+use std::sync::Arc;
+use std::time::Duration;
+
+const FOUNDED_APART: &str = "the first master created a file system out of the group's reach";
+const FOUNDED_BESIDE: &str = "the first master created a file system while a leader called it";
+/// What the seeds together must have done.
+pub const MUST: &[&str] = &[FOUNDED_APART, FOUNDED_BESIDE];
+
+/// Long enough for an election, and for a leader to reach a restarted master.
+const PHASE: Duration = Duration::from_secs(8);
+
+/// One seed.
+pub fn run(seed: u64) -> Result<Report, Violation> {
+    let mut group = Group::start(seed, 1, 2, 100_000)?;
+    for id in [2, 3] {
+        group.load.borrow_mut().change = Some(Change::Add(id));
+        if group.settle()?.members.iter().all(|member| member.id != id) {
+            return Err(format!("master {id} was not added"));
+        }
+    }
+
+    found_again(&mut group, seed % 2 == 1)?;
+    Ok(group.report())
+}
+
+fn must_write(group: &mut Group<'_>) -> Result<(), Violation> {
+    let is_written = group.write(5, 3 * PHASE)?;
+    group.load.borrow_mut().writing = false;
+    if is_written { Ok(()) } else { Err("a majority of intact masters acknowledges nothing".to_owned()) }
+}
+
+/// The first master starts on a new disk: first with settings that let it found, then without.
+fn found_again(group: &mut Group<'_>, is_apart: bool) -> Result<(), Violation> {
+    group.count(if is_apart { FOUNDED_APART } else { FOUNDED_BESIDE });
+    group.stop(1);
+    must_write(group)?;
+
+    let disk = SimStorage::new();
+    let config = RaftConfig { storage: Storage::Sim(Arc::clone(&disk)), ..group.masters[&1].config.clone() };
+    group.load.borrow_mut().stranger = Some(config);
+    group.split(if is_apart { &[1] } else { &[] });
+    group.restart(1);
+    group.run_for(PHASE / 4)?;
+    group.split(&[]);
+    group.run_for(PHASE)?;
+    must_write(group)?;
+    check_logs_are_apart(&disk, &group.masters[&2].storage)?;
+
+    group.load.borrow_mut().stranger = None;
+    group.load.borrow_mut().no_bootstrap = true;
+    group.replace(1, &SimStorage::new())?;
+    group.restart(1);
+    group.settle().map(drop)
+}
+
+/// I21: a master of another history has applied nothing that the group has written.
+fn check_logs_are_apart(stranger: &SimStorage, member: &SimStorage) -> Result<(), Violation> {
+    let history = |of: &SimStorage| state::cluster_row(of.kv()).ok().flatten().map(|row| row.hash_key);
+    if history(stranger).is_none() || history(stranger) == history(member) {
+        return Err("I21: a master that had begun a log of its own has followed the group".to_owned());
+    }
+
+    match state::nodes(stranger.kv()).map_err(|error| error.to_string())?.len() {
+        0 => Ok(()),
+        rows => Err(format!("I21: a master of another history has applied {rows} of the group's rows")),
+    }
+}
