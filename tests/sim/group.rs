@@ -204,6 +204,17 @@ impl Group<'_> {
         self.sim.bounce(host(id));
     }
 
+    /// Starts a master on a further host. A copy takes no part in the workload.
+    pub fn start_on(&mut self, host: &str, seed: u64, config: RaftConfig, is_copy: bool) {
+        let env = env(&SimDisk::default(), &Clocks::new(seed), seed);
+        let load = Rc::clone(&self.load);
+        if is_copy {
+            self.sim.host(host, move || run_stranger(env.clone(), config.clone()));
+        } else {
+            self.sim.host(host, move || run_master(env.clone(), config.clone(), Rc::clone(&load)));
+        }
+    }
+
     /// A copy of a master's data directory.
     pub fn copy(&self, id: u64) -> Result<Arc<SimStorage>, Violation> {
         let copy = SimStorage::new();

@@ -53,6 +53,9 @@ pub struct Envelope {
     /// The sender's cluster history; 0: it knows none, or is of release 0.2.0 or earlier.
     #[prost(fixed64, tag = "120")]
     pub history: u64,
+    /// None from release 0.2.0 and earlier.
+    #[prost(message, optional, tag = "121")]
+    pub sender: Option<SenderRow>,
 }
 
 impl Envelope {
@@ -60,6 +63,23 @@ impl Envelope {
     pub fn is_from_leader(&self) -> bool {
         matches!(self.body, Some(Body::Append(_) | Body::Snapshot(_)))
     }
+}
+
+/// The process that sends a message (`membership/relocation.rs`).
+#[derive(Clone, PartialEq, Message)]
+pub struct SenderRow {
+    /// Random for each start.
+    #[prost(fixed64, tag = "1")]
+    pub instance: u64,
+    /// The address that it advertises.
+    #[prost(string, tag = "2")]
+    pub address: String,
+    /// The entry of its newest membership, if that lists it at this address.
+    #[prost(message, optional, tag = "3")]
+    pub listed_by: Option<LogIdRow>,
+    /// It was told that another process has its place.
+    #[prost(bool, tag = "4")]
+    pub is_copy: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

@@ -6,6 +6,7 @@ use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
 use super::membership::admission_after_disk_loss::Admission;
 use super::membership::bootstrap;
+use super::membership::relocation::Announcer;
 use super::membership::rollback::{self, Detector};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
@@ -14,6 +15,7 @@ use super::replica::{ReplicaState, StateExport};
 use super::service::RaftService;
 use super::startup::{Opened, open};
 use super::state_machine::StateMachine;
+use super::transport::address_book::AddressBook;
 use super::transport::auth::{Auth, Group};
 use super::transport::network::Network;
 use super::types::{Position, Raft};
@@ -58,7 +60,7 @@ pub struct Node {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) raft: Raft,
-    auth: Auth,
+    pub(crate) auth: Auth,
     env: Env,
     pub(crate) network: Network,
     log: LogStore,
@@ -125,7 +127,9 @@ impl Node {
         }
 
         // A master without peers knows only its own address, which it never looks up.
-        let addresses = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
+        let configured = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
+        let addresses = AddressBook::new(config.id, env.random(), config.address.clone(), configured);
+        addresses.follow(&shared.applied().1);
         let auth = Auth {
             id: config.id,
             cluster: config.cluster_id.clone(),
@@ -181,10 +185,17 @@ impl Node {
         };
         let detector =
             Detector { id, raft: raft.clone(), network: network.clone(), shared: Arc::clone(&shared) };
+        let announcer = Announcer {
+            raft: raft.clone(),
+            auth: auth.clone(),
+            network: network.clone(),
+            shared: Arc::clone(&shared),
+        };
 
         let tasks = vec![
             spawn_vital(fails.clone(), admission.run()),
             spawn_vital(fails.clone(), detector.run()),
+            spawn_vital(fails.clone(), announcer.run()),
             tokio::spawn(Arc::clone(&marks).keep()),
             spawn_vital(fails.clone(), watcher.run()),
             spawn_vital(fails.clone(), batcher.run()),
@@ -397,6 +408,12 @@ impl Node {
     #[must_use]
     pub fn is_silent(&self, id: u64) -> bool {
         id != self.id && self.network.is_silent(id)
+    }
+
+    /// Warnings about processes that have a member's id or address, and are not that member.
+    #[must_use]
+    pub fn conflicts(&self) -> Vec<String> {
+        self.auth.addresses.conflicts()
     }
 
     /// The hit counts of this master's metadata cache.

@@ -83,6 +83,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             key_warnings,
             term.leader.upgrades.key_warnings(),
             membership::warnings(&masters, |id| master.node.is_silent(id)),
+            master.node.conflicts(),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
             super::storage::warnings(&storage),
             Vec::from_iter(

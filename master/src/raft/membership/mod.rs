@@ -5,4 +5,5 @@ pub(crate) mod admission_after_disk_loss;
 pub(crate) mod bootstrap;
 pub(crate) mod leadership_transfer;
 pub(crate) mod reconfigure;
+pub(crate) mod relocation;
 pub(crate) mod rollback;

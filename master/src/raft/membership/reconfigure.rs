@@ -8,6 +8,7 @@
 //! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step
 //! is idempotent, so this leader or the next may repeat it.
 
+use super::relocation;
 use crate::raft::codec::ProbedRow;
 use crate::raft::node::Node;
 use crate::raft::transport::network;
@@ -97,6 +98,7 @@ enum Step {
     Promote(u64),
     RemoveVoter(u64),
     RemoveLearner(u64),
+    SetAddress(u64, String),
 }
 
 fn has_majority(of: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
@@ -318,11 +320,14 @@ impl Node {
         ChangeError::Refused(format!("master {id} leads and cannot transfer leadership: {reason}"))
     }
 
-    /// Completes a change that an earlier leader began, and promotes learners that have caught up.
+    /// Completes a change that an earlier leader began, records new addresses, and promotes learners that
+    /// have caught up.
     ///
     /// # Errors
     /// When this master does not lead any more, or no majority agrees in time.
     pub async fn maintain_members(&self) -> Result<(), ChangeError> {
+        self.record_move().await?;
+
         let group = self.group();
         if group.configs.len() == 1 && group.voters().len() == group.nodes.len() {
             return Ok(());
@@ -342,6 +347,21 @@ impl Node {
             // It may have caught up without noticing yet, or be down. Retry later.
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+
+    async fn record_move(&self) -> Result<(), ChangeError> {
+        let Some((id, address)) = relocation::confirmed_move(&self.shared.env, &self.auth).await else {
+            return Ok(());
+        };
+        let _guard = self.changing.lock().await;
+        self.check_leading()?;
+        self.finish_change().await?;
+
+        // The step would add a master again that was removed meanwhile.
+        if self.address_of(id).is_some() {
+            self.apply_step(Step::SetAddress(id, address)).await?;
+        }
+        Ok(())
     }
 
     /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free
@@ -433,6 +453,9 @@ impl Node {
             Step::Finish(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
             Step::AddLearner(id, address) => {
                 (ChangeMembers::AddNodes(BTreeMap::from([(id, BasicNode::new(address))])), true)
+            }
+            Step::SetAddress(id, address) => {
+                (ChangeMembers::SetNodes(BTreeMap::from([(id, BasicNode::new(address))])), true)
             }
             Step::Promote(id) => (ChangeMembers::AddVoterIds(one(id)), true),
             Step::RemoveVoter(id) => (ChangeMembers::RemoveVoters(one(id)), false),

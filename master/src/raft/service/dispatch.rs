@@ -61,7 +61,7 @@ pub async fn dispatch(
         Some(Body::Probe(row)) => {
             let initialized = raft.is_initialized().await.map_err(stopped)?;
             let joining = shared.joining.active();
-            let looks_at = auth.addresses.get(&row.about);
+            let looks_at = auth.addresses.configured().get(&row.about);
             let looks_at = looks_at.cloned().unwrap_or_default();
             Ok(Body::Probed(codec::ProbedRow {
                 initialized,

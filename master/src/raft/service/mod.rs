@@ -5,6 +5,7 @@ pub(crate) mod backpressure;
 mod dispatch;
 
 use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
+use super::membership::relocation::check_sender;
 use super::replica::ReplicaState;
 use super::transport::auth::Auth;
 use super::types::{Raft, TypeConfig};
@@ -67,6 +68,16 @@ async fn answer(
     Ok(auth.seal(envelope.from, envelope.call, body))
 }
 
+/// The reply to a request whose sender is not the member whose id it has.
+async fn refusal_of_sender(
+    shared: &ReplicaState,
+    auth: &Auth,
+    request: &Envelope,
+) -> Option<v1::RaftMessage> {
+    let refusal = check_sender(&shared.env, auth, request).await.err()?;
+    Some(auth.seal(request.from, request.call, Body::Failed(refusal.to_string())))
+}
+
 /// Handles the messages of one stream in order, because each append builds on the previous one.
 async fn serve(
     raft: Raft,
@@ -78,6 +89,14 @@ async fn serve(
     while let Some(Ok(message)) = messages.next().await {
         let reply = match auth.open(message).inspect_err(note_refusal) {
             Ok(envelope) => {
+                // Before the turn is taken: a call back must not hold up the leader's appends.
+                if let Some(refusal) = refusal_of_sender(&shared, &auth, &envelope).await {
+                    if sender.send(Ok(refusal)).await.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+
                 // While the disk hangs, the leader gets no response and keeps opening new streams. Raft
                 // queues appends without a limit, so all of them would stay in memory.
                 let _turn = if matches!(envelope.body, Some(Body::Append(_))) {
@@ -119,6 +138,9 @@ impl v1::raft_server::Raft for RaftService {
 
     async fn vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
         let envelope = self.auth.open(request.into_inner()).inspect_err(note_refusal)?;
+        if let Some(refusal) = refusal_of_sender(&self.shared, &self.auth, &envelope).await {
+            return Ok(Response::new(refusal));
+        }
         answer(&self.raft, &self.shared, &self.auth, envelope).await.map(Response::new)
     }
 
@@ -131,6 +153,9 @@ impl v1::raft_server::Raft for RaftService {
         let head = v1::RaftMessage::decode(first.meta.clone())
             .map_err(|error| Status::invalid_argument(format!("a checkpoint without its header: {error}")))?;
         let head = self.auth.open(head).inspect_err(note_refusal)?;
+        if let Some(refusal) = refusal_of_sender(&self.shared, &self.auth, &head).await {
+            return Ok(Response::new(refusal));
+        }
         let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(_) })) = head.body else {
             return Err(Status::invalid_argument("a checkpoint without its header"));
         };

@@ -5,6 +5,7 @@
 //! old for that level refuses the message, and its own messages are refused, so it neither votes nor
 //! acknowledges entries.
 
+use super::address_book::AddressBook;
 use super::history::KnownHistory;
 use crate::raft::codec::{Body, Envelope};
 use crate::storage::files::invalid;
@@ -14,7 +15,6 @@ use dfs_proto::token::ClusterKey;
 use dfs_proto::{FeatureLevel, v1};
 use parking_lot::Mutex;
 use prost::Message;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,8 +42,7 @@ pub struct Auth {
     pub cluster: String,
     pub key: ClusterKey,
     pub group: Arc<Group>,
-    /// The other masters' addresses in the local configuration. They override the replicated membership.
-    pub addresses: Arc<BTreeMap<u64, String>>,
+    pub addresses: Arc<AddressBook>,
 }
 
 /// Identifies the history of this master's Raft group: the original one, or that of a restore or a recovery.
@@ -128,6 +127,7 @@ impl Auth {
             call,
             group: self.group.number(),
             history: self.group.history.get(),
+            sender: Some(self.addresses.own()),
             body: Some(body),
         };
         let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };

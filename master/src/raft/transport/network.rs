@@ -1,5 +1,6 @@
 //! Peer connections: long-lived streams to each other master, opened on demand and reopened after a failure.
 
+use super::address_book::IS_COPY;
 use super::auth::{Auth, reply_body};
 use super::replication::{Replication, higher_vote, send_heartbeat};
 use crate::raft::codec::{self, AppendRow, Body, SnapshotRow, VoteRequestRow};
@@ -103,6 +104,8 @@ pub struct Peer {
     network: Network,
     id: u64,
     address: String,
+    /// `address` is the one in the membership, which the address book may override at any time.
+    is_listed: bool,
 }
 
 impl Network {
@@ -134,17 +137,17 @@ impl Network {
 
     /// The addresses in this master's own configuration.
     pub fn settings(&self) -> &BTreeMap<u64, String> {
-        &self.shared.auth.addresses
+        self.shared.auth.addresses.configured()
     }
 
-    /// A master's address: the configured one, or else `known`, the one in the membership.
+    /// A master's address: the one in the address book, or else `known`, the one in the membership.
     pub fn address(&self, id: u64, known: &str) -> String {
-        self.settings().get(&id).map_or(known, String::as_str).to_owned()
+        self.shared.auth.addresses.address(id, known)
     }
 
     /// The handle for a master.
     pub fn peer(&self, id: u64, known: &str) -> Peer {
-        Peer { network: self.clone(), id, address: self.address(id, known) }
+        Peer { network: self.clone(), id, address: known.to_owned(), is_listed: true }
     }
 
     /// Whether a master has not responded to calls for a while. A leader calls all masters continuously.
@@ -161,6 +164,19 @@ impl Network {
         }
     }
 
+    /// Withdraws this process for good if master `by` has refused it as a copy. Otherwise it would take the
+    /// original's place at that one's next reboot.
+    pub fn note_refusal(&self, by: u64, error: &io::Error) {
+        if is_refusal(error) && error.to_string() == IS_COPY && self.shared.auth.addresses.set_copy() {
+            self.shared.elections.bar(Bar::Copy);
+            tracing::error!(
+                by,
+                "{IS_COPY}, so this one takes no part: stop it, or stop the other for good and \
+                 restart this one"
+            );
+        }
+    }
+
     /// This master has a history from here on.
     pub fn begins(&self) {
         self.shared.auth.group.begins();
@@ -168,7 +184,7 @@ impl Network {
 
     /// The handle for the master at exactly this address. `id` 0 accepts any master there.
     pub fn peer_at(&self, id: u64, address: &str) -> Peer {
-        Peer { network: self.clone(), id, address: address.to_owned() }
+        Peer { network: self.clone(), id, address: address.to_owned(), is_listed: false }
     }
 
     /// Ends all streams.
@@ -176,13 +192,13 @@ impl Network {
         self.shared.links.lock().clear();
     }
 
-    fn link(&self, id: u64, address: &str, connection_kind: ConnectionKind) -> mpsc::Sender<Call> {
+    fn link(&self, id: u64, address: String, connection_kind: ConnectionKind) -> mpsc::Sender<Call> {
         let mut links = self.shared.links.lock();
-        let link = links.entry((id, address.to_owned(), connection_kind)).or_insert_with(|| {
+        let link = links.entry((id, address, connection_kind)).or_insert_with_key(|(_, address, _)| {
             let (sender, receiver) = mpsc::channel(CALLS_MAX);
             let env = self.shared.env.clone();
             let auth = self.shared.auth.clone();
-            tokio::spawn(run_link(env, auth, id, address.to_owned(), connection_kind, receiver));
+            tokio::spawn(run_link(env, auth, id, address.clone(), connection_kind, receiver));
             sender
         });
         link.clone()
@@ -204,6 +220,10 @@ impl Peer {
         self.id
     }
 
+    fn address(&self) -> String {
+        if self.is_listed { self.network.address(self.id, &self.address) } else { self.address.clone() }
+    }
+
     pub fn heartbeat(&self) -> Duration {
         self.network.shared.heartbeat
     }
@@ -213,11 +233,15 @@ impl Peer {
     }
 
     /// Refuses to act as a leader or a candidate while this master's data directory may have been rolled back
-    /// (`membership/rollback.rs`).
+    /// (`membership/rollback.rs`), or if this process is a copy.
     ///
     /// # Errors
     /// When it is.
     pub fn check_may_send(&self) -> io::Result<()> {
+        if self.network.shared.auth.addresses.is_copy() {
+            return Err(unreachable(io::Error::other(IS_COPY)));
+        }
+
         // In this order: a detected rollback makes the master joining before it lifts the other restriction.
         if !self.network.shared.rollback.may_send(self.id) || self.network.shared.joining.active() {
             let text = format!("master {} has not confirmed this master's data directory", self.id);
@@ -245,7 +269,7 @@ impl Peer {
         bound: Duration,
     ) -> io::Result<Body> {
         let (reply, answer) = oneshot::channel();
-        let link = self.network.link(self.id, &self.address, connection_kind);
+        let link = self.network.link(self.id, self.address(), connection_kind);
         let full = |_| unreachable(io::Error::other(format!("too many calls wait for master {}", self.id)));
         link.try_send(Call { body, reply }).map_err(full)?;
         let result = match timeout(bound, answer).await {
@@ -255,7 +279,7 @@ impl Peer {
         };
         let joining = |error: &io::Error| [NOT_ADMITTED, LOG_MISSING].contains(&error.to_string().as_str());
         self.network.record_contact(self.id, result.as_ref().err().is_none_or(joining));
-        result
+        result.inspect_err(|error| self.network.note_refusal(self.id, error))
     }
 
     /// openraft sends no heartbeats to a follower that is being sent a checkpoint.
@@ -276,7 +300,7 @@ impl Peer {
         let Connections { env, auth, .. } = &*self.network.shared;
         // Buffers on the way hold up to a flow control window, which delays pings and further parts.
         let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
-        let channel = rpc::connect_queued(env, &self.address, Tuning::default(), queued).await?;
+        let channel = rpc::connect_queued(env, &self.address(), Tuning::default(), queued).await?;
         let mut client = RaftClient::new(channel);
         let call = env.random();
         let meta = AppliedRow::of_snapshot(&snapshot.meta, &auth.cluster);
@@ -464,14 +488,23 @@ async fn serve_stream(
                 Ok(Some(message)) => {
                     last_contact = Instant::now();
                     *answered = true;
-                    let envelope =
-                    auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
+                    let mut envelope =
+                        auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
+                    if let Some(process) = envelope.sender.take() {
+                        auth.addresses.recognise(to, process);
+                    }
                     if let Some(reply) = waiting.remove(&envelope.call) {
                         drop(reply.send(reply_body(envelope)));
                     }
                 }
                 Ok(None) => return Err(io::Error::other("closed by the other side")),
-                Err(status) => return Err(io::Error::other(status.message().to_owned())),
+                Err(status) => {
+                    if status.code() == tonic::Code::FailedPrecondition {
+                        let warning = format!("master {to} refuses the leader: {}", status.message());
+                        auth.addresses.report_conflict(to, warning);
+                    }
+                    return Err(io::Error::other(status.message().to_owned()));
+                }
             },
             call = calls.recv() => match call {
                 // Skip a call whose caller gave up: it has sent the request again.

@@ -18,6 +18,8 @@ pub enum Bar {
     /// It has just started: it asks the others whether its directory is an older copy, or waits for their
     /// leader (`membership/rollback.rs`).
     Starting = 16,
+    /// Another process is running as this master (`membership/relocation.rs`).
+    Copy = 32,
 }
 
 #[derive(Default)]
