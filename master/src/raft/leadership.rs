@@ -24,12 +24,15 @@ pub(crate) struct PublishedLeadership {
     pub leads: watch::Sender<Leadership>,
     /// This master is transferring leadership, and no longer reports itself as the leader.
     transferring: AtomicBool,
+    /// Another group's leader is reported, for good (`membership/displacement.rs`).
+    displaced: AtomicBool,
 }
 
 impl PublishedLeadership {
     fn publish(&self, leadership: Leadership) {
         self.leads.send_if_modified(|known| {
-            if leadership.leading && self.transferring.load(Ordering::Acquire) {
+            let is_leaving = leadership.leading && self.transferring.load(Ordering::Acquire);
+            if is_leaving || self.displaced.load(Ordering::Acquire) {
                 return false;
             }
             let changed = *known != leadership;
@@ -43,6 +46,12 @@ impl PublishedLeadership {
         self.transferring.store(true, Ordering::Release);
         let term = self.leads.borrow().term;
         self.publish(Leadership { leading: false, term, leader: None });
+    }
+
+    /// Reports the master at `leader` from now on, whatever Raft does.
+    pub(crate) fn redirect_to(&self, leader: String) {
+        self.displaced.store(true, Ordering::Release);
+        self.leads.send_replace(Leadership { leading: false, term: 0, leader: Some(leader) });
     }
 
     /// Allows this master to be reported as the leader again.
@@ -78,7 +87,7 @@ impl LeadershipWatcher {
             let term = seen.vote.leader_id().term;
             let is_leader = seen.state == ServerState::Leader && seen.current_leader == Some(self.id);
             let transferring = self.lead.transferring.load(Ordering::Acquire);
-            let leads = is_leader && !transferring;
+            let leads = is_leader && !transferring && !self.lead.displaced.load(Ordering::Acquire);
             let leader = leader.filter(|_| !(is_leader && transferring));
             let known = self.lead.leads.borrow().clone();
 

@@ -5,9 +5,9 @@ use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
 use super::membership::admission_after_disk_loss::Admission;
-use super::membership::bootstrap;
 use super::membership::relocation::Announcer;
 use super::membership::rollback::{self, Detector};
+use super::membership::{bootstrap, displacement};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
 use super::replay::{any_unapplied, replay};
@@ -39,6 +39,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -59,6 +60,8 @@ pub struct QueuedProposal(oneshot::Receiver<Result<Outcome, NotLeader>>);
 pub struct Node {
     pub(crate) id: u64,
     pub(crate) address: String,
+    /// The data directory; None with simulated storage.
+    pub(crate) dir: Option<PathBuf>,
     pub(crate) raft: Raft,
     pub(crate) auth: Auth,
     env: Env,
@@ -97,7 +100,13 @@ impl Node {
         let failed = |error: &dyn std::fmt::Display| StartError::Failed(error.to_string().replace('\n', " "));
         let (_, last) = log.ends().map_err(|error| failed(&error))?;
         let empty = joining.active() && last.is_none() && lock.is_some();
-        let level = KnownLevel::open(lock.is_some().then_some(&config.dir));
+        let dir = lock.is_some().then(|| config.dir.clone());
+        let lead = Arc::new(PublishedLeadership::default());
+        if let Some(dir) = &dir {
+            displacement::resume(dir, &lead).map_err(|error| failed(&error))?;
+        }
+
+        let level = KnownLevel::open(dir.as_deref());
         let level = Arc::new(level.map_err(|error| failed(&error))?);
         let group = Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level));
         let shared = ReplicaState::new(
@@ -152,7 +161,6 @@ impl Node {
 
         let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
         let (readers, reading) = mpsc::channel(read_barrier::READERS_MAX);
-        let lead = Arc::new(PublishedLeadership::default());
         let leadership = lead.leads.subscribe();
         let (fails, failure) = watch::channel(None);
         let sole_voter = Arc::new(AtomicBool::new(false));
@@ -211,6 +219,7 @@ impl Node {
         Ok(Arc::new(Self {
             id: config.id,
             address: config.address,
+            dir,
             raft,
             auth,
             env,

@@ -56,6 +56,8 @@ pub struct Group {
     empty: Mutex<Option<PathBuf>>,
     level: Arc<KnownLevel>,
     history: Arc<KnownHistory>,
+    /// The address of the last master that was refused as one of another group. A leaf lock.
+    rival: Mutex<Option<String>>,
 }
 
 impl Group {
@@ -66,6 +68,7 @@ impl Group {
             empty: Mutex::new(empty.then_some(dir)),
             level: Arc::default(),
             history: Arc::default(),
+            rival: Mutex::default(),
         }
     }
 
@@ -77,6 +80,10 @@ impl Group {
     /// The same group, with the cluster history that the state machine sets too.
     pub fn with_history(self, history: Arc<KnownHistory>) -> Self {
         Self { history, ..self }
+    }
+
+    pub fn take_rival(&self) -> Option<String> {
+        self.rival.lock().take()
     }
 
     fn number(&self) -> u64 {
@@ -100,13 +107,13 @@ impl Group {
             return Ok(());
         }
         if theirs < ours {
-            let text =
-                "a master that predates the last restore or recovery: its data directory must be emptied";
+            let text = "a master that predates the last restore or recovery: its data directory must be \
+                 emptied, or, if its group still serves, that of the restored master";
             return Err(Status::failed_precondition(text));
         }
         let Some(dir) = empty.as_ref() else {
-            let text =
-                "this master predates the last restore or recovery: its data directory must be emptied";
+            let text = "this master predates the last restore or recovery: its data directory must be \
+                 emptied, or, if its group still serves, that of the restored master";
             return Err(Status::failed_precondition(text));
         };
 
@@ -181,8 +188,13 @@ impl Auth {
             )));
         }
 
-        self.group.history.check(self.id, &envelope)?;
-        self.group.check(envelope.group)?;
+        let checked =
+            self.group.history.check(self.id, &envelope).and_then(|()| self.group.check(envelope.group));
+        if let Err(refusal) = checked {
+            // Any request counts: a restarted leader sends no append before its query is answered.
+            *self.group.rival.lock() = envelope.sender.map(|sender| sender.address).filter(|_| !anybody);
+            return Err(refusal);
+        }
         if envelope.is_from_leader() {
             self.group.begins();
             self.group.level.raise(committed);

@@ -1,6 +1,8 @@
 //! Membership upkeep on the leader: promotes learners, finishes interrupted changes, and warns about the
 //! group of masters.
 
+pub(crate) mod rival;
+
 use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
 use crate::raft::ChangeError;
@@ -51,6 +53,7 @@ impl BackgroundJob for MembershipKeeper {
             if lacks_space || round.is_multiple_of(SPACE_PROBE_ROUNDS) {
                 leader.master.node.manage_disk_space().await;
             }
+            rival::give_way(&leader).await;
             match leader.master.node.maintain_members().await {
                 Ok(()) => last_logged.clear(),
                 Err(ChangeError::Elsewhere(_)) => return,

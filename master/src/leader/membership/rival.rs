@@ -1,0 +1,119 @@
+//! Rival groups: finds masters that still serve, and stops a group of one that stands in their way.
+//!
+//! A master that was restored, or has created a new file system, may sit at the address of a member of a
+//! group that still serves. The two refuse each other's Raft messages, but clients would reach either.
+
+use crate::leader::state::LeaderState;
+use crate::state;
+use dfs_env::Env;
+use dfs_env::rpc::{self, Tuning};
+use dfs_proto::limits::MESSAGE_MAX;
+use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::{StatusReply, StatusRequest};
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const ANSWER_TIME: Duration = Duration::from_secs(3);
+/// How long masters that run without a leader are given to elect one.
+const ELECTION_TIME: Duration = Duration::from_secs(4);
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+enum Answer {
+    /// A majority has just confirmed this master as its leader.
+    Leads(Box<StatusReply>),
+    Follows(String),
+    NoLeader,
+}
+
+/// Asks with a call that every release answers. None: no master is there.
+async fn ask(env: &Env, address: &str) -> Option<Answer> {
+    let channel =
+        timeout(ANSWER_TIME, rpc::connect_master(env, address, Tuning::default())).await.ok()?.ok()?;
+    let mut client = AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+    let Ok(Ok(reply)) = timeout(ANSWER_TIME, client.status(StatusRequest::default())).await else {
+        return Some(Answer::NoLeader);
+    };
+
+    let status = reply.into_inner();
+    Some(if status.leader.is_empty() {
+        Answer::Leads(Box::new(status))
+    } else {
+        Answer::Follows(status.leader)
+    })
+}
+
+/// The status of a leader that `is_wanted`, among these masters and the leaders that they name.
+pub async fn find_leader(
+    env: &Env,
+    mut addresses: BTreeSet<String>,
+    is_wanted: impl Fn(&StatusReply) -> bool,
+) -> Option<StatusReply> {
+    let deadline = Instant::now() + ELECTION_TIME;
+    loop {
+        let is_last_round = Instant::now() >= deadline;
+        let answers = join_all(addresses.iter().map(|address| ask(env, address))).await;
+        let mut is_undecided = false;
+        for answer in answers.into_iter().flatten() {
+            match answer {
+                Answer::Leads(status) if is_wanted(&status) => return Some(*status),
+                Answer::Leads(_) => continue,
+                Answer::Follows(leader) => addresses.extend([leader]),
+                Answer::NoLeader => {}
+            }
+            is_undecided = true;
+        }
+
+        if is_last_round || !is_undecided {
+            return None;
+        }
+        sleep(ASK_AGAIN).await;
+    }
+}
+
+/// Whether most of a group's chunk daemons follow it. One that rejects the leader's term sends no heartbeat.
+fn has_its_daemons(status: &StatusReply) -> bool {
+    let in_use = status.nodes.iter().filter(|node| !node.draining);
+    let following = in_use.clone().filter(|node| node.max_level > 0 && node.total_bytes > 0);
+    following.count() * 2 > in_use.count()
+}
+
+/// Ends the service of a group of one if a serving group counts this master as its member. Masters that
+/// return after a restore has replaced them are no such group: the chunk daemons have left them.
+pub async fn give_way(leader: &LeaderState) {
+    let node = &leader.master.node;
+    let Some(address) = node.take_rival().filter(|_| node.status().members.len() == 1) else { return };
+    let env = &leader.master.env;
+    let answer = match ask(env, &address).await {
+        Some(Answer::Follows(its_leader)) => ask(env, &its_leader).await,
+        answer => answer,
+    };
+    let Some(Answer::Leads(rival)) = answer else { return };
+
+    // The caller may have named this master itself as its leader.
+    let is_other_group = rival.masters.len() > 1 && rival.masters.iter().any(|master| master.id == node.id);
+    let is_unused_file_system =
+        rival.history != leader.history && state::nodes(&*leader.kv()).is_ok_and(|nodes| nodes.is_empty());
+    if is_other_group && (is_unused_file_system || has_its_daemons(&rival)) {
+        node.displace(address).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::v1::NodeStatus;
+
+    #[test]
+    fn only_daemons_that_are_attached_and_send_heartbeats_count() {
+        let has = |daemons: &[(u32, u64)]| {
+            let node =
+                |&(max_level, total_bytes)| NodeStatus { max_level, total_bytes, ..Default::default() };
+            has_its_daemons(&StatusReply { nodes: daemons.iter().map(node).collect(), ..Default::default() })
+        };
+        assert!(has(&[(7, 9), (7, 9), (0, 0)]));
+        assert!(!has(&[(7, 9), (7, 0), (0, 9)]));
+        assert!(!has(&[]));
+    }
+}
