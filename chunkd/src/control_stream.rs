@@ -211,6 +211,10 @@ impl ControlStream {
             ));
         };
 
+        if let Err(error) = self.check_succession(address, &first.history, welcome.term).await {
+            return End::Failed(error);
+        }
+
         // Before the term: that of another history would make this daemon refuse its own leader.
         if let Err(error) =
             check_version(first.version).and_then(|()| self.history.accept(&first.history, first.level))
@@ -290,7 +294,7 @@ impl ControlStream {
         first.welcome.map(|welcome| welcome.term)
     }
 
-    async fn open(
+    pub async fn open(
         &self,
         address: &str,
         frames: &Frames,

@@ -21,6 +21,7 @@ mod replication;
 mod server;
 mod stop_notice;
 pub mod store;
+mod succession;
 
 pub use config::Config;
 pub use data_dir::erase::erase;

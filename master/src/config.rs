@@ -45,6 +45,8 @@ pub struct Config {
     pub join: bool,
     /// Whether an empty data directory is enough to form a cluster. Otherwise it needs the founding marker.
     pub bootstrap: bool,
+    /// A restore or recovery accepts metadata whose time is ahead of this machine's clock.
+    pub trust_clock: bool,
     /// The default replication factor, which a file may override. Decided at the first start of a cluster.
     pub replicas: u32,
     /// The default chunk size in bytes, which a file may override. Decided at the first start of a cluster.
@@ -244,6 +246,7 @@ impl Config {
             peers: BTreeMap::new(),
             join: false,
             bootstrap: true,
+            trust_clock: false,
             replicas: replicas(),
             chunk_size: chunk_size().get(),
             root_owner: (0, 0),
@@ -454,6 +457,7 @@ impl File {
             peers,
             join: self.join,
             bootstrap: self.bootstrap.unwrap_or(true),
+            trust_clock: false,
             replicas: self.replicas,
             chunk_size: self.chunk_size.get(),
             root_owner: (self.root_uid, self.root_gid),

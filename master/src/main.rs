@@ -37,6 +37,10 @@ struct Arguments {
     #[arg(long, value_name = "LEVEL", env = "RUST_LOG", default_value = "info", global = true)]
     log: String,
 
+    /// For restore and recover: this machine's clock is right, although the metadata has a later time
+    #[arg(long, global = true)]
+    trust_clock: bool,
+
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -150,6 +154,7 @@ fn main() -> ExitCode {
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error.to_string()),
     };
+    config.trust_clock = arguments.trust_clock;
     config.telemetry = match config.telemetry.with_environment() {
         Ok(telemetry) => telemetry,
         Err(error) => return fail(USAGE, &error),

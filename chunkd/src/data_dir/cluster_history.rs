@@ -32,6 +32,8 @@ struct Record {
     history: String,
     /// The feature level that the cluster had when the daemon last heard of it.
     level: u32,
+    /// The term of the last restored master that the daemon did not follow (`succession.rs`).
+    declined: Option<u64>,
 }
 
 /// The recorded history.
@@ -73,7 +75,8 @@ impl History {
                         first.history
                     )));
                 }
-                (Some((first, _)), Some(record)) if first.level >= record.level => {}
+                (Some((first, _)), Some(record))
+                    if (first.level, first.declined) >= (record.level, record.declined) => {}
                 (_, Some(record)) => current = Some((record.clone(), &dir.path)),
                 (_, None) => {}
             }
@@ -117,11 +120,29 @@ impl History {
                 if current.is_none() {
                     tracing::info!(history = theirs, "adopted the cluster history");
                 }
+                let declined = current.as_ref().and_then(|record| record.declined);
                 // A restore from an older backup lowers the level.
-                *current = Some(Record { history: theirs.to_owned(), level: FeatureLevel::of(level).get() });
+                *current = Some(Record {
+                    history: theirs.to_owned(),
+                    level: FeatureLevel::of(level).get(),
+                    declined,
+                });
                 Ok(())
             }
         }
+    }
+
+    /// The term of the last restored master that the daemon did not follow.
+    pub fn declined(&self) -> Option<u64> {
+        self.current.lock().as_ref()?.declined
+    }
+
+    /// Records that the daemon does not follow the restored master of this term.
+    pub async fn decline(&self, term: u64) {
+        if let Some(record) = self.current.lock().as_mut() {
+            record.declined = Some(term);
+        }
+        self.store().await;
     }
 
     /// Notes the feature level that the accepted master reports; 0: it reports none.

@@ -75,6 +75,12 @@ impl TermFence {
         Self { env, files, highest: Mutex::new(highest) }
     }
 
+    /// The highest term seen; 0: none.
+    #[must_use]
+    pub fn highest(&self) -> u64 {
+        *self.highest.lock()
+    }
+
     /// Whether this daemon has ever followed a leader.
     #[must_use]
     pub fn has_followed(&self) -> bool {

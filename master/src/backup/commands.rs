@@ -6,7 +6,8 @@
 //! needs the wrapping key, to verify the file.
 
 use super::in_bucket::BackupStore;
-use super::restore::Restore;
+use super::restore::original::Original;
+use super::restore::{self, Restore, Restored};
 use super::stream::{PART, part_bytes};
 use super::{file, inventory, quorum_recovery, restore_check};
 use crate::encryption::WrappingKey;
@@ -233,7 +234,7 @@ fn directory(path: &Path) -> PathBuf {
 /// Restores a backup into this master's empty data directory. Returns a summary line.
 ///
 /// # Errors
-/// See `Restore::run`.
+/// See `Restore::run`; `Failed` also when the cluster still serves with a master at this one's address.
 pub async fn restore(
     env: &Env,
     config: &Config,
@@ -243,7 +244,10 @@ pub async fn restore(
     let mut keys = config.encryption.source.load(env).await?;
     keys.push(WrappingKey::of_cluster(&config.key));
     let restore = Restore { wrapping_keys: keys.clone(), ..restore_of(env, config, file, discard_newer) };
-    let done = restore.run(env).await?;
+    let done = restore_unless_serving(env, config, restore).await;
+    restore::directory::hand_over(&config.data);
+    let done = done?;
+
     let path = file.to_owned();
     let checked = match env.blocking(move || inventory::Inventory::read(&path, &keys)).await {
         Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
@@ -289,6 +293,18 @@ pub async fn restore_from_bucket(
     Ok(format!("{description}; {summary}"))
 }
 
+async fn restore_unless_serving(
+    env: &Env,
+    config: &Config,
+    restore: Restore,
+) -> Result<Restored, StartError> {
+    let prepared = restore.prepare(env).await?;
+    let Restore { file, wrapping_keys, .. } = restore.clone();
+    let original = env.blocking(move || Original::of_backup(&file, &wrapping_keys)).await.map_err(failed)?;
+    original.check(env, config).await?;
+    restore.finish(env, prepared, config.trust_clock).await
+}
+
 fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> Restore {
     Restore {
         dir: config.data.clone(),
@@ -315,7 +331,10 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
     }
 
     let restore = restore_of(env, config, Path::new(""), false);
-    let done = quorum_recovery::recover(env, restore, config.state_cache_bytes).await?;
+    let done = quorum_recovery::recover(env, restore, config).await;
+    restore::directory::hand_over(&config.data);
+    let done = done?;
+
     Ok(format!(
         "{}: {} files and {} chunks as of log entry {}; this master is a group of one; \
          the previous data is in {}",

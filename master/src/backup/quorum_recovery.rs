@@ -13,6 +13,7 @@
 //! that a repeated recovery resumes.
 
 use super::file::{self, Backup};
+use super::restore::original::Original;
 use super::restore::{Restore, Restored};
 use crate::raft::replay::replay;
 use crate::raft::replica::ReplicaState;
@@ -20,6 +21,7 @@ use crate::raft::startup;
 use crate::start_error::StartError;
 use crate::storage::files::sync_dir;
 use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
+use crate::{Config, state};
 use dfs_env::Env;
 use std::fs;
 use std::io::{self, Write};
@@ -31,8 +33,8 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the
-/// others; `Failed` when another process uses it, or it cannot be read or written.
-pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Restored, StartError> {
+/// others; `Failed` when another process uses it, the others still serve, or it cannot be read or written.
+pub async fn recover(env: &Env, restore: Restore, config: &Config) -> Result<Restored, StartError> {
     let dir = restore.dir.clone();
     let failed = |error: io::Error| {
         StartError::Failed(format!("data directory {}: {error}", dir.display()).replace('\n', " "))
@@ -49,7 +51,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
             return Err(StartError::Usage(text));
         }
 
-        write_recovery(env, &restore, cache_bytes).await?;
+        write_recovery(env, &restore, config).await?;
         let lock = identity::lock(&dir)?;
         let from = dir.clone();
         let to = before.clone();
@@ -71,16 +73,19 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
     }
 
     let file = dir.join(RECOVERY);
-    let restored = Restore { file: file.clone(), ..restore }.run(env).await?;
+    let restore = Restore { file: file.clone(), ..restore };
+    let prepared = restore.prepare(env).await?;
+    let restored = restore.finish(env, prepared, config.trust_clock).await?;
     fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
     Ok(restored)
 }
 
 /// Applies the whole log, and writes the state to RECOVERY.
-async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Result<(), StartError> {
+async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result<(), StartError> {
     let dir = restore.dir.clone();
     let cluster = restore.cluster.clone();
     let id = restore.id;
+    let cache_bytes = config.state_cache_bytes;
     let failed = |error: &dyn std::fmt::Display| {
         StartError::Failed(format!("data directory {}: {error}", restore.dir.display()).replace('\n', " "))
     };
@@ -111,6 +116,20 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
     );
 
     let shared = Arc::new(shared.map_err(|error| failed(&error))?);
+
+    // A master whose recovery is refused goes on as a member, so it must have applied only committed entries.
+    let committed = log.committed().map_err(|error| failed(&error))?;
+    replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
+    let row = state::cluster_row(&*store).map_err(|error| failed(&error))?;
+    if let Err(refusal) = Original::new(&shared.applied().1, row).check(env, config).await {
+        let close = move || {
+            log.close();
+            store.close()
+        };
+        env.blocking(close).await.map_err(|error| failed(&error))?;
+        return Err(refusal);
+    }
+
     let (_, last) = log.ends().map_err(|error| failed(&error))?;
     replay(log.clone(), &shared, last).await.map_err(|error| failed(&error))?;
 

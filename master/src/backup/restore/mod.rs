@@ -10,6 +10,9 @@
 //! remember the highest term that they have seen, and no group goes through a term in a millisecond.
 //! `state::restored` describes the changes to the state itself.
 
+pub(super) mod directory;
+pub(super) mod original;
+
 use super::file;
 use crate::encryption::WrappingKey;
 use crate::raft::log::disk::DiskLog;
@@ -24,15 +27,18 @@ use crate::storage::raft_meta::{AppliedRow, LogId, Membership, StoredMembership,
 use dfs_env::Env;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::ClusterRow;
+use directory::clear;
 use openraft::{BasicNode, CommittedLeaderId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
 /// Rows written at once.
 const ROWS: usize = 1000;
+/// The start of 2026, in milliseconds since 1970.
+const YEAR_2026_MS: u64 = 1_767_225_600_000;
 
 /// A restore.
 #[derive(Clone)]
@@ -62,6 +68,13 @@ pub struct Restored {
     pub chunks: u64,
 }
 
+/// A restore whose file and directory have been checked.
+pub struct Prepared {
+    lock: fs::File,
+    index: u64,
+    term: u64,
+}
+
 impl Restore {
     /// Runs the restore.
     ///
@@ -69,10 +82,30 @@ impl Restore {
     /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when
     /// the directory cannot be written. Then there is nothing in it that was not there before.
     pub async fn run(self, env: &Env) -> Result<Restored, StartError> {
+        let prepared = self.prepare(env).await?;
+        self.finish(env, prepared, false).await
+    }
+
+    /// The first half of [`Self::run`]: checks the file, and locks the directory.
+    pub async fn prepare(&self, env: &Env) -> Result<Prepared, StartError> {
         let this = self.clone();
         let begun = env.blocking(move || Ok(this.begin())).await;
-        let (lock, index) = begun.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
-        let written = self.write_data_directory(env).await;
+        begun.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
+    }
+
+    /// The second half. `trust_clock`: the backup's time may lie in the future.
+    pub async fn finish(
+        mut self,
+        env: &Env,
+        prepared: Prepared,
+        trust_clock: bool,
+    ) -> Result<Restored, StartError> {
+        let Prepared { lock, index, term } = prepared;
+        if trust_clock && self.now_ms <= term {
+            self.now_ms = time_beyond(term, self.now_ms);
+        }
+
+        let written = self.write_data_directory(env, trust_clock).await;
         let result = match written {
             Ok(cluster) => Ok(Restored { index, files: cluster.files, chunks: cluster.chunks }),
             Err(error) => {
@@ -91,10 +124,11 @@ impl Restore {
     }
 
     /// Validates everything before any change, and locks the directory.
-    fn begin(&self) -> Result<(fs::File, u64), StartError> {
+    fn begin(&self) -> Result<Prepared, StartError> {
         let shown = self.file.display();
-        let (cluster, index) = file::check(&self.file, &self.wrapping_keys)
-            .map_err(|error| StartError::Usage(format!("backup {shown}: {error}")))?;
+        let unusable = |error: io::Error| StartError::Usage(format!("backup {shown}: {error}"));
+        let (cluster, index) = file::check(&self.file, &self.wrapping_keys).map_err(unusable)?;
+        let last = file::open(&self.file, &self.wrapping_keys).map_err(unusable)?.header.last();
         if cluster != self.cluster {
             let text = format!(
                 "backup {shown}: it is of cluster {cluster}, the cluster key is that of {}",
@@ -106,6 +140,9 @@ impl Restore {
         let lock = identity::lock(&self.dir)?;
         let failed =
             |error: io::Error| StartError::Failed(format!("data directory {}: {error}", self.dir.display()));
+        if directory::is_unused(&self.dir).map_err(failed)? {
+            fs::rename(self.dir.join("IDENTITY"), self.dir.join(RESTORING)).map_err(failed)?;
+        }
         let unfinished = self.dir.join(RESTORING).exists() && !self.dir.join("IDENTITY").exists();
         if unfinished {
             clear(&self.dir).map_err(failed)?;
@@ -117,12 +154,12 @@ impl Restore {
                 format!("data directory {dir}: it is not empty (it holds {name}): restore into an empty one");
             return Err(StartError::Usage(text));
         }
-        Ok((lock, index))
+        Ok(Prepared { lock, index, term: last.map_or(0, |last| last.leader_id.term) })
     }
 
-    async fn write_data_directory(&self, env: &Env) -> io::Result<ClusterRow> {
+    async fn write_data_directory(&self, env: &Env, trust_clock: bool) -> io::Result<ClusterRow> {
         let this = self.clone();
-        let cluster = env.blocking(move || this.write_checkpoint()).await?;
+        let cluster = env.blocking(move || this.write_checkpoint(trust_clock)).await?;
         let dir = self.dir.join("log");
         let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
         let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
@@ -145,7 +182,7 @@ impl Restore {
         replace_file(&self.dir.join(RESTORING), identity.as_bytes())
     }
 
-    fn write_checkpoint(&self) -> io::Result<ClusterRow> {
+    fn write_checkpoint(&self, trust_clock: bool) -> io::Result<ClusterRow> {
         self.write_identity(FeatureLevel::V1)?;
         let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
         let reader = file::open(&self.file, &self.wrapping_keys)?;
@@ -162,7 +199,9 @@ impl Restore {
                 if key == keys::cluster() {
                     let row = ClusterRow::decode(value.as_slice()).map_err(files::invalid)?;
                     let since_1970 = row.now.as_ref().map_or(0, |now| now.seconds);
-                    self.check_clock(since_1970, reader_term)?;
+                    if !trust_clock {
+                        self.check_clock(since_1970, reader_term)?;
+                    }
                     self.write_identity(feature_level::of_row(&row)?)?;
                     cluster = Some(row);
                 }
@@ -185,8 +224,8 @@ impl Restore {
     fn check_clock(&self, backup_seconds: i64, backup_term: u64) -> io::Result<()> {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {
-            let message =
-                "the clock of this machine is behind the time of the backup: correct the clock first";
+            let message = "the clock of this machine is behind the time of the backup: correct the clock \
+                 first, or pass --trust-clock if the backup's time is the wrong one";
             return Err(files::invalid(message));
         }
         Ok(())
@@ -203,24 +242,21 @@ impl Restore {
     }
 }
 
-/// Removes the files of an unfinished restore.
-fn clear(dir: &Path) -> io::Result<()> {
-    if dir.join("IDENTITY").exists() {
-        return Err(io::Error::other("a master has started to use it"));
-    }
+/// A time above a term that lies in the future. It advances with the clock, so that two restores of one
+/// backup get different terms and ids.
+fn time_beyond(term: u64, now_ms: u64) -> u64 {
+    term.saturating_add(now_ms.saturating_sub(YEAR_2026_MS).max(1))
+}
 
-    for name in ["snapshots", "log"] {
-        match fs::remove_dir_all(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    for name in [RESTORING, "RESTORING.tmp"] {
-        match fs::remove_file(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+    #[test]
+    fn restores_of_a_backup_with_a_future_term_differ_by_the_time_between_them() {
+        let now_ms = 1_800_000_000_000;
+        let term = now_ms + 86_400_000;
+        assert!(time_beyond(term, now_ms) > term);
+        assert_eq!(time_beyond(term, now_ms + 5_000), time_beyond(term, now_ms) + 5_000);
     }
-    sync_dir(dir)
 }
