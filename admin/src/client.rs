@@ -1,25 +1,31 @@
 //! The call loop: find the leader, sign, send, and retry.
 
-use crate::discovery::{Connection, find_by_renewal, find_by_status};
+use crate::discovery::{Connection, find_by_renewal, find_by_status, refresh};
 use crate::error::{Error, NoLeader};
 use crate::policy::{Policy, Retries};
 use crate::requests::Request;
 use crate::signer::Signer;
 use dfs_env::Env;
+use dfs_env::settings::known_masters::KnownMasters;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{StatusReply, StatusRequest};
+use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
+/// How often a service that makes calls asks for the current masters.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Sends admin requests to the leader of one cluster.
 pub struct Client {
     env: Env,
-    masters: Vec<String>,
+    masters: KnownMasters,
     policy: Policy,
     key: Option<ClusterKey>,
-    /// The connection of a [`Policy::Service`]. It is locked during a search, which concurrent calls share.
-    leader: Mutex<Option<Connection>>,
+    /// The connection of a [`Policy::Service`], and when it last asked for the masters. It is locked during a
+    /// search, which concurrent calls share.
+    leader: Mutex<Option<(Connection, Instant)>>,
 }
 
 /// A reply, and the attempt that got it.
@@ -33,7 +39,13 @@ pub struct Answer<T> {
 
 impl Client {
     /// A client that authenticates with the credential of `env`, if any. It connects at the first call.
-    pub fn new(env: Env, masters: Vec<String>, policy: Policy) -> Self {
+    pub fn new(env: Env, masters: impl AsRef<[String]>, policy: Policy) -> Self {
+        let masters = KnownMasters::new(&env, masters.as_ref());
+        Self::with_known(env, masters, policy)
+    }
+
+    /// As [`Client::new`], for a caller that keeps the list of masters in a place of its own.
+    pub fn with_known(env: Env, masters: KnownMasters, policy: Policy) -> Self {
         Self { env, masters, policy, key: None, leader: Mutex::default() }
     }
 
@@ -42,6 +54,11 @@ impl Client {
     pub fn with_key(self, key: Option<ClusterKey>) -> Self {
         debug_assert!(key.is_none() || !matches!(self.policy, Policy::Service { .. }));
         Self { key, ..self }
+    }
+
+    /// The configured masters, and those that it has learned of.
+    pub fn masters(&self) -> Vec<String> {
+        self.masters.addresses()
     }
 
     pub const fn policy(&self) -> Policy {
@@ -110,12 +127,17 @@ impl Client {
 
     async fn cached_leader(&self) -> Result<Connection, Error> {
         let mut leader = self.leader.lock().await;
-        if let Some(connection) = &*leader {
+        if let Some((connection, refreshed_at)) = &mut *leader {
+            if refreshed_at.elapsed() >= REFRESH_INTERVAL {
+                *refreshed_at = Instant::now();
+                tokio::spawn(timeout(REFRESH_INTERVAL, refresh(connection.clone(), self.masters.clone())));
+            }
             return Ok(connection.clone());
         }
 
         let connection = Box::pin(find_by_renewal(&self.env, &self.masters)).await?;
-        Ok(leader.insert(connection).clone())
+        *leader = Some((connection.clone(), Instant::now()));
+        Ok(connection)
     }
 
     async fn send<R: Request>(

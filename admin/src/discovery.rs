@@ -7,12 +7,14 @@ use crate::error::{Error, NoLeader, ProbeError};
 use crate::requests::admin;
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect_master};
+use dfs_env::settings::known_masters::KnownMasters;
 use dfs_env::tls::renewal;
-use dfs_proto::limits::MASTER_ADDRESSES_MAX;
-use dfs_proto::v1::{StatusReply, StatusRequest};
+use dfs_proto::v1::identities_client::IdentitiesClient;
+use dfs_proto::v1::{RenewRequest, StatusReply, StatusRequest};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::VecDeque;
+use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -30,12 +32,12 @@ pub struct Connection {
 /// Asks the masters in turn for the status, and follows their redirects. Each may take up to `limit`.
 pub async fn find_by_status(
     env: &Env,
-    masters: &[String],
+    known: &KnownMasters,
     request: StatusRequest,
     limit: Duration,
 ) -> Result<(Connection, StatusReply), NoLeader> {
     let deadline = Instant::now() + limit;
-    let mut queue: VecDeque<String> = masters.iter().cloned().collect();
+    let mut queue = VecDeque::from(known.load().await);
     let mut asked = Vec::new();
     let mut answered = Vec::new();
     let mut probes = FuturesUnordered::new();
@@ -66,6 +68,14 @@ pub async fn find_by_status(
         match result {
             // Only the leader reports the cluster's id.
             Ok((channel, status)) if !status.cluster_id.is_empty() => {
+                if let Err(error) = known.check_leader(&address, &status.history) {
+                    let source = io::Error::other(format!("{address}: {error}"));
+                    search.record_failure(ProbeError::Connect { address, source });
+                    continue;
+                }
+
+                known.record(&status.history, &voters(&status));
+                known.flush().await;
                 return Ok((Connection { address, channel }, status));
             }
             Ok((_, status)) if status.leader.is_empty() => {
@@ -73,12 +83,17 @@ pub async fn find_by_status(
             }
             Ok((_, status)) => {
                 search.record_redirect(&address);
+                known.note_referral(&address, [&status.leader]);
                 // The others stay in the queue, in case this leader has just died.
                 queue.push_front(status.leader);
             }
             Err(failure) => search.record_failure(failure),
         }
     }
+}
+
+fn voters(status: &StatusReply) -> Vec<String> {
+    status.masters.iter().filter(|master| master.voter).map(|master| master.address.clone()).collect()
 }
 
 async fn probe(
@@ -101,31 +116,19 @@ async fn probe(
     timeout(limit, exchange).await.map_err(|_| ProbeError::NoAnswer { address: address.to_owned(), limit })?
 }
 
-/// Asks all masters at once whether they lead, and also the further masters that they name.
-pub async fn find_by_renewal(env: &Env, masters: &[String]) -> Result<Connection, Error> {
-    let probe = |address: String| async move { (renewal::ask(env, &address, false).await, address) };
-    let mut known = masters.to_vec();
-    let mut probes: FuturesUnordered<_> = masters.iter().cloned().map(probe).collect();
-    let mut failure = Error::Leaderless;
+/// Asks the masters whether they lead, and also the further masters that they name.
+pub async fn find_by_renewal(env: &Env, known: &KnownMasters) -> Result<Connection, Error> {
+    let probe = |address: String| async move { renewal::ask(env, &address, false).await };
+    let (address, _) = renewal::find_leader(known, Vec::new(), probe).await.map_err(Error::Unreachable)?;
+    let channel = connect_master(env, &address, Tuning::default()).await.map_err(Error::Unreachable)?;
+    Ok(Connection { address, channel })
+}
 
-    while let Some((result, address)) = probes.next().await {
-        match result {
-            Ok(reply) if reply.leads => {
-                let channel =
-                    connect_master(env, &address, Tuning::default()).await.map_err(Error::Unreachable)?;
-                return Ok(Connection { address, channel });
-            }
-            Ok(reply) => {
-                for address in reply.masters {
-                    if !known.contains(&address) && known.len() < MASTER_ADDRESSES_MAX {
-                        known.push(address.clone());
-                        probes.push(probe(address));
-                    }
-                }
-            }
-            Err(error) => failure = Error::Unreachable(error),
-        }
+/// Learns the current masters over an open connection. A failure shows in that connection's own calls.
+pub async fn refresh(Connection { address, channel }: Connection, known: KnownMasters) {
+    let Ok(response) = IdentitiesClient::new(channel).renew(RenewRequest::default()).await else { return };
+    let reply = response.into_inner();
+    if reply.leads && known.check_leader(&address, &reply.history).is_ok() {
+        known.record(&reply.history, &reply.masters);
     }
-
-    Err(failure)
 }

@@ -21,6 +21,7 @@ use crate::store::queue::ChunkCommand;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use dfs_env::rpc::{self, Tuning};
+use dfs_env::settings::known_masters::KnownMasters;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
@@ -71,9 +72,8 @@ pub struct ControlStream {
     pub store: Store,
     pub copier: Arc<Copier>,
     pub access: Arc<Access>,
-    pub masters: Vec<String>,
-    /// Addresses that masters have reported. They are tried in addition to `masters`, which come from the
-    /// settings.
+    pub masters: KnownMasters,
+    /// Addresses that masters have reported since the start. They are tried before `masters`.
     pub learned_masters: Arc<Mutex<Vec<String>>>,
     pub info: NodeInfo,
     pub terms: Arc<TermFence>,
@@ -97,6 +97,12 @@ enum End {
 
 type Frames = mpsc::Sender<v1::NodeFrame>;
 
+/// The masters of the settings, with the list beside the credential and in the working data directories.
+pub fn known_masters(env: &Env, configured: &[String], store: &Store) -> KnownMasters {
+    let working = store.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
+    KnownMasters::new(env, configured).in_data_dirs(working.map(|dir| dir.path.clone()))
+}
+
 impl ControlStream {
     /// Stays attached to the leader until the daemon stops.
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
@@ -107,6 +113,8 @@ impl ControlStream {
     }
 
     async fn attach_for_ever(&self) {
+        self.masters.load().await;
+
         let mut next = 0;
         let mut redirects = 0;
         let mut hint = None;
@@ -156,12 +164,12 @@ impl ControlStream {
         }
     }
 
-    /// The addresses to try: the learned ones, then those of the settings.
+    /// The addresses to try: the learned ones, then those of the settings and of the stored list.
     pub fn master_addresses(&self) -> Vec<String> {
         let mut known = self.learned_masters.lock().clone();
-        for address in &self.masters {
-            if !known.contains(address) {
-                known.push(address.clone());
+        for address in self.masters.addresses() {
+            if !known.contains(&address) {
+                known.push(address);
             }
         }
         known
@@ -196,12 +204,20 @@ impl ControlStream {
         if let Some(refusal) = first.refusal {
             let error = FsError::from(refusal);
             if error.code != ErrorCode::ErrorWrongCluster {
+                self.masters.note_referral(address, [&first.leader].into_iter().chain(&first.masters));
                 self.record_masters(first.masters, false);
             }
             return match error.code {
                 ErrorCode::ErrorNotLeader => End::Redirect(first.leader),
                 _ => End::Failed(error),
             };
+        }
+
+        // A daemon with new disks has only the stored list to recognise its cluster by.
+        if self.history.identity().is_empty()
+            && let Err(error) = self.masters.check_leader(address, &first.history)
+        {
+            return End::Failed(FsError::new(ErrorCode::ErrorWrongCluster, error.to_string()));
         }
 
         let Some(welcome) = first.welcome else {
@@ -471,6 +487,7 @@ impl ControlStream {
             if frame.heartbeat > 0 {
                 self.history.observe_level(frame.level);
                 self.history.store_in_background();
+                self.masters.record(&self.history.identity(), &frame.masters);
             }
             self.record_masters(frame.masters, frame.refusal.is_none());
             if let Some(refusal) = frame.refusal {

@@ -171,9 +171,9 @@ impl Daemon {
             rack: config.rack,
         };
 
-        let masters = config.masters;
+        let masters = control_stream::known_masters(&env, &config.masters, &store);
         let terms = Arc::new(claim.terms);
-        let renewer = Renewer::new(&env, &masters);
+        let renewer = Renewer::new(&env, &config.masters);
         let learned_masters = Arc::default();
         let attached = Arc::default();
         let history = Arc::new(claim.history);

@@ -83,6 +83,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     config.validate().map_err(|error| StartError::Usage(error.to_string()))?;
     let (authority, env) = access::offline::open_authority(env, &config)?;
     let keys = encryption::KeyStore::open(&env, config.encryption.clone()).await?;
+    let known_masters = access::known_masters::of(&env, &config);
     let listener = listen(&env, &config.listen).await?;
     let bound = listener.address().map_err(|error| {
         StartError::Failed(format!("cannot determine the address of {}: {error}", config.listen))
@@ -120,6 +121,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     let master =
         MasterContext::new(env, Arc::clone(&node), config.key, keys, authority, address.clone(), settings);
     access::authority::follow(&master).await;
+    tokio::spawn(access::known_masters::follow(Arc::clone(&master), known_masters));
     tokio::spawn(key_files::watch(Arc::clone(&master), config.key_file));
 
     let supervisor = Supervisor::new(Arc::clone(&master));

@@ -6,6 +6,7 @@ use crate::json::Finding;
 use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
 use dfs_client::v1::{OverviewRequest, Role, StatusReply, StatusRequest};
+use dfs_env::settings::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;
@@ -154,7 +155,11 @@ impl Report {
             );
         }
 
-        if self.check_ports("master", config.masters.iter()).await == 0 {
+        // A configured master may have been replaced since.
+        let known = KnownMasters::new(&network, &config.masters);
+        known.load().await;
+        let members = known.members();
+        if self.check_ports("master", members.iter()).await == 0 && members == config.masters {
             return Ok(());
         }
 
@@ -211,7 +216,7 @@ impl Report {
         );
 
         let masters = status.masters.iter().map(|master| &master.address);
-        self.check_ports("master", masters.filter(|address| !config.masters.contains(address))).await;
+        self.check_ports("master", masters.filter(|address| !members.contains(address))).await;
 
         self.check_ports("chunkd", status.nodes.iter().map(|node| &node.address)).await;
         self.otherwise_ok(

@@ -68,7 +68,7 @@ Exit status: 0 success; 1 failure, possibly partial; 2 invalid arguments or sett
 pub struct Cli {
     /// Addresses of the masters, separated by commas
     #[arg(long, global = true, env = "DFS_MASTERS", value_name = "HOST:PORT,…")]
-    masters: Option<String>,
+    pub masters: Option<String>,
     /// The credential file; overrides DFS_CREDENTIAL and the settings
     #[arg(long, global = true, value_name = "FILE")]
     credential: Option<PathBuf>,

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 pub struct Admin {
     pub(super) env: Env,
     pub(super) config: ClientConfig,
-    client: Arc<dfs_admin::Client>,
+    pub(super) client: Arc<dfs_admin::Client>,
 }
 
 pub(super) fn invalid(cause: impl std::fmt::Display) -> FsError {
@@ -45,7 +45,7 @@ impl Admin {
 
     pub(super) fn over(env: Env, config: ClientConfig) -> Self {
         let policy = Policy::Service { leader_timeout: config.connect_timeout };
-        let client = Arc::new(dfs_admin::Client::new(env.clone(), config.masters.clone(), policy));
+        let client = Arc::new(dfs_admin::Client::new(env.clone(), &config.masters, policy));
         Self { env, config, client }
     }
 

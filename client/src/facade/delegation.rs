@@ -32,7 +32,7 @@ impl Admin {
         let tls = MutualTls::new(&Env::real(), credential, None)?;
         let admin = Self::over(
             tls.clone().into_env(Env::real()),
-            ClientConfig { authority_file: None, ..self.config.clone() },
+            ClientConfig { authority_file: None, masters: self.client.masters(), ..self.config.clone() },
         );
         Ok(Delegation {
             identity,

@@ -3,7 +3,7 @@
 
 use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
-use super::shared::Shared;
+use super::shared::{Shared, history_of};
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
@@ -88,6 +88,11 @@ impl fmt::Display for End {
 /// Keeps the session connected until it is closed or permanently refused.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut discovery = LeaderDiscovery::new(shared.masters.clone());
+    // A session that is taken over knows its leader, and its mount is paused: it must not wait for a disk.
+    let leader = shared.state().connection.leader.clone();
+    let further = if leader.is_empty() { shared.known_masters.load().await } else { vec![leader] };
+    discovery.merge_masters(&further);
+
     let mut closed = shared.closed.subscribe();
     let mut suspended = shared.suspended.subscribe();
     let mut slow_dials = SlowDials::default();
@@ -253,10 +258,21 @@ async fn attempt(
         return End::Failed(cause.to_string());
     }
 
+    if let Err(cause) = shared.check_first_leader(address, &first) {
+        return End::Failed(cause.to_string());
+    }
+
+    let history = history_of(&first);
     if first.welcome.is_some() {
         discovery.learn(&first.masters);
+        shared.known_masters.record(&history, &first.masters);
+        // A short command may exit as soon as it has its first session.
+        if shared.session.borrow().get() == 0 {
+            shared.known_masters.flush().await;
+        }
     } else {
         discovery.merge_masters(&first.masters);
+        shared.known_masters.note_referral(address, [&first.leader].into_iter().chain(&first.masters));
     }
 
     if let Err(end) = accept(shared, address, first) {
@@ -265,7 +281,7 @@ async fn attempt(
 
     let began = Instant::now();
     tracing::info!(%address, "connected to the leading master");
-    let end = serve(shared, stream, discovery).await;
+    let end = serve(shared, stream, &history, discovery).await;
     if !matches!(end, End::Closed) && !*shared.suspended.borrow() {
         tracing::warn!(%address, %end, "the connection to the master broke; looking for the leader");
     }
@@ -308,6 +324,7 @@ fn refusal(frame: &MasterFrame) -> Result<(), End> {
 async fn serve(
     shared: &Arc<Shared>,
     mut stream: Streaming<MasterFrame>,
+    history: &str,
     discovery: &mut LeaderDiscovery,
 ) -> End {
     let mut last_frame_at = Instant::now();
@@ -328,6 +345,7 @@ async fn serve(
                     if let Err(refused) = refusal(&frame) {
                         return refused;
                     }
+                    shared.known_masters.record(history, &frame.masters);
                     if shared.received(frame) {
                         return End::Failed("the master lost leadership".to_owned());
                     }

@@ -9,6 +9,7 @@ use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
+use dfs_env::settings::known_masters::{KnownMasters, OtherCluster};
 use dfs_proto::v1::{Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use parking_lot::{Mutex, MutexGuard};
@@ -47,6 +48,7 @@ pub enum ForeignLeader {
 pub struct Shared {
     pub env: Env,
     pub masters: Vec<String>,
+    pub known_masters: KnownMasters,
     name: String,
     host: String,
     operation_timeout: Option<Duration>,
@@ -88,7 +90,7 @@ pub struct Shared {
 /// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature
 /// level 1 does not name it, but its welcome has the key that the identity is derived from, unless it
 /// squashes root.
-fn history_of(first: &MasterFrame) -> String {
+pub(super) fn history_of(first: &MasterFrame) -> String {
     match first.welcome.as_ref().filter(|welcome| first.history.is_empty() && !welcome.hash_key.is_empty()) {
         Some(welcome) => history::of_hash_key(&welcome.hash_key),
         None => first.history.clone(),
@@ -104,6 +106,7 @@ impl Shared {
         state.connection.cause = format!("no answer from {}", config.masters.join(", "));
         Self {
             masters: config.masters.clone(),
+            known_masters: KnownMasters::new(&env, &config.masters),
             name: config.name.clone(),
             host,
             operation_timeout: config.operation_timeout,
@@ -365,6 +368,17 @@ impl Shared {
             return Err(ForeignLeader::OlderTerm { term, newest });
         }
         Ok(())
+    }
+
+    /// Until its first welcome, this client has only the stored list to recognise its cluster by.
+    pub fn check_first_leader(&self, address: &str, first: &MasterFrame) -> Result<(), OtherCluster> {
+        let leads = first.welcome.is_some() || !first.history.is_empty();
+        let knows_history = !self.state().identity.history.is_empty();
+        if leads && !knows_history {
+            self.known_masters.check_leader(address, &history_of(first))
+        } else {
+            Ok(())
+        }
     }
 
     /// Remembers the history of the first leader that has welcomed this client.

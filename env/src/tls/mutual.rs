@@ -11,7 +11,7 @@ use dfs_proto::access::Authentication;
 use dfs_proto::access::join_token::fingerprint;
 use dfs_proto::v1::Role;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
@@ -132,6 +132,10 @@ impl MutualTls {
     /// Sets the observer of refused certificates, once. Such a peer may leave without making a call.
     pub fn observe_refusals(&self, observer: RefusalObserver) {
         self.on_refusal.get_or_init(|| observer);
+    }
+
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
     }
 
     /// The credential in use.

@@ -1,8 +1,8 @@
 //! Files that hold secrets. They are private from their creation, and appear whole or not at all.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// A file that is not in its place yet. Creating it first shows that the directory is writable.
@@ -36,6 +36,17 @@ impl PrivateFile {
         let new = Self::create_beside(path.canonicalize()?)?;
         fchown(&new.file, Some(old.uid()), Some(old.gid()))?;
         new.file.set_permissions(old.permissions())?;
+        Ok(new)
+    }
+
+    /// Begins a file with the owner and readers of `model`, or a private one if this user may not set those.
+    /// It replaces whatever has its name, and follows no symbolic link.
+    pub(crate) fn create_like(path: PathBuf, model: &Path) -> io::Result<Self> {
+        let model = model.metadata()?;
+        let new = Self::create_beside(path)?;
+        if fchown(&new.file, Some(model.uid()), Some(model.gid())).is_ok() {
+            new.file.set_permissions(Permissions::from_mode(model.mode() & 0o644))?;
+        }
         Ok(new)
     }
 

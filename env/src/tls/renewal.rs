@@ -4,15 +4,20 @@
 use super::private_file::PrivateFile;
 use super::{Credential, MutualTls};
 use crate::rpc::{self, Tuning};
+use crate::settings::known_masters::KnownMasters;
 use crate::{Env, LogRateLimit};
 use dfs_proto::limits::MASTER_ADDRESSES_MAX;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::{RenewReply, RenewRequest};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use std::io;
 use std::time::Duration;
 
 /// How long one master may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a master may be silent before the next one is asked beside it.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// The bounds of the time between two checks. The upper one is how long a new authority takes to spread.
 const INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 
@@ -20,8 +25,9 @@ const INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 pub struct Renewer {
     env: Env,
     tls: MutualTls,
-    /// The last leader first.
-    masters: Vec<String>,
+    known: KnownMasters,
+    /// The last leader, and the masters that it named.
+    recent: Vec<String>,
     /// The file has the credential in use.
     stored: bool,
 }
@@ -39,16 +45,63 @@ pub async fn ask(env: &Env, address: &str, stored: bool) -> io::Result<RenewRepl
     Ok(reply.map_err(|status| failed(&rpc::root_cause(&status)))?.into_inner())
 }
 
+/// Sends `probe` to the masters in turn, beginning with `first`, and also to those that they name. Returns
+/// the leader's address and reply.
+///
+/// # Errors
+/// `ResourceBusy`: masters answer, but none leads. Otherwise the last failure.
+pub async fn find_leader<F: Future<Output = io::Result<RenewReply>>>(
+    known: &KnownMasters,
+    first: Vec<String>,
+    probe: impl Fn(String) -> F,
+) -> io::Result<(String, RenewReply)> {
+    let mut candidates = first;
+    candidates.extend(known.load().await);
+    let mut asked = Vec::new();
+    let mut probes = FuturesUnordered::new();
+    let mut kind = io::ErrorKind::Other;
+    let mut cause = "no master leads".to_owned();
+
+    loop {
+        let next = candidates.iter().find(|address| !asked.contains(*address)).cloned();
+        if let Some(address) = next.filter(|_| asked.len() < 2 * MASTER_ADDRESSES_MAX) {
+            asked.push(address.clone());
+            let reply = probe(address.clone());
+            probes.push(async move { (address, reply.await) });
+        }
+
+        let Ok(finished) = tokio::time::timeout(HEDGE_DELAY, probes.next()).await else { continue };
+        let Some((address, result)) = finished else { return Err(io::Error::new(kind, cause)) };
+        match result {
+            Ok(reply) if reply.leads => {
+                if let Err(error) = known.check_leader(&address, &reply.history) {
+                    cause = format!("{address}: {error}");
+                    continue;
+                }
+                known.record(&reply.history, &reply.masters);
+                known.flush().await;
+                return Ok((address, reply));
+            }
+            Ok(reply) => {
+                kind = io::ErrorKind::ResourceBusy;
+                known.note_referral(&address, &reply.masters);
+                candidates.extend(reply.masters);
+            }
+            Err(error) => cause = error.to_string(),
+        }
+    }
+}
+
 impl Renewer {
     /// None: the environment has no credential.
     #[must_use]
     pub fn new(env: &Env, masters: &[String]) -> Option<Self> {
-        Some(Self {
-            env: env.clone(),
-            tls: env.net.mutual_tls()?.clone(),
-            masters: masters.to_vec(),
-            stored: true,
-        })
+        Self::with_known(env, KnownMasters::new(env, masters))
+    }
+
+    fn with_known(env: &Env, known: KnownMasters) -> Option<Self> {
+        let tls = env.net.mutual_tls()?.clone();
+        Some(Self { env: env.clone(), tls, known, recent: Vec::new(), stored: true })
     }
 
     /// Whether the certificate is old enough to be renewed.
@@ -101,26 +154,14 @@ impl Renewer {
     }
 
     async fn ask_leader(&mut self) -> io::Result<RenewReply> {
-        let mut index = 0;
-        let mut cause = io::Error::other("no master leads");
-        while let Some(address) = self.masters.get(index) {
-            match ask(&self.env, address, self.stored).await {
-                Ok(mut reply) => {
-                    reply.masters.retain(|master| !self.masters.contains(master));
-                    self.masters.splice(index + 1..index + 1, reply.masters.drain(..));
-                    self.masters.truncate(MASTER_ADDRESSES_MAX.max(index + 1));
-                    if reply.leads {
-                        self.masters.swap(0, index);
-                        return Ok(reply);
-                    }
-                }
-                Err(error) => cause = error,
-            }
+        let probe = |address: String| self.ask_master(address);
+        let (leader, reply) = find_leader(&self.known, self.recent.clone(), probe).await?;
+        self.recent = [leader].into_iter().chain(reply.masters.iter().cloned()).collect();
+        Ok(reply)
+    }
 
-            index += 1;
-        }
-
-        Err(cause)
+    async fn ask_master(&self, address: String) -> io::Result<RenewReply> {
+        ask(&self.env, &address, self.stored).await
     }
 
     async fn store(&self) -> io::Result<()> {

@@ -8,6 +8,7 @@ mod delegation;
 pub(crate) mod identities;
 pub(crate) mod identity_rules;
 pub(crate) mod join;
+pub(crate) mod known_masters;
 pub mod offline;
 mod parent_indexer;
 mod revocation;

@@ -43,11 +43,9 @@ pub fn credential(
     role: Role,
     out: &Path,
 ) -> Result<String, StartError> {
-    let authorities = open(env.clone(), config)?.0.current();
-    let mut masters: Vec<String> = config.peers.values().cloned().collect();
-    if masters.is_empty() {
-        masters.push(config.advertised().to_owned());
-    }
+    let (authority, network) = open(env.clone(), config)?;
+    let authorities = authority.current();
+    let masters = super::known_masters::of(&network, config).load_blocking();
 
     let issued = authorities.issue_offline(
         name,

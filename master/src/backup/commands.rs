@@ -362,10 +362,9 @@ async fn call_leader<R: Request>(
     config: &Config,
     request: R,
 ) -> Result<Answer<R::Reply>, StartError> {
-    let mut masters = vec![config.advertised().to_owned()];
-    masters.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
-    let client =
-        dfs_admin::Client::new(env.clone(), masters, Policy::Maintenance).with_key(Some(config.key.clone()));
+    let masters = crate::access::known_masters::of(env, config).read_only();
+    let client = dfs_admin::Client::with_known(env.clone(), masters, Policy::Maintenance)
+        .with_key(Some(config.key.clone()));
 
     client.exchange(request).await.map_err(|error| match error {
         dfs_admin::Error::NoLeader(search) => {

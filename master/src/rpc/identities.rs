@@ -112,6 +112,7 @@ impl v1::identities_server::Identities for IdentitiesService {
             reply.certificates =
                 term.access.renew(subject, peer.public_key(), request.get_ref().stored).await?;
             reply.leads = true;
+            reply.history.clone_from(&term.leader.history);
         }
         Ok(Response::new(reply))
     }

@@ -68,10 +68,6 @@ fn take_over(mut request: MountRequest, predecessor: &Channel) -> Result<u8, Fai
     let mut config = lifecycle::settings(&Env::real(), &request.options, &request.place)?;
     config.cluster_id.clone_from(&setup.cluster_id);
 
-    // The configured masters may all have been replaced since the mount began.
-    config.masters.retain(|master| *master != setup.leader);
-    config.masters.insert(0, setup.leader.clone());
-
     let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
     let _drain_log = logging::start(&request, &request.place, &telemetry, logging::filter(&request)?)?;
     let successor = Successor { predecessor, setup, listener };
@@ -88,7 +84,11 @@ impl Successor<'_> {
     /// Proves with a trial session that the cluster accepts this program and its settings. Then has the old
     /// process pause the mount, and returns its snapshot.
     pub fn prepare(&self, runtime: &Runtime, config: &ClientConfig) -> io::Result<MountSnapshot> {
-        let config = ClientConfig { connect_timeout: TRIAL_TIMEOUT, ..config.clone() };
+        let mut config = ClientConfig { connect_timeout: TRIAL_TIMEOUT, ..config.clone() };
+        // The configured masters may all have been replaced since the mount began.
+        config.masters.retain(|master| *master != self.setup.leader);
+        config.masters.insert(0, self.setup.leader.clone());
+
         let trial = runtime.block_on(Client::connect(Env::real(), config)).map_err(io::Error::other)?;
         runtime.block_on(trial.leave());
         drop(trial);
