@@ -36,6 +36,8 @@ pub async fn find_by_status(
     request: StatusRequest,
     limit: Duration,
 ) -> Result<(Connection, StatusReply), NoLeader> {
+    renewal::renew_if_expired(env, known).await;
+
     let deadline = Instant::now() + limit;
     let mut queue = VecDeque::from(known.load().await);
     let mut asked = Vec::new();
@@ -118,6 +120,8 @@ async fn probe(
 
 /// Asks the masters whether they lead, and also the further masters that they name.
 pub async fn find_by_renewal(env: &Env, known: &KnownMasters) -> Result<Connection, Error> {
+    renewal::renew_if_expired(env, known).await;
+
     let probe = |address: String| async move { renewal::ask(env, &address, false).await };
     let (address, _) = renewal::find_leader(known, Vec::new(), probe).await.map_err(Error::Unreachable)?;
     let channel = connect_master(env, &address, Tuning::default()).await.map_err(Error::Unreachable)?;

@@ -22,6 +22,7 @@ use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use dfs_env::rpc::{self, Tuning};
 use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
@@ -122,6 +123,7 @@ impl ControlStream {
         let mut last_error = String::new();
 
         loop {
+            renew_if_expired(&self.env, &self.masters).await;
             let address = hint.take().unwrap_or_else(|| {
                 let known = self.master_addresses();
                 next += 1;

@@ -5,6 +5,7 @@ use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
 use super::shared::{Shared, history_of};
 use dfs_env::rpc::{self, Tuning};
+use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
 use dfs_proto::{FsError, Versions, limits};
@@ -111,7 +112,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let attempt = async {
             let dialled = match timeout(pause, slow_dials.connected()).await {
                 Ok(connected) => Ok(connected),
-                Err(_) => dial(&shared, address, &mut discovery, &mut slow_dials).await,
+                Err(_) => {
+                    renew_if_expired(&shared.env, &shared.known_masters).await;
+                    dial(&shared, address, &mut discovery, &mut slow_dials).await
+                }
             };
             match dialled {
                 Ok((address, channel)) => {

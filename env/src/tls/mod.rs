@@ -37,6 +37,7 @@ macro_rules! write_when_open {
 
 pub mod authority;
 pub mod credential;
+pub mod expired;
 mod listener;
 mod mutual;
 pub mod private_file;

@@ -12,6 +12,7 @@ use dfs_proto::access::join_token::fingerprint;
 use dfs_proto::v1::Role;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
@@ -31,6 +32,8 @@ pub struct MutualTls {
     pub(super) keys: watch::Sender<Arc<Keys>>,
     /// Where a renewed credential is stored.
     pub(super) file: Option<PathBuf>,
+    /// The file has the credential in use.
+    pub(super) is_stored: Arc<AtomicBool>,
     /// Peers without a certificate are served, and also those without TLS.
     pub(super) allows_anonymous: bool,
     pub(super) allows_plaintext: bool,
@@ -110,6 +113,7 @@ impl MutualTls {
             clock,
             keys,
             file,
+            is_stored: Arc::new(AtomicBool::new(true)),
             allows_anonymous: false,
             allows_plaintext: false,
             on_refusal: Arc::default(),
@@ -154,6 +158,13 @@ impl MutualTls {
         Ok(())
     }
 
+    /// The environment with a network that verifies masters as this one does, but presents no certificate.
+    pub(super) fn anonymous(&self, env: &Env) -> Env {
+        let authorities = self.credential().authorities.iter().map(|der| fingerprint(der)).collect();
+        let plain = Env { net: Arc::clone(&self.net), ..env.clone() };
+        Env { net: Arc::new(Pinned { env: plain, authorities }), ..env.clone() }
+    }
+
     async fn dial_role(&self, address: &str, roles: &[Role]) -> io::Result<Box<dyn Stream>> {
         let keys = Arc::clone(&self.keys.borrow());
         let (stream, chain) = match handshake(&keys.connector, self.net.dial(address).await?).await {
@@ -189,10 +200,10 @@ impl Net for MutualTls {
     }
 }
 
-/// The network of a machine that joins: it has no credential, and knows the authority by its fingerprint.
+/// The network of a machine without a valid credential. It knows the authorities by their fingerprints.
 struct Pinned {
     env: Env,
-    authority: [u8; 16],
+    authorities: Vec<[u8; 16]>,
 }
 
 #[async_trait]
@@ -200,7 +211,8 @@ impl Net for Pinned {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
         let connector = Arc::new(client_builder()?.with_no_client_auth()).into();
         let (stream, chain) = handshake(&connector, self.env.net.dial(address).await?).await?;
-        let pinned: Vec<_> = chain.iter().filter(|der| fingerprint(der) == self.authority).cloned().collect();
+        let pinned: Vec<_> =
+            chain.iter().filter(|der| self.authorities.contains(&fingerprint(der))).cloned().collect();
         match verify::server(&chain, &pinned, self.env.clock.system_ms()) {
             Ok(Role::Master) => Ok(stream),
             _ => Err(denied("the server is not a master of the cluster that issued the token")),
@@ -216,6 +228,6 @@ impl Env {
     /// The same with a network that reaches only masters of the authority with this fingerprint.
     #[must_use]
     pub fn with_pinned_authority(self, authority: [u8; 16]) -> Self {
-        Self { net: Arc::new(Pinned { env: self.clone(), authority }), ..self }
+        Self { net: Arc::new(Pinned { env: self.clone(), authorities: vec![authority] }), ..self }
     }
 }

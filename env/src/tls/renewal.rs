@@ -2,7 +2,7 @@
 //! credential file.
 
 use super::private_file::PrivateFile;
-use super::{Credential, MutualTls};
+use super::{Credential, MutualTls, expired, verify};
 use crate::rpc::{self, Tuning};
 use crate::settings::known_masters::KnownMasters;
 use crate::{Env, LogRateLimit};
@@ -12,12 +12,15 @@ use dfs_proto::v1::{RenewReply, RenewRequest};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long one master may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a master may be silent before the next one is asked beside it.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
+/// How long the holder of an expired certificate waits for an election.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the time between two checks. The upper one is how long a new authority takes to spread.
 const INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 
@@ -28,8 +31,6 @@ pub struct Renewer {
     known: KnownMasters,
     /// The last leader, and the masters that it named.
     recent: Vec<String>,
-    /// The file has the credential in use.
-    stored: bool,
 }
 
 /// Sends one renewal request.
@@ -92,6 +93,22 @@ pub async fn find_leader<F: Future<Output = io::Result<RenewReply>>>(
     }
 }
 
+/// Renews the credential of `env` before a connection, if its certificate has expired. After a failure, that
+/// connection reports the cause.
+pub async fn renew_if_expired(env: &Env, known: &KnownMasters) {
+    let Some(mut renewer) = Renewer::with_known(env, known.clone()) else { return };
+    let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
+
+    while renewer.has_expired() && tokio::time::Instant::now() < deadline {
+        let renewed = Box::pin(renewer.renew()).await;
+        let is_electing = renewed.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
+        if !is_electing {
+            return;
+        }
+        tokio::time::sleep(HEDGE_DELAY).await;
+    }
+}
+
 impl Renewer {
     /// None: the environment has no credential.
     #[must_use]
@@ -101,13 +118,22 @@ impl Renewer {
 
     fn with_known(env: &Env, known: KnownMasters) -> Option<Self> {
         let tls = env.net.mutual_tls()?.clone();
-        Some(Self { env: env.clone(), tls, known, recent: Vec::new(), stored: true })
+        Some(Self { env: env.clone(), tls, known, recent: Vec::new() })
     }
 
     /// Whether the certificate is old enough to be renewed.
     #[must_use]
     pub fn is_due(&self) -> bool {
         self.tls.credential().subject.is_due(self.env.clock.system_ms())
+    }
+
+    fn has_expired(&self) -> bool {
+        let subject = self.tls.credential().subject;
+        !subject.delegated && subject.expires_ms <= self.env.clock.system_ms()
+    }
+
+    fn is_stored(&self) -> bool {
+        self.tls.is_stored.load(Ordering::Relaxed)
     }
 
     /// Checks periodically, as long as `is_needed` holds.
@@ -122,7 +148,7 @@ impl Renewer {
             }
 
             let renewed = self.renew().await;
-            let needs_renewal = self.is_due() || !self.stored;
+            let needs_renewal = self.is_due() || !self.is_stored();
             if let Err(error) = renewed
                 && needs_renewal
                 && let Some(unsaid) = FAILED.now()
@@ -141,14 +167,14 @@ impl Renewer {
     pub async fn renew(&mut self) -> io::Result<bool> {
         if let Some(issued) = self.ask_leader().await?.certificates {
             self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;
-            self.stored = false;
+            self.tls.is_stored.store(false, Ordering::Relaxed);
         }
-        if self.stored {
+        if self.is_stored() {
             return Ok(false);
         }
 
         self.store().await?;
-        self.stored = true;
+        self.tls.is_stored.store(true, Ordering::Relaxed);
         // The leader records which authorities the file has.
         self.ask_leader().await.map(|_| true)
     }
@@ -161,7 +187,30 @@ impl Renewer {
     }
 
     async fn ask_master(&self, address: String) -> io::Result<RenewReply> {
-        ask(&self.env, &address, self.stored).await
+        // An expired certificate in a handshake would count towards an intrusion alert.
+        let has_expired = self.has_expired();
+        if has_expired
+            && let Ok(reply) = self.ask_as_expired(&address).await
+            && (reply.certificates.is_some() || !reply.leads)
+        {
+            return Ok(reply);
+        }
+
+        match ask(&self.env, &address, self.is_stored()).await {
+            // This machine's clock is behind.
+            Err(error) if !has_expired && error.to_string().ends_with(verify::EXPIRED) => {
+                self.ask_as_expired(&address).await.map_err(|_| error)
+            }
+            result => result,
+        }
+    }
+
+    async fn ask_as_expired(&self, address: &str) -> io::Result<RenewReply> {
+        let request = expired::request(&self.tls.credential())?;
+        let channel = rpc::connect_master(&self.tls.anonymous(&self.env), address, Tuning::default()).await?;
+        let mut master = IdentitiesClient::new(channel);
+        let reply = tokio::time::timeout(RESPONSE_TIMEOUT, master.renew_expired(request)).await?;
+        Ok(reply.map_err(io::Error::other)?.into_inner())
     }
 
     async fn store(&self) -> io::Result<()> {

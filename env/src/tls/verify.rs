@@ -67,13 +67,12 @@ pub(super) fn client(
             }
             _ => Identified::Refused("the certificate names no identity"),
         },
-        Err(Invalid::Expired) => {
-            Identified::Refused("the credential has expired: it was not renewed in time")
-        }
+        Err(Invalid::Expired) => Identified::Refused(EXPIRED),
         Err(Invalid::Foreign) => Identified::Refused(FOREIGN),
     }
 }
 
+pub(super) const EXPIRED: &str = "the credential has expired: it was not renewed in time";
 const FOREIGN: &str =
     "the credential is foreign: it belongs to another cluster, or to a retired certificate authority";
 

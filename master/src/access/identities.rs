@@ -5,7 +5,7 @@ use super::{AccessControl, internal};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::state;
-use dfs_env::tls::Subject;
+use dfs_env::tls::{Subject, expired};
 use dfs_proto::access::{check_name, id_of_key};
 use dfs_proto::v1::{self, Certificates, IdentityRow, Kind, Role};
 use dfs_proto::{FeatureLevel, InodeNo};
@@ -18,6 +18,21 @@ use tonic::Status;
 pub fn recognise(master: &MasterContext, subject: &Subject, leads: bool) -> Result<IdentityRow, Status> {
     let row = state::access::identity(&*master.node.kv(), subject.id).map_err(internal)?;
     Ok(identity_rules::recognise(row, subject, leads, master.env.clock.system_ms())?)
+}
+
+/// The subject and key of an expired certificate that may be renewed.
+pub fn recognise_expired(
+    master: &MasterContext,
+    request: &v1::RenewExpiredRequest,
+    leads: bool,
+) -> Result<(Subject, Vec<u8>), Status> {
+    let own = master.env.net.mutual_tls().ok_or_else(super::authentication_is_off)?.credential();
+    let (subject, public_key) = expired::identify(request, &own)
+        .ok_or_else(|| Status::unauthenticated("the certificate or its signature is invalid"))?;
+
+    // Nobody could list or revoke an identity without a row, so its certificate's end is final.
+    recognise(master, &Subject { self_registering: false, ..subject.clone() }, leads)?;
+    Ok((subject, public_key))
 }
 
 impl AccessControl {

@@ -31,7 +31,7 @@ fn roles(service: &str, method: &str) -> &'static [Role] {
         ("Raft", _) | ("Admin", "CheckWrappingKey") | ("Monitor", "ReportRefusals") => &[Role::Master],
         ("Control", _) => &[Role::Chunkd],
         ("Session", _) => &[Role::Machine, Role::User, Role::Admin],
-        ("Identities", "Renew" | "Join") => &Role::ALL,
+        ("Identities", "Renew" | "RenewExpired" | "Join") => &Role::ALL,
         _ => &[Role::Admin, Role::Master],
     }
 }
@@ -42,7 +42,7 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
         path.strip_prefix("/dfs.v1.").and_then(|call| call.split_once('/')).unwrap_or_default();
     let required = match service {
         "Identities" if master.authority.is_none() => return Err(authentication_is_off()),
-        "Identities" => method != "Join",
+        "Identities" => !matches!(method, "Join" | "RenewExpired"),
         "Monitor" if method == "ReportRefusals" => true,
         _ => master.requires_authentication(),
     };

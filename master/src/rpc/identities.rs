@@ -3,6 +3,7 @@
 use super::gate;
 use super::monitor::record_command;
 use crate::access::AccessControl;
+use crate::access::identities::recognise_expired;
 use crate::leader::redirect_to_leader;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
@@ -26,6 +27,18 @@ impl IdentitiesService {
     async fn audited(&self, command: String) -> Result<Arc<AccessControl>, Status> {
         record_command(&*gate::term(&self.0).await?, &command).await?;
         self.access().await
+    }
+
+    /// The reply to a renewal, without certificates. `term`: this master leads.
+    fn renewal_reply(&self, term: Option<&Subsystems>) -> v1::RenewReply {
+        let master = &self.0.master;
+        v1::RenewReply {
+            leads: term.is_some(),
+            history: term.map(|term| term.leader.history.clone()).unwrap_or_default(),
+            masters: master.node.voters(),
+            authorities: master.authority.as_ref().map_or(0, |authority| authority.current().row.version),
+            certificates: None,
+        }
     }
 }
 
@@ -103,16 +116,28 @@ impl v1::identities_server::Identities for IdentitiesService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {
-        let master = &self.0.master;
         let peer = IdentifiedPeer::of(request.extensions());
-        let authorities = master.authority.as_ref().map_or(0, |authority| authority.current().row.version);
-        let mut reply =
-            v1::RenewReply { masters: master.node.voters(), authorities, ..v1::RenewReply::default() };
-        if let (Some(term), Some(subject)) = (self.0.current(), peer.subject(true)?) {
+        let term = self.0.current();
+        let mut reply = self.renewal_reply(term.as_deref());
+        if let (Some(term), Some(subject)) = (term, peer.subject(true)?) {
             reply.certificates =
                 term.access.renew(subject, peer.public_key(), request.get_ref().stored).await?;
-            reply.leads = true;
-            reply.history.clone_from(&term.leader.history);
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn renew_expired(&self, request: Request<v1::RenewExpiredRequest>) -> Reply<v1::RenewReply> {
+        let master = &self.0.master;
+        let term = self.0.current();
+        let (subject, public_key) = recognise_expired(master, request.get_ref(), term.is_some())?;
+        let mut reply = self.renewal_reply(term.as_deref());
+
+        let has_expired = subject.expires_ms <= master.env.clock.system_ms();
+        if let Some(term) = term.filter(|_| has_expired) {
+            // A deposed leader may lack a revocation.
+            master.confirm().await.map_err(|_| redirect_to_leader())?;
+            reply.certificates = term.access.renew(&subject, &public_key, false).await?;
+            record_command(&term, &format!("renew the expired certificate of {}", subject.name)).await?;
         }
         Ok(Response::new(reply))
     }

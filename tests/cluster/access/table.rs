@@ -36,6 +36,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/ChangeAuthority", "aM"),
     ("Identities/Join", "amucMt"),
     ("Identities/Renew", "amucM"),
+    ("Identities/RenewExpired", "amucMt"),
     ("Identities/GetAccessKey", "aM"),
     ("Identities/Delegate", "aM"),
     ("Maintenance/Set", "aM"),
