@@ -34,7 +34,16 @@ impl PrivateFile {
     pub fn replace(path: &Path) -> io::Result<Self> {
         let Ok(old) = path.metadata() else { return Self::create(path) };
         let new = Self::create_beside(path.canonicalize()?)?;
-        fchown(&new.file, Some(old.uid()), Some(old.gid()))?;
+        fchown(&new.file, Some(old.uid()), None)?;
+
+        // After `chown USER FILE`, the owner is not in the file's group. That matters if it has access.
+        let group_has_access = old.mode() & 0o070 != 0;
+        if let Err(error) = fchown(&new.file, None, Some(old.gid()))
+            && group_has_access
+        {
+            return Err(error);
+        }
+
         new.file.set_permissions(old.permissions())?;
         Ok(new)
     }
@@ -72,6 +81,24 @@ impl PrivateFile {
         fs::rename(&self.temporary, &self.path)?;
         File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()
     }
+}
+
+/// Replaces a small text file, atomically if possible. It overwrites the file in place if this user may write
+/// nothing else or cannot keep its owner and readers, or if it is a mount point.
+pub(super) fn rewrite(path: &Path, text: &str) -> io::Result<()> {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+
+    match PrivateFile::replace(path).and_then(|file| file.commit(text.as_bytes())) {
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy) => {}
+        result => return result,
+    }
+
+    // One write and no truncation, so that a killed process leaves a whole file.
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    let old_length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+    let padding = "\n".repeat(old_length.saturating_sub(text.len()));
+    file.write_all(format!("{text}{padding}").as_bytes())?;
+    file.sync_all()
 }
 
 impl Drop for PrivateFile {

@@ -1,8 +1,7 @@
 //! Certificate renewal: asks the leader for new certificates for the same key, and stores them in the
 //! credential file.
 
-use super::private_file::PrivateFile;
-use super::{Credential, MutualTls, expired, verify};
+use super::{Credential, MutualTls, expired, private_file, verify};
 use crate::rpc::{self, Tuning};
 use crate::settings::known_masters::KnownMasters;
 use crate::{Env, LogRateLimit};
@@ -224,9 +223,7 @@ impl Renewer {
             if Credential::load(&env, &path)?.subject.id != credential.subject.id {
                 return Err(failed(&"it now holds another identity"));
             }
-            PrivateFile::replace(&path)
-                .and_then(|file| file.commit(credential.to_text().as_bytes()))
-                .map_err(|error| failed(&error))
+            private_file::rewrite(&path, &credential.to_text()).map_err(|error| failed(&error))
         };
         self.env.blocking(write).await
     }
