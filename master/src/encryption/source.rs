@@ -85,6 +85,24 @@ impl KeySource {
         self.parse(&text.map_err(|error| self.error(error))?)
     }
 
+    /// Whether a failure to load may pass by itself, as when a key service or a disk is late at boot.
+    pub(crate) fn may_be_late(&self, env: &Env) -> bool {
+        match self {
+            Self::None => false,
+            Self::Command(_) => true,
+            Self::File(path) => {
+                let is_delivered_at_boot =
+                    ["/run", "/var/run", "/dev/shm"].iter().any(|dir| path.starts_with(dir));
+                let dir = path.parent().filter(|dir| dir.is_absolute());
+                let may_be_unmounted = dir.is_some_and(|dir| match env.disk.list(dir) {
+                    Ok(entries) => entries.is_empty(),
+                    Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
+                });
+                is_delivered_at_boot || may_be_unmounted
+            }
+        }
+    }
+
     pub(crate) fn parse(&self, text: &[u8]) -> Result<Vec<WrappingKey>, KeyError> {
         WrappingKey::parse_all(text)
             .ok_or_else(|| self.error("expected one key of 64 hex digits on each line"))

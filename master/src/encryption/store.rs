@@ -1,6 +1,7 @@
 //! The key store: the keys that a master process holds in the clear, in memory only.
 
 use super::{EncryptionConfig, Fingerprint, KeyError, WrappingKey};
+use crate::start_error::StartError;
 use crate::state::{Kv, keyring};
 use bytes::Bytes;
 use dfs_env::Env;
@@ -32,11 +33,14 @@ fn read_keyring(kv: &dyn Kv) -> Result<Option<KeyringRow>, KeyError> {
 }
 
 impl KeyStore {
-    /// Loads the configured wrapping keys.
-    pub async fn open(env: &Env, config: EncryptionConfig) -> Result<Self, KeyError> {
+    /// Loads the configured wrapping keys. If they may only be late, the error is one that systemd retries.
+    pub async fn open(env: &Env, config: EncryptionConfig) -> Result<Self, StartError> {
         let store = Self { config, keys: Mutex::default(), fatal: watch::Sender::new(None) };
-        store.reload(env).await?;
-        Ok(store)
+        match store.reload(env).await {
+            Ok(_) => Ok(store),
+            Err(error) if store.config.source.may_be_late(env) => Err(StartError::Failed(error.0)),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn keys(&self) -> MutexGuard<'_, Keys> {
