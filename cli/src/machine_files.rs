@@ -5,7 +5,7 @@ use crate::Result;
 use crate::error::{About, CliError};
 use dfs_client::v1::{self, Role};
 use dfs_env::tls::Credential;
-use dfs_env::tls::authority::{SEEDS_FILE, encode_seeds};
+use dfs_env::tls::authority::{SEEDS_FILE, SPARE_SEEDS_DIR, encode_seeds};
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_proto::address;
 use nix::unistd::{User, getegid, geteuid};
@@ -147,6 +147,7 @@ impl MachineFiles {
         let mut new = vec![self.settings()];
         if self.role == Role::Master {
             new.extend([CLUSTER_KEY, WRAPPING_KEY].map(|name| self.dir.join(name)));
+            self.create_private_dir(&self.dir.join(SPARE_SEEDS_DIR))?;
         }
         if self.role == Role::Chunkd {
             self.create_private_dir(&self.dir.join("chunkd"))?;

@@ -120,6 +120,13 @@ async fn handshake(
         Identified::As { .. } => true,
         Identified::Anonymous => tls.allows_anonymous,
         Identified::Refused(cause) => {
+            static MISSED: LogRateLimit = LogRateLimit::new();
+            if let Some(remedy) = verify::missed_authority(&chain, &current.credential)
+                && let Some(unsaid) = MISSED.now()
+            {
+                tracing::warn!(%from, unsaid, "a master was refused; {remedy}");
+            }
+
             if let Some(observer) = tls.on_refusal.get().filter(|_| !chain.is_empty()) {
                 observer(&from, cause);
             }

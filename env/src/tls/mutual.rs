@@ -171,8 +171,8 @@ impl MutualTls {
             Err(_) if self.allows_plaintext => return self.net.dial(address).await,
             result => result?,
         };
-        let role =
-            verify::server(&chain, &keys.credential.authorities, self.clock.system_ms()).map_err(denied)?;
+        let role = verify::server(&chain, &keys.credential.authorities, self.clock.system_ms())
+            .map_err(|cause| denied(verify::missed_authority(&chain, &keys.credential).unwrap_or(cause)))?;
         if roles.contains(&role) { Ok(stream) } else { Err(denied("the server is not a master")) }
     }
 }

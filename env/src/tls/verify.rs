@@ -5,7 +5,7 @@
 //! A peer presents one certificate for its key from each authority, and then the authorities' own. One valid
 //! certificate suffices.
 
-use super::{Identified, Subject};
+use super::{Credential, Identified, Subject};
 use dfs_proto::access::id_of_key;
 use dfs_proto::v1::Role;
 use std::time::Duration;
@@ -90,6 +90,24 @@ pub(super) fn server(
         Err(Invalid::Expired) => Err("the server's certificate has expired"),
         Err(Invalid::Foreign) => Err(FOREIGN),
     }
+}
+
+/// The remedy, if `own` is a master's and has refused another master of its cluster, because one of them
+/// missed a replacement of the authority. The chain is not verified, so this may only go into a message.
+pub(super) fn missed_authority(chain: &[CertificateDer<'_>], own: &Credential) -> Option<&'static str> {
+    let leaf = EndEntityCert::try_from(chain.first()?).ok()?;
+    let peer = leaf.valid_uri_names().find_map(Subject::parse)?;
+    let names_this_cluster = String::from_utf8_lossy(leaf.issuer()).contains(&own.issued.cluster_id);
+    let both_are_masters = peer.role == Role::Master && own.subject.role == Role::Master;
+
+    let remedy = if peer.authorities > own.subject.authorities {
+        "this master lacks the current certificate authority: \
+         copy AUTHORITIES from another master's data directory into this one's, and restart it"
+    } else {
+        "that master lacks the current certificate authority: \
+         copy AUTHORITIES from this master's data directory into that one's, and restart it"
+    };
+    (names_this_cluster && both_are_masters).then_some(remedy)
 }
 
 /// The first step.

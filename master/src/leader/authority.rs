@@ -3,16 +3,18 @@
 //! The Raft state decides which authorities exist. But a master needs them before it can reach the others, so
 //! it keeps a copy in a file. The higher version wins, which also keeps a restored backup from bringing a
 //! retired authority back.
+//!
+//! A spare copy beside the cluster key outlives the loss of the data directory.
 
 use crate::config::Config;
 use dfs_env::Env;
-use dfs_env::tls::authority::{Authorities, SEEDS_FILE, decode_seeds, encode_seeds};
+use dfs_env::tls::authority::{Authorities, SEEDS_FILE, SPARE_SEEDS_DIR, decode_seeds, encode_seeds};
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, Role};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
@@ -21,8 +23,41 @@ pub struct MasterAuthority {
     key: ClusterKey,
     tls: MutualTls,
     current: watch::Sender<Arc<Authorities>>,
-    /// Locked while it is replaced.
-    file: Mutex<PathBuf>,
+    file: PathBuf,
+    spare: Option<PathBuf>,
+    /// The version that this process has stored. Locked while the files are replaced.
+    stored: Mutex<u64>,
+}
+
+/// The first authority if there is no file.
+fn read(env: &Env, file: &Path) -> io::Result<v1::Authorities> {
+    let failed = |cause: &dyn std::fmt::Display| io::Error::other(format!("{}: {cause}", file.display()));
+    match env.disk.read(file) {
+        Ok(text) => {
+            decode_seeds(&text).ok_or_else(|| failed(&"the file is damaged: copy it from another master"))
+        }
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(v1::Authorities::default())
+        }
+        Err(error) => Err(failed(&error)),
+    }
+}
+
+async fn store(env: &Env, file: &Path, row: &v1::Authorities) -> io::Result<()> {
+    let disk = Arc::clone(&env.disk);
+    let file = file.to_owned();
+    let text = encode_seeds(row).into_bytes();
+    env.blocking(move || match disk.read(&file) {
+        Ok(found) if found == text => Ok(()),
+        _ => PrivateFile::replace(&file)?.commit(&text),
+    })
+    .await
+}
+
+/// Where the spare copy is, if its directory exists.
+pub fn spare_file(config: &Config) -> Option<PathBuf> {
+    let dir = config.key_file.as_ref()?.with_file_name(SPARE_SEEDS_DIR);
+    dir.is_dir().then(|| dir.join(config.key.cluster_id()))
 }
 
 /// It needs no expiry: its key exists only in this process.
@@ -31,25 +66,20 @@ fn own_credential(env: &Env, authorities: &Authorities) -> io::Result<Credential
 }
 
 impl MasterAuthority {
-    /// Reads the file, if there is one. Also returns the environment with mutual TLS.
-    pub fn open(env: Env, config: &Config) -> io::Result<(Self, Env)> {
+    /// Reads the files that exist. Also returns the environment with mutual TLS.
+    pub fn open(env: Env, config: &Config, spare: Option<PathBuf>) -> io::Result<(Self, Env)> {
         let file = config.data.join(SEEDS_FILE);
-        let failed = |cause: &dyn std::fmt::Display| io::Error::other(format!("{}: {cause}", file.display()));
-        let row = match env.disk.read(&file) {
-            Ok(text) => decode_seeds(&text)
-                .ok_or_else(|| failed(&"the file is damaged: copy it from another master"))?,
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                v1::Authorities::default()
-            }
-            Err(error) => return Err(failed(&error)),
-        };
+        let own = read(&env, &file)?;
+        // A damaged spare copy is written again.
+        let spare_row = spare.as_ref().and_then(|spare| read(&env, spare).ok());
+        let row = spare_row.filter(|spare| spare.version > own.version).unwrap_or(own);
 
         let authorities = Authorities::new(&config.key, row)?;
         let tls = MutualTls::new(&env, own_credential(&env, &authorities)?, None)?
             .with_settings(config.authentication, config.tls);
         let key = config.key.clone();
         let current = watch::Sender::new(Arc::new(authorities));
-        Ok((Self { key, tls: tls.clone(), current, file: Mutex::new(file) }, tls.into_env(env)))
+        Ok((Self { key, tls: tls.clone(), current, file, spare, stored: Mutex::new(0) }, tls.into_env(env)))
     }
 
     pub fn current(&self) -> Arc<Authorities> {
@@ -58,8 +88,8 @@ impl MasterAuthority {
 
     /// Writes the file again if it has been removed, damaged or replaced with an older one.
     pub async fn repair_file(&self, env: &Env) -> io::Result<()> {
-        let file = self.file.lock().await;
-        let path = file.clone();
+        let _stored = self.stored.lock().await;
+        let path = self.file.clone();
         let current = self.current();
         let disk = env.disk.clone();
 
@@ -79,14 +109,25 @@ impl MasterAuthority {
 
     /// Stores and uses these authorities if they are newer.
     pub async fn adopt(&self, env: &Env, row: v1::Authorities) -> io::Result<()> {
-        let file = self.file.lock().await;
-        if row.version <= self.current().row.version {
+        let mut stored = self.stored.lock().await;
+        let current = self.current();
+        let is_newer = row.version > current.row.version;
+        let newest = if is_newer { &row } else { &current.row };
+
+        if newest.version > *stored {
+            store(env, &self.file, newest).await?;
+            if let Some(spare) = &self.spare
+                && let Err(error) = store(env, spare, newest).await
+            {
+                tracing::warn!(file = %spare.display(), %error, "cannot store the spare copy of AUTHORITIES");
+            }
+            *stored = newest.version;
+        }
+        if !is_newer {
             return Ok(());
         }
+
         let authorities = Authorities::new(&self.key, row)?;
-        let path = file.clone();
-        let text = encode_seeds(&authorities.row);
-        env.blocking(move || PrivateFile::replace(&path)?.commit(text.as_bytes())).await?;
         self.tls.replace(own_credential(env, &authorities)?)?;
         tracing::info!(count = authorities.row.seeds.len(), "the certificate authorities changed");
         self.current.send_replace(Arc::new(authorities));
