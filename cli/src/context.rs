@@ -2,11 +2,14 @@
 
 use crate::error::CliError;
 use crate::file_access::Remote;
+use crate::machine_files::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL};
 use crate::output::Output;
 use crate::{Result, settings};
 use dfs_client::ClientConfig;
+use dfs_client::settings::CREDENTIAL_VARIABLE;
 use dfs_env::Env;
-use std::path::PathBuf;
+use dfs_env::tls::Credential;
+use std::path::{Path, PathBuf};
 
 /// The global options and output settings that every command receives.
 pub struct Context {
@@ -30,9 +33,33 @@ impl Context {
         )
     }
 
-    /// This machine, and the network as the settings say.
+    /// This machine, and the network for administration.
     pub fn network(&self) -> Result<Env> {
-        self.config()?.secured(self.env.clone()).map_err(|error| CliError::Usage(error.to_string()))
+        Ok(self.networks()?.swap_remove(0))
+    }
+
+    /// The network for administration, then that of the settings if it has another credential.
+    pub fn networks(&self) -> Result<Vec<Env>> {
+        let config = self.config()?;
+        let admin = self.admin_credential(&config).map(|file| config.clone().with_credential(file));
+        let secured = |config: ClientConfig| {
+            config.secured(self.env.clone()).map_err(|error| CliError::Usage(error.to_string()))
+        };
+        admin.into_iter().chain([config]).map(secured).collect()
+    }
+
+    /// On a master that is also a client: the admin credential, if this user can read it and has chosen
+    /// neither a credential nor a settings file.
+    fn admin_credential(&self, config: &ClientConfig) -> Option<PathBuf> {
+        let has_chosen = self.credential.is_some()
+            || self.config_file.is_some()
+            || std::env::var_os(CREDENTIAL_VARIABLE).is_some_and(|path| !path.is_empty());
+        let client =
+            config.authority_file.as_ref().filter(|file| !has_chosen && file.ends_with(CLIENT_CREDENTIAL))?;
+
+        let admin = client.with_file_name(ADMIN_CREDENTIAL);
+        let cluster_of = |file: &Path| Some(Credential::load(&self.env, file).ok()?.issued.cluster_id);
+        (cluster_of(&admin)? == cluster_of(client)?).then_some(admin)
     }
 
     /// As [`Context::with_remote`], and refuses a relative path that could also start in the shell's

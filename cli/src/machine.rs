@@ -24,7 +24,7 @@ pub fn program(name: &str) -> Option<PathBuf> {
     }
 }
 
-fn find_on_path(name: &str) -> Option<PathBuf> {
+pub fn find_on_path(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?)
         .map(|dir| dir.join(name))
         .find(|path| path.is_absolute() && path.is_file())

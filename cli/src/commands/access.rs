@@ -221,21 +221,33 @@ async fn list(context: &Context) -> Result {
     context.output.text(&table(&["NAME", "ROLE", "STATE", "EXPIRES", "PATH", "LIMITS"], &rows))
 }
 
-fn renewer(context: &Context) -> Result<Renewer> {
-    Renewer::new(&context.network()?, &context.config()?.masters)
-        .ok_or_else(|| CliError::Usage("the credential is missing: give --credential FILE".to_owned()))
+/// One for each credential that commands use here, beginning with that for administration.
+fn renewers(context: &Context) -> Result<Vec<Renewer>> {
+    let masters = context.config()?.masters;
+    let renewers: Option<_> = context.networks()?.iter().map(|env| Renewer::new(env, &masters)).collect();
+    renewers.ok_or_else(|| CliError::Usage("the credential is missing: give --credential FILE".to_owned()))
 }
 
+/// Returns whether any credential was renewed. A revoked client credential must not stop the admin, so only
+/// the first one's failure is an error.
 async fn renew(context: &Context) -> Result<bool> {
-    renewer(context)?.renew().await.about("cannot renew the credential")
+    let mut renewers = renewers(context)?;
+    let mut renewed = renewers.remove(0).renew().await.about("cannot renew the credential")?;
+    for mut renewer in renewers {
+        match renewer.renew().await {
+            Ok(done) => renewed |= done,
+            Err(error) => print_error(&format!("warning: cannot renew the client credential: {error}")),
+        }
+    }
+    Ok(renewed)
 }
 
 /// Most commands end before the client's own renewal begins.
 pub async fn renew_if_due(context: &Context) {
-    if renewer(context).is_ok_and(|renewer| renewer.is_due())
-        && let Ok(Err(CliError::Failed(line))) = tokio::time::timeout(RENEWAL_TIMEOUT, renew(context)).await
-    {
-        print_error(&format!("warning: {line}"));
+    for mut renewer in renewers(context).unwrap_or_default().into_iter().filter(Renewer::is_due) {
+        if let Ok(Err(error)) = tokio::time::timeout(RENEWAL_TIMEOUT, renewer.renew()).await {
+            print_error(&format!("warning: cannot renew the credential: {error}"));
+        }
     }
 }
 

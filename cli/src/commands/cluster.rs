@@ -13,9 +13,9 @@ use tonic::Code;
 pub enum Command {
     /// Write the keys and settings of a new cluster, with this machine as its first master
     Init(cluster_setup::Init),
-    /// Print a single-use token with which one machine can join
+    /// Print a token with which machines can join
     Token(cluster_setup::Token),
-    /// Join a cluster: obtain a credential, and write this machine's settings for the token's role
+    /// Join a cluster: obtain credentials, and write this machine's settings for the token's roles
     Join(cluster_setup::Join),
     /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used
     /// afterwards

@@ -2,14 +2,15 @@
 
 use crate::context::Context;
 use crate::error::{About, CliError};
-use crate::machine_files::{self, MachineFiles, MasterSecrets, SETTINGS_DIR};
+use crate::machine_files::{self, Existing, MachineFiles, MasterSecrets, units};
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{self, JoinRequest, Role};
-use dfs_env::tls::Credential;
 use dfs_env::tls::authority::Authorities;
 use dfs_env::tls::credential::PrivateKey;
-use dfs_proto::access::CERTIFICATE_LIFETIME_S;
+use dfs_env::tls::renewal::Renewer;
+use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::access::join_token::JoinToken;
+use dfs_proto::access::{CERTIFICATE_LIFETIME_S, is_name_character};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{address, limits};
 use std::io::{self, Read};
@@ -20,9 +21,17 @@ use std::time::Duration;
 const JOIN_TIMEOUT_S: u64 = 20;
 /// The most that is read of a token on standard input.
 const INPUT_MAX: u64 = 8192;
+/// The most characters of the host name in an identity's name.
+const HOST_MAX: usize = 40;
+/// In the order in which they join and start. The leader can refuse only a master for its address, and it
+/// does so before any use of the token is spent.
+const ROLES: [&str; 3] = ["master", "chunkd", "client"];
 
 #[derive(clap::Args, Debug)]
 pub struct Init {
+    /// What this machine becomes, separated by commas; master must be among them
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = ROLES, default_value = "master")]
+    role: Vec<String>,
     #[command(flatten)]
     machine: machine_files::Options,
     /// The default replication factor
@@ -40,10 +49,13 @@ pub struct Init {
 
 #[derive(clap::Args, Debug)]
 pub struct Token {
-    /// What the machine becomes. A master receives all of the cluster's keys, and a client may act as any
-    /// user
-    #[arg(long, value_parser = ["master", "chunkd", "client"])]
-    role: String,
+    /// What each machine becomes, separated by commas. A master receives all of the cluster's keys, and a
+    /// client may act as any user
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = ROLES, required = true)]
+    role: Vec<String>,
+    /// How many machines may join with it
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    uses: u32,
     /// How long the token is valid, at most 7d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = arguments::lifetime_ms)]
     expires: u64,
@@ -62,47 +74,89 @@ fn random_secret(context: &Context) -> String {
     (0..4).map(|_| hex::encode(context.env.random().to_le_bytes())).collect()
 }
 
-pub fn init(context: &Context, args: &Init) -> Result {
-    let mut files = MachineFiles::prepare(&args.machine, Role::Master)?;
-    let key = ClusterKey::new(random_secret(context).as_bytes()).expect("64 digits");
-    let wrapping_key = random_secret(context);
-    let now_ms = context.env.clock.system_ms();
-    let masters = vec![files.advertise.clone()];
-    let admin = Authorities::new(&key, v1::Authorities::default())
-        .and_then(|authorities| {
-            authorities.issue_offline("admin", Role::Admin, now_ms, CERTIFICATE_LIFETIME_S * 1000, masters)
-        })
-        .about("issuing the admin credential")?;
+/// Each named role once, in the order of [`ROLES`].
+fn roles_named(names: &[String]) -> Vec<Role> {
+    let named = ROLES.into_iter().filter(|role| names.iter().any(|name| name == role));
+    named.map(|name| Role::named(name).unwrap_or(Role::Machine)).collect()
+}
 
+pub fn init(context: &Context, args: &Init) -> Result {
+    let roles = roles_named(&args.role);
+    if !roles.contains(&Role::Master) {
+        return Err(CliError::Usage("--role: the first machine must be a master".to_owned()));
+    }
+
+    let mut all = machine_files::prepare(&args.machine, &roles, false)?;
+    let master = &mut all[0];
+    let key = ClusterKey::new(random_secret(context).as_bytes()).expect("64 digits");
+    let credentials =
+        issue_first_credentials(context, &key, &roles, &master.advertise).about("issuing the credentials")?;
+
+    let wrapping_key = random_secret(context);
     let secrets =
         MasterSecrets { cluster_key: key.expose(), wrapping_key: wrapping_key.as_bytes(), authorities: None };
-    files.write_master(
+    master.write_master(
         1,
         &secrets,
         &format!("bootstrap = false\nreplicas = {}\nencrypt = {}\n", args.replicas, args.encrypt),
     )?;
-    files.write_founding_marker()?;
-    files.write_credential(&admin)?;
+    master.write_founding_marker()?;
 
-    print_report(
-        context,
-        &files,
-        &admin,
-        "Then, for each further server or client: dfs cluster token --role master|chunkd|client\n",
-    )
+    let advice = "Then, for further machines: dfs cluster token --role master,chunkd,client --uses N\n";
+    finish(context, &mut all, &credentials, args.machine.start, advice)
+}
+
+fn issue_first_credentials(
+    context: &Context,
+    key: &ClusterKey,
+    roles: &[Role],
+    master: &str,
+) -> io::Result<Vec<Credential>> {
+    let authorities = Authorities::new(key, v1::Authorities::default())?;
+    let now_ms = context.env.clock.system_ms();
+    let mut host = dfs_client::settings::host_name();
+    host.retain(is_name_character);
+    host.truncate(HOST_MAX);
+
+    let issue = |role: &Role| {
+        let (name, role) = match *role {
+            Role::Master => ("admin".to_owned(), Role::Admin),
+            role => (format!("{}@{host}", role.name()), role),
+        };
+        authorities.issue_offline(&name, role, now_ms, CERTIFICATE_LIFETIME_S * 1000, vec![master.to_owned()])
+    };
+    roles.iter().map(issue).collect()
 }
 
 pub async fn token(context: &Context, args: Token) -> Result {
-    let role = Role::named(&args.role).unwrap_or(Role::Machine);
-    let request = v1::CreateJoinTokenRequest { role: role.into(), lifetime_ms: args.expires };
+    let roles: Vec<i32> = roles_named(&args.role).into_iter().map(i32::from).collect();
+    let uses = args.uses;
+    let request = v1::CreateJoinTokenRequest {
+        role: roles[0],
+        further_roles: roles[1..].to_vec(),
+        uses,
+        lifetime_ms: args.expires,
+    };
+
     let reply = context.admin()?.call(request).await?;
-    let expires = format::utc_time_if_set(reply.expires_ms).unwrap_or_default();
+    let needs_new_leader = roles.len() > 1 || uses > 1;
+    if needs_new_leader && reply.uses == 0 {
+        return Err(CliError::Failed(
+            "the leader is too old for a token with several roles or uses: upgrade dfs-master".to_owned(),
+        ));
+    }
+
     if !context.output.json {
         context.output.text(&format!("{}\n", reply.token))?;
     }
-    let line = format!("Run `dfs cluster join TOKEN` on one machine, before {expires}.");
+
+    let machines = if uses == 1 { "one machine".to_owned() } else { format!("up to {uses} machines") };
+    let expires = format::utc_time_if_set(reply.expires_ms).unwrap_or_default();
+    let line = format!("Run `dfs cluster join TOKEN` on {machines}, before {expires}.");
     let expires = json::Time::from_millis(reply.expires_ms / 1000 * 1000);
-    context.output.summary(&json::JoinToken { token: reply.token, role: args.role, expires }, &line)
+    context
+        .output
+        .summary(&json::JoinToken { token: reply.token, role: args.role.join(","), uses, expires }, &line)
 }
 
 pub async fn join(context: &Context, args: Join) -> Result {
@@ -110,10 +164,69 @@ pub async fn join(context: &Context, args: Join) -> Result {
         "-" => io::read_to_string(io::stdin().take(INPUT_MAX)).about("standard input")?,
         _ => args.token,
     };
-    let token: JoinToken = text.parse().map_err(|cause: &str| CliError::Usage(cause.to_owned()))?;
-    let mut files = MachineFiles::prepare(&args.machine, token.role)?;
-    let key = PrivateKey::generate().about("generating a key")?;
+    let tokens = JoinToken::parse_all(&text).map_err(|cause| CliError::Usage(cause.to_owned()))?;
+    let roles: Vec<_> = tokens.iter().map(|token| token.role).collect();
+    let mut all = machine_files::prepare(&args.machine, &roles, true)?;
+    for files in &all {
+        refuse_working_credential(context, files, &tokens[0].masters).await?;
+    }
 
+    // Nothing is written until every role is admitted, so that a failed join can be repeated.
+    let mut replies = Vec::new();
+    let mut credentials = Vec::new();
+    for (token, files) in tokens.iter().zip(&all) {
+        let (reply, credential) = redeem(context, token, files).await?;
+        all.iter().try_for_each(|files| files.check_cluster(&credential.issued.cluster_id))?;
+        replies.push(reply);
+        credentials.push(credential);
+    }
+
+    let mut advice = String::new();
+    if let Some((files, reply)) = all.iter_mut().zip(&replies).find(|(files, _)| files.role == Role::Master) {
+        let secrets = MasterSecrets {
+            cluster_key: &reply.cluster_key,
+            wrapping_key: &reply.wrapping_key,
+            authorities: reply.authorities.as_ref(),
+        };
+        files.write_master(reply.master, &secrets, "join = true\n")?;
+        for credential in &mut credentials {
+            credential.issued.masters.push(files.advertise.clone());
+        }
+
+        if reply.wrapping_key.is_empty() && args.machine.wrapping_key_command.is_none() {
+            advice +=
+                "If the other masters set wrapping_key_command, this one needs it in master.toml too.\n";
+        }
+        advice +=
+            "The leader adds this master when it starts, if that is within a day. Use 1, 3 or 5 masters.\n";
+    }
+
+    finish(context, &mut all, &credentials, args.machine.start, &advice)
+}
+
+/// A machine may join again only if the cluster no longer accepts its credential.
+async fn refuse_working_credential(context: &Context, files: &MachineFiles, masters: &[String]) -> Result {
+    let Some(credential) = files.existing_credential().filter(|_| files.existing == Existing::Settings)
+    else {
+        return Ok(());
+    };
+
+    let tls = MutualTls::new(&context.env, credential, None).about(files.credential().display())?;
+    if let Some(mut renewer) = Renewer::new(&tls.into_env(context.env.clone()), masters)
+        && renewer.renew().await.is_ok()
+    {
+        let cause = "the file exists, and is not overwritten: its credential is still valid";
+        return Err(CliError::failed(files.settings().display(), cause));
+    }
+    Ok(())
+}
+
+async fn redeem(
+    context: &Context,
+    token: &JoinToken,
+    files: &MachineFiles,
+) -> Result<(v1::JoinReply, Credential)> {
+    let key = PrivateKey::generate().about("generating a key")?;
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         nonce: random_secret(context).into(),
@@ -124,76 +237,85 @@ pub async fn join(context: &Context, args: Join) -> Result {
     };
 
     let limit = Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
-    let reply = dfs_admin::join(&context.env, &token, &request, limit).await?;
-
-    let mut issued = reply.certificates.unwrap_or_default();
-    let mut advice = String::new();
-    if token.role == Role::Master {
-        let secrets = MasterSecrets {
-            cluster_key: &reply.cluster_key,
-            wrapping_key: &reply.wrapping_key,
-            authorities: reply.authorities.as_ref(),
-        };
-        files.write_master(reply.master, &secrets, "join = true\n")?;
-        issued.masters.push(files.advertise.clone());
-
-        if reply.wrapping_key.is_empty() {
-            advice +=
-                "If the other masters set wrapping_key_command, add it to master.toml before the start.\n";
-        }
-        advice +=
-            "The leader adds this master when it starts, if that is within a day. Use 1, 3 or 5 masters.\n";
-    }
-
-    let credential = Credential::new(issued, key).about("the leader's response")?;
-    files.write_credential(&credential)?;
-    print_report(context, &files, &credential, &advice)
+    let mut reply = dfs_admin::join(&context.env, token, &request, limit).await?;
+    let issued = reply.certificates.take().unwrap_or_default();
+    Ok((reply, Credential::new(issued, key).about("the leader's response")?))
 }
 
-/// Prints what was written, and what the operator does next.
-fn print_report(context: &Context, files: &MachineFiles, credential: &Credential, advice: &str) -> Result {
-    let role = files.role.name();
-    let is_server = files.role.is_node();
-    let settings = format!("'{}'", files.settings().to_string_lossy().replace('\'', "'\\''"));
-    let start = match (is_server, files.dir.as_os_str() == SETTINGS_DIR) {
-        (true, true) => format!("systemctl enable --now dfs-{role}"),
-        (true, false) => format!("dfs-{role} --config {settings}"),
-        (false, true) => "systemctl enable --now dfs-mount@mnt-dfs".to_owned(),
-        (false, false) => format!("dfs-mount -o config={settings} /mnt/dfs"),
-    };
+/// Writes the credentials and the remaining settings, starts the units if asked to, and prints the report.
+fn finish(
+    context: &Context,
+    all: &mut [MachineFiles],
+    credentials: &[Credential],
+    starts: bool,
+    advice: &str,
+) -> Result {
+    // The client goes first, so that client.toml names its credential and not the admin's.
+    for (files, credential) in all.iter_mut().zip(credentials).rev() {
+        files.write_credential(credential)?;
+    }
+    all.iter_mut().try_for_each(|files| files.write_drop_in(starts))?;
 
-    let cluster = &credential.issued.cluster_id;
-    let port = address::port(&files.advertise).filter(|_| is_server);
-    if context.output.json {
-        return context.output.value(&json::Setup {
-            cluster_id: cluster.clone(),
-            identity: credential.subject.name.clone(),
-            credential: files.credential(),
-            settings: files.settings(),
-            files: files.written.clone(),
-            keep_safe: files.keys.clone(),
-            port,
-            start,
-        });
+    let report = report(all, &credentials[0], starts);
+    // The operator must learn of the keys even if the start fails.
+    if !context.output.json {
+        context.output.text(&describe(all, &report))?;
+    }
+    if starts {
+        units::start(all)?;
     }
 
+    if context.output.json {
+        return context.output.value(&report);
+    }
+    let label = if starts { "Started with" } else { "Start it" };
+    context.output.text(&format!("{label}: {}\n{advice}", report.start))
+}
+
+/// The port of a server whose settings are new.
+fn port_to_open(files: &MachineFiles) -> Option<u16> {
+    address::port(&files.advertise).filter(|_| files.role.is_node() && files.existing == Existing::Nothing)
+}
+
+fn report(all: &[MachineFiles], credential: &Credential, starts: bool) -> json::Setup {
+    let first = &all[0];
+    json::Setup {
+        cluster_id: credential.issued.cluster_id.clone(),
+        identity: credential.subject.name.clone(),
+        credential: first.credential(),
+        settings: first.settings(),
+        files: all.iter().flat_map(|files| files.written.clone()).collect(),
+        keep_safe: all.iter().flat_map(|files| files.keys.clone()).collect(),
+        port: port_to_open(first),
+        ports: all.iter().filter_map(port_to_open).collect(),
+        start: units::start_command(all, starts),
+    }
+}
+
+/// What was written, and what is left to the operator.
+fn describe(all: &[MachineFiles], report: &json::Setup) -> String {
     let lines = |paths: &[PathBuf]| {
         paths.iter().map(|path| format!("  {}\n", path.display())).collect::<Vec<_>>().concat()
     };
-    let mut text = format!("Wrote, for cluster {cluster}:\n{}", lines(&files.written));
-    if !files.keys.is_empty() {
+    let mut text = format!("Wrote, for cluster {}:\n{}", report.cluster_id, lines(&report.files));
+    if !report.keep_safe.is_empty() {
         text += &format!(
             "Keep a copy of these keys in a safe place. Without them, \
              the data and its backups cannot be opened:\n{}",
-            lines(&files.keys)
+            lines(&report.keep_safe)
         );
     }
 
-    if let Some(port) = port {
-        text += &format!(
-            "Open TCP port {port} to all servers and clients. They will connect to {}.\n",
-            files.advertise
-        );
+    for files in all {
+        if let Some(port) = port_to_open(files) {
+            text += &format!(
+                "Open TCP port {port} to all servers and clients. They will connect to {}.\n",
+                files.advertise
+            );
+        }
+        if files.existing != Existing::Nothing {
+            text += &format!("A running program uses {} after its restart.\n", files.credential().display());
+        }
     }
-    context.output.text(&format!("{text}Start it: {start}\n{advice}"))
+    text
 }

@@ -92,13 +92,15 @@ pub struct Authorities {
     pub waiting: Vec<String>,
 }
 
-/// A token with which one machine can join.
+/// A token with which machines can join.
 #[derive(Serialize, JsonSchema)]
 pub struct JoinToken {
     /// The argument for `dfs cluster join`. It is secret.
     pub token: String,
-    /// `master`, `chunkd` or `client`.
+    /// `master`, `chunkd` or `client`, or several with commas.
     pub role: String,
+    /// How many machines may join with it.
+    pub uses: u32,
     /// When it ends.
     pub expires: Time,
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What was written for this machine's role.
+/// What was written for this machine. A single value is that of its first role: master, chunkd or client.
 #[derive(Serialize, JsonSchema)]
 pub struct Setup {
     /// The cluster's id.
@@ -23,7 +23,9 @@ pub struct Setup {
     pub keep_safe: Vec<PathBuf>,
     /// The TCP port to open. Null for a client.
     pub port: Option<u16>,
-    /// The command that starts the program.
+    /// The TCP ports of all roles.
+    pub ports: Vec<u16>,
+    /// The command that starts the programs.
     pub start: String,
 }
 

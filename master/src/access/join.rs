@@ -1,4 +1,4 @@
-//! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the
+//! Joining: a token buys a new machine a credential for each role. The leader adds a joined master to the
 //! group once it runs.
 
 use super::token_rules::{self, DAY_MS, redeem};
@@ -31,9 +31,12 @@ impl AccessControl {
         let role = request.role();
         let now_ms = self.now_ms();
         let secret = *random_key(&self.master.env).first_chunk().expect("a secret is shorter than a key");
-        let token_row = token_rules::new_row(request, &secret, creator, now_ms)?;
-        let expires_ms = token_row.expires_ms;
-        self.change(|row, _| Ok(token_rules::insert(row, token_row, now_ms)?)).await?;
+        let rows = token_rules::new_rows(&request, &secret, creator, now_ms)?;
+        let expires_ms = rows[0].expires_ms;
+        self.change(|row, _| {
+            Ok(rows.into_iter().try_for_each(|new| token_rules::insert(row, new, now_ms))?)
+        })
+        .await?;
 
         let token = JoinToken {
             role,
@@ -41,7 +44,8 @@ impl AccessControl {
             secret,
             masters: self.master.node.voters(),
         };
-        Ok(v1::CreateJoinTokenReply { token: token.to_string(), expires_ms })
+        let token = token.to_text(&request.further_roles().collect::<Vec<_>>());
+        Ok(v1::CreateJoinTokenReply { token, expires_ms, uses: request.uses.max(1) })
     }
 
     pub async fn join(&self, request: JoinRequest) -> Result<JoinReply, Status> {

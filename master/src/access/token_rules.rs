@@ -1,4 +1,6 @@
-//! The decisions about join tokens, without I/O: their lifetime, their single use, and how many are kept.
+//! The decisions about join tokens, without I/O: their lifetime, their uses, and how many are kept.
+//!
+//! A token has one row for each use and role. A leader of 0.2.0 finds only the first, so it allows no more.
 
 use dfs_proto::access::digest;
 use dfs_proto::v1::{AccessRow, CreateJoinTokenRequest, IdentityRow, JoinRequest, JoinTokenRow, Role};
@@ -19,6 +21,8 @@ pub enum TokenError {
     InvalidRole,
     #[error("a join token lasts at most {LIFETIME_MAX_DAYS} days")]
     InvalidLifetime,
+    #[error("a join token's uses times its roles may be at most {TOKENS_MAX}")]
+    InvalidUses,
     #[error("{TOKENS_MAX} join tokens are unused")]
     TooMany,
     #[error("the join token is unknown: {REMEDY}")]
@@ -32,7 +36,9 @@ pub enum TokenError {
 impl From<TokenError> for Status {
     fn from(error: TokenError) -> Self {
         let code = match error {
-            TokenError::InvalidRole | TokenError::InvalidLifetime => Code::InvalidArgument,
+            TokenError::InvalidRole | TokenError::InvalidLifetime | TokenError::InvalidUses => {
+                Code::InvalidArgument
+            }
             TokenError::TooMany => Code::ResourceExhausted,
             TokenError::Unknown | TokenError::Used | TokenError::Expired => Code::PermissionDenied,
         };
@@ -40,26 +46,35 @@ impl From<TokenError> for Status {
     }
 }
 
-pub fn new_row(
-    request: CreateJoinTokenRequest,
+pub fn new_rows(
+    request: &CreateJoinTokenRequest,
     secret: &[u8; 16],
     creator: &IdentityRow,
     now_ms: u64,
-) -> Result<JoinTokenRow, TokenError> {
-    if !matches!(request.role(), Role::Master | Role::Chunkd | Role::Machine) {
+) -> Result<Vec<JoinTokenRow>, TokenError> {
+    let requested = [&[request.role][..], &request.further_roles].concat();
+    let mut roles = [Role::Master, Role::Chunkd, Role::Machine].map(i32::from).to_vec();
+    roles.retain(|role| requested.contains(role));
+    if roles.len() != requested.len() {
         return Err(TokenError::InvalidRole);
+    }
+
+    let uses = request.uses.max(1) as usize;
+    if uses > TOKENS_MAX / roles.len() {
+        return Err(TokenError::InvalidUses);
     }
     if !(1..=LIFETIME_MAX_DAYS * DAY_MS).contains(&request.lifetime_ms) {
         return Err(TokenError::InvalidLifetime);
     }
 
     let creator_expires_ms = if creator.expires_ms == 0 { u64::MAX } else { creator.expires_ms };
-    Ok(JoinTokenRow {
+    let row = |role| JoinTokenRow {
         hash: digest(secret).to_vec().into(),
-        role: request.role,
+        role,
         expires_ms: creator_expires_ms.min(now_ms + request.lifetime_ms),
         ..JoinTokenRow::default()
-    })
+    };
+    Ok(roles.repeat(uses).into_iter().map(row).collect())
 }
 
 /// Adds a token. At the limit, it replaces the oldest one that nobody needs any more.
@@ -78,21 +93,23 @@ pub fn insert(row: &mut AccessRow, new: JoinTokenRow, now_ms: u64) -> Result<(),
     Ok(())
 }
 
-/// Marks the request's token as used. Only that very request may be repeated.
+/// Takes one use of the request's token. A repeat of that very request takes no other.
 pub fn redeem<'r>(
     row: &'r mut AccessRow,
     request: &JoinRequest,
     now_ms: u64,
 ) -> Result<&'r mut JoinTokenRow, TokenError> {
     let hash = digest(&request.secret);
-    let token = row.join_tokens.iter_mut().find(|token| token.hash[..] == hash && token.role == request.role);
-    let token = token.ok_or(TokenError::Unknown)?;
-
-    let used_by = digest(&request.encode_to_vec());
-    let was_used_by_another = !token.used_by.is_empty() && token.used_by[..] != used_by;
-    if was_used_by_another {
-        return Err(TokenError::Used);
+    let is_requested = |token: &JoinTokenRow| token.hash[..] == hash && token.role == request.role;
+    if !row.join_tokens.iter().any(is_requested) {
+        return Err(TokenError::Unknown);
     }
+
+    // Rows are used in order, so a repeat finds its own before an unused one.
+    let used_by = digest(&request.encode_to_vec());
+    let is_available = |token: &JoinTokenRow| token.used_by.is_empty() || token.used_by[..] == used_by;
+    let token = row.join_tokens.iter_mut().find(|token| is_requested(token) && is_available(token));
+    let token = token.ok_or(TokenError::Used)?;
     if token.expires_ms <= now_ms {
         return Err(TokenError::Expired);
     }
@@ -123,7 +140,8 @@ mod tests {
 
     fn token(role: Role, lifetime_ms: u64, creator_expires_ms: u64) -> Result<JoinTokenRow, TokenError> {
         let creator = IdentityRow { expires_ms: creator_expires_ms, ..IdentityRow::default() };
-        new_row(CreateJoinTokenRequest { role: role.into(), lifetime_ms }, &SECRET, &creator, 0)
+        let request = CreateJoinTokenRequest { role: role.into(), lifetime_ms, ..Default::default() };
+        Ok(new_rows(&request, &SECRET, &creator, 0)?.remove(0))
     }
 
     fn unused() -> JoinTokenRow {
@@ -195,5 +213,30 @@ mod tests {
 
         insert(&mut row, unused(), EXPIRY + DAY_MS).unwrap();
         assert_eq!(row, row_with(1));
+    }
+
+    #[test]
+    fn each_role_has_all_uses_and_a_repeat_takes_none() {
+        let rows = |further: Role, uses| {
+            let request = CreateJoinTokenRequest {
+                role: Role::Chunkd.into(),
+                further_roles: vec![further.into()],
+                lifetime_ms: EXPIRY,
+                uses,
+            };
+            new_rows(&request, &SECRET, &IdentityRow::default(), 0)
+        };
+        assert_eq!(rows(Role::Admin, 1), Err(TokenError::InvalidRole));
+        assert_eq!(rows(Role::Chunkd, 1), Err(TokenError::InvalidRole));
+        assert_eq!(rows(Role::Machine, 129), Err(TokenError::InvalidUses));
+
+        let mut row = AccessRow { join_tokens: rows(Role::Machine, 2).unwrap(), ..AccessRow::default() };
+        for role in [Role::Chunkd, Role::Machine] {
+            let admitted = ["a", "a", "b", "c", "a"].map(|nonce| {
+                let request = JoinRequest { role: role.into(), nonce: nonce.into(), ..request() };
+                redeem(&mut row, &request, 0).is_ok()
+            });
+            assert_eq!(admitted, [true, true, true, false, true]);
+        }
     }
 }

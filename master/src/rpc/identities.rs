@@ -68,9 +68,14 @@ impl v1::identities_server::Identities for IdentitiesService {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Reply<v1::CreateJoinTokenReply> {
-        let access = self.audited(format!("create {} join token", request.get_ref().role().name())).await?;
+        let request = request.into_inner();
+        let roles: Vec<_> =
+            [request.role()].into_iter().chain(request.further_roles()).map(v1::Role::name).collect();
+        let uses = if request.uses > 1 { format!(" for {} machines", request.uses) } else { String::new() };
+
+        let access = self.audited(format!("create {} join token{uses}", roles.join("+"))).await?;
         let creator = gate::caller(&self.0.master)?.unwrap_or_default();
-        access.create_join_token(request.into_inner(), &creator).await.map(Response::new)
+        access.create_join_token(request, &creator).await.map(Response::new)
     }
 
     async fn change_authority(

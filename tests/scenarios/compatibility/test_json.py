@@ -22,6 +22,7 @@ FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
 ADDED_COMMANDS = {*ARGUMENTS, "jobs"}
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant"}
+ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports"}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
 # A missing settings file does not stop these.

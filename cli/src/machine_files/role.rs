@@ -1,19 +1,19 @@
-//! The settings, keys and credentials that `dfs cluster init` and `join` write. Existing files are never
-//! overwritten.
+//! The settings, keys and credential of one role. Keys and working credentials are never overwritten.
 
+use super::options::Options;
 use crate::Result;
 use crate::error::{About, CliError};
 use dfs_client::v1::{self, Role};
 use dfs_env::tls::Credential;
 use dfs_env::tls::authority::{SEEDS_FILE, SPARE_SEEDS_DIR, encode_seeds};
 use dfs_env::tls::private_file::PrivateFile;
-use dfs_proto::address;
 use nix::unistd::{User, getegid, geteuid};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
-pub const SETTINGS_DIR: &str = "/etc/dfs";
+pub const ADMIN_CREDENTIAL: &str = "admin.credential";
+pub const CLIENT_CREDENTIAL: &str = "client.credential";
 const CLUSTER_KEY: &str = "cluster.key";
 const WRAPPING_KEY: &str = "wrapping.key";
 const FOUNDING_MARKER: &str = "NEW-CLUSTER";
@@ -22,24 +22,6 @@ const HARD_MOUNTS: &str = "\
 # Hard mounts: programs wait during an outage. `-o soft` overrides this, and the dfs command still times out.
 operation_timeout_s = 0
 ";
-
-#[derive(clap::Args, Debug)]
-pub struct Options {
-    /// The address at which other machines reach this server (default: the host name; port 7100 for a master,
-    /// 7200 for a chunk daemon)
-    #[arg(long, value_name = "HOST[:PORT]")]
-    advertise: Option<String>,
-    /// The address to listen on (default: all addresses, unless the advertised one is loopback)
-    #[arg(long, value_name = "HOST[:PORT]")]
-    listen: Option<String>,
-    /// Where to write settings, keys and credentials
-    #[arg(long, value_name = "DIR", default_value = SETTINGS_DIR)]
-    dir: PathBuf,
-    /// The server's data directory; for a chunk daemon, one for each disk (default: /var/lib/dfs/master or
-    /// /var/lib/dfs/chunkd)
-    #[arg(long, value_name = "DIR")]
-    data: Vec<PathBuf>,
-}
 
 /// What only masters hold.
 pub struct MasterSecrets<'s> {
@@ -57,29 +39,30 @@ enum Reader {
     Caller,
 }
 
+/// What a machine has of a role before the command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    Nothing,
+    /// A master's `client.toml`, which names the admin credential.
+    AdminSettings,
+    /// The settings from an earlier join. Only the credential is replaced.
+    Settings,
+}
+
 /// The files of one role on this machine.
 pub struct MachineFiles {
     pub role: Role,
+    pub existing: Existing,
+    wrapping_key_command: Option<String>,
     pub advertise: String,
     listen: String,
     pub dir: PathBuf,
-    data: Vec<PathBuf>,
+    pub(super) data: Vec<PathBuf>,
     /// The user that the systemd units run as, if root installs for it.
     daemon: Option<User>,
     pub written: Vec<PathBuf>,
     /// The keys that the operator must keep a copy of.
     pub keys: Vec<PathBuf>,
-}
-
-fn with_port(text: &str, port: u16, flag: &str) -> Result<String> {
-    let is_valid = |text: &String| {
-        address::port(text).is_some_and(|port| port > 0)
-            && text.chars().all(|character| character.is_ascii_alphanumeric() || ".-_:[]".contains(character))
-    };
-    [text.to_owned(), format!("{text}:{port}")]
-        .into_iter()
-        .find(is_valid)
-        .ok_or_else(|| CliError::Usage(format!("{flag}: '{text}' is not HOST or HOST:PORT")))
 }
 
 /// A string as a TOML value.
@@ -91,60 +74,75 @@ pub fn list(items: &[impl AsRef<Path>]) -> String {
     format!("[{}]", items.iter().map(quoted).collect::<Vec<_>>().join(", "))
 }
 
+fn credential_line(file: &Path) -> String {
+    format!("\ncredential = {}\n", quoted(file))
+}
+
+/// The cluster whose chunks are in a data directory.
+fn cluster_of_chunks(dir: &Path) -> Option<String> {
+    let identity: toml::Table = fs::read_to_string(dir.join("IDENTITY")).ok()?.parse().ok()?;
+    let text = |key: &str| identity.get(key)?.as_str();
+    text("cluster").filter(|_| text("role") == Some(Role::Chunkd.name())).map(str::to_owned)
+}
+
 impl MachineFiles {
-    /// Checks that the files can be written, before a token is used.
-    pub fn prepare(options: &Options, role: Role) -> Result<Self> {
-        let host = options.advertise.clone().unwrap_or_else(dfs_client::settings::host_name);
-        let advertise = with_port(
-            &host,
-            if role == Role::Master { address::MASTER_PORT } else { address::CHUNKD_PORT },
-            "--advertise",
-        )?;
-
-        let default_listen_host = match advertise.rsplit_once(':').unwrap_or_default().0 {
-            "0.0.0.0" | "[::]" => {
-                return Err(CliError::Usage(
-                    "--advertise: other machines cannot connect to a wildcard address".to_owned(),
-                ));
-            }
-            host if host.starts_with("127.") || matches!(host, "localhost" | "[::1]") => host,
-            host if host.starts_with('[') => "[::]",
-            _ => "0.0.0.0",
-        };
-
-        let listen = with_port(
-            options.listen.as_deref().unwrap_or(default_listen_host),
-            address::port(&advertise).unwrap_or(0),
-            "--listen",
-        )?;
-
-        let absolute = |path: &PathBuf| {
-            let absolute = std::path::absolute(path).ok().filter(|path| path.to_str().is_some());
-            absolute.ok_or_else(|| CliError::Usage(format!("'{}' is not a path in UTF-8", path.display())))
-        };
-        let data = match (role, &options.data[..]) {
-            (Role::Master | Role::Chunkd, []) => vec![Path::new("/var/lib/dfs").join(role.name())],
-            (Role::Chunkd, data) | (Role::Master, data @ [_]) | (_, data @ []) => {
-                data.iter().map(absolute).collect::<Result<_>>()?
-            }
-            _ => {
-                return Err(CliError::Usage(
-                    "--data: a master has one data directory, and a client none".to_owned(),
-                ));
-            }
-        };
-
-        let daemon = User::from_name("dfs").ok().flatten().filter(|_| geteuid().is_root());
-        let dir = absolute(&options.dir)?;
-        let files =
-            Self { role, advertise, listen, dir, data, daemon, written: Vec::new(), keys: Vec::new() };
-        files.check()?;
-        Ok(files)
+    pub(super) fn new(options: &Options, role: Role, roles: &[Role]) -> Result<Self> {
+        let (advertise, listen) = options.addresses(role, roles)?;
+        Ok(Self {
+            role,
+            existing: Existing::Nothing,
+            wrapping_key_command: options.wrapping_key_command.clone(),
+            advertise,
+            listen,
+            dir: options.dir()?,
+            data: options.data(role, roles)?,
+            daemon: User::from_name("dfs").ok().flatten().filter(|_| geteuid().is_root()),
+            written: Vec::new(),
+            keys: Vec::new(),
+        })
     }
 
-    fn check(&self) -> Result {
+    pub(super) fn find_existing(&self) -> Existing {
+        let settings = fs::read_to_string(self.settings()).unwrap_or_default();
+        let names = |credential: &Path| settings.contains(&credential_line(credential));
+
+        if names(&self.credential()) {
+            Existing::Settings
+        } else if names(&self.dir.join(ADMIN_CREDENTIAL)) {
+            Existing::AdminSettings
+        } else {
+            Existing::Nothing
+        }
+    }
+
+    /// The credential that the existing settings name, if it can be read.
+    pub fn existing_credential(&self) -> Option<Credential> {
+        let file = match self.existing {
+            Existing::Nothing => return None,
+            Existing::AdminSettings => self.dir.join(ADMIN_CREDENTIAL),
+            Existing::Settings => self.credential(),
+        };
+        Credential::parse(&fs::read(file).ok()?).ok()
+    }
+
+    /// Refuses to move existing settings or chunks to another cluster.
+    pub fn check_cluster(&self, cluster: &str) -> Result {
+        let settings =
+            self.existing_credential().map(|credential| (self.settings(), credential.issued.cluster_id));
+        let chunks = self.data.iter().filter_map(|dir| Some((dir.clone(), cluster_of_chunks(dir)?)));
+
+        match settings.into_iter().chain(chunks).find(|(_, owner)| owner != cluster) {
+            Some((path, owner)) => Err(CliError::failed(
+                path.display(),
+                format!("it belongs to cluster {owner}, and the token to cluster {cluster}"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn check(&self, joins: bool) -> Result {
         fs::create_dir_all(&self.dir).about(self.dir.display())?;
-        let mut new = vec![self.settings()];
+        let mut new = Vec::from_iter((self.existing == Existing::Nothing).then(|| self.settings()));
         if self.role == Role::Master {
             new.extend([CLUSTER_KEY, WRAPPING_KEY].map(|name| self.dir.join(name)));
             self.create_private_dir(&self.dir.join(SPARE_SEEDS_DIR))?;
@@ -153,12 +151,17 @@ impl MachineFiles {
             self.create_private_dir(&self.dir.join("chunkd"))?;
         }
 
+        if self.existing == Existing::Settings {
+            return PrivateFile::replace(&self.credential()).map(drop).about(self.credential().display());
+        }
+
         for path in new.into_iter().chain([self.credential()]) {
             PrivateFile::create(&path).about(path.display())?;
         }
         for dir in &self.data {
             let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-            if entries.any(|entry| entry.file_name() != "lost+found") {
+            let keeps_chunks = joins && self.role == Role::Chunkd && cluster_of_chunks(dir).is_some();
+            if !keeps_chunks && entries.any(|entry| entry.file_name() != "lost+found") {
                 return Err(CliError::failed(dir.display(), "the data directory is not empty"));
             }
             self.create_private_dir(dir)?;
@@ -173,10 +176,10 @@ impl MachineFiles {
 
     pub fn credential(&self) -> PathBuf {
         self.dir.join(match self.role {
-            Role::Master => "admin.credential",
+            Role::Master => ADMIN_CREDENTIAL,
             // The daemon replaces it at each renewal, so it needs a directory of its own.
             Role::Chunkd => "chunkd/chunkd.credential",
-            _ => "client.credential",
+            _ => CLIENT_CREDENTIAL,
         })
     }
 
@@ -193,7 +196,10 @@ impl MachineFiles {
 
     fn write(&mut self, path: PathBuf, reader: Reader, contents: impl AsRef<[u8]>) -> Result {
         let write = || {
-            let new = PrivateFile::create(&path)?;
+            let new = match self.existing {
+                Existing::Nothing => PrivateFile::create(&path)?,
+                Existing::AdminSettings | Existing::Settings => PrivateFile::replace(&path)?,
+            };
             match (reader, &self.daemon) {
                 (Reader::Everyone, _) => new.file().set_permissions(Permissions::from_mode(0o644))?,
                 (Reader::Daemon, Some(user)) => {
@@ -220,9 +226,18 @@ impl MachineFiles {
             quoted(&self.data[0])
         );
 
+        let mut wrapping_key = secrets.wrapping_key;
+        let mut reader = Reader::Everyone;
+        if let Some(command) = &self.wrapping_key_command {
+            settings += &format!("wrapping_key_command = {}\n", quoted(command));
+            wrapping_key = &[];
+            // The command line may contain a secret.
+            reader = Reader::Daemon;
+        }
+
         for (setting, name, key) in [
             ("cluster_key_file", CLUSTER_KEY, secrets.cluster_key),
-            ("wrapping_key_file", WRAPPING_KEY, secrets.wrapping_key),
+            ("wrapping_key_file", WRAPPING_KEY, wrapping_key),
         ] {
             if !key.is_empty() {
                 let path = self.dir.join(name);
@@ -238,7 +253,7 @@ impl MachineFiles {
         if let Some(authorities) = secrets.authorities.filter(|authorities| authorities.version > 0) {
             self.write(self.data[0].join(SEEDS_FILE), Reader::Daemon, encode_seeds(authorities))?;
         }
-        self.write(self.settings(), Reader::Everyone, settings)
+        self.write(self.settings(), reader, settings)
     }
 
     /// Lets a master with `bootstrap = false` create the file system, once.
@@ -255,24 +270,22 @@ impl MachineFiles {
             credential.to_text(),
         )?;
 
-        let settings = format!(
-            "masters = {}\ncredential = {}\n",
-            list(&credential.issued.masters),
-            quoted(self.credential())
-        );
+        let line = credential_line(&self.credential());
+        let common = format!("masters = {}{line}", list(&credential.issued.masters));
+        let path = if is_daemon { self.settings() } else { self.dir.join("client.toml") };
 
-        let client = self.dir.join("client.toml");
-        if is_daemon {
-            self.write(
-                self.settings(),
-                Reader::Everyone,
-                format!("{}data = {}\n{settings}", self.addresses(), list(&self.data)),
-            )
-        } else if client.exists() {
-            // This machine became a client before it became a master.
-            Ok(())
-        } else {
-            self.write(client, Reader::Everyone, settings + HARD_MOUNTS)
-        }
+        let settings = match self.existing {
+            Existing::Nothing if is_daemon => {
+                format!("{}data = {}\n{common}", self.addresses(), list(&self.data))
+            }
+            Existing::Nothing if !path.exists() => common + HARD_MOUNTS,
+            Existing::AdminSettings => {
+                let admin_line = credential_line(&self.dir.join(ADMIN_CREDENTIAL));
+                fs::read_to_string(&path).about(path.display())?.replace(&admin_line, &line)
+            }
+            // A master that is also a client keeps the client's settings.
+            Existing::Nothing | Existing::Settings => return Ok(()),
+        };
+        self.write(path, Reader::Everyone, settings)
     }
 }
