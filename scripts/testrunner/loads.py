@@ -18,6 +18,7 @@ LOADS: dict[str, float] = {
     "cluster/two_mounts": BUSY,
     "install/packages": 1,
     "install/containers": BUSY,
+    "install/three_machines": BUSY,
     "cluster/set": USUAL_LOAD,
     "compatibility/stored_data": BUSY,
     "tier/restore": WAITING,

@@ -222,7 +222,8 @@ class Manual(unittest.TestCase):
             blocks = re.findall(r"^```sh\n(.*?)^```", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
             commands |= {line.partition(" #")[0].strip() for block in blocks for line in block.splitlines()}
             commands |= {span for heading in ("Method", "Command") for span in quoted(prose(page), heading) if " " in span}
-        scenarios = [ast.parse((ROOT / f"tests/scenarios/install/test_{name}.py").read_text()) for name in ("packages", "containers", "from_source")]
+        names = ("packages", "containers", "from_source", "three_machines")
+        scenarios = [ast.parse((ROOT / f"tests/scenarios/install/test_{name}.py").read_text()) for name in names]
         tested = {node.value for scenario in scenarios for node in ast.walk(scenario) if isinstance(node, ast.Constant)}
         tested |= set(re.findall(r"^exec (.+)", (ROOT / ".ci/run").read_text(), re.MULTILINE))
         self.assert_none([f"no test runs: {command}" for command in commands - tested], commands)
