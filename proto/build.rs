@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "audit",
         "monitor",
         "storage",
+        "claims",
         "takeover",
         "dormant",
         "jobs",
