@@ -48,6 +48,8 @@ pub enum Defect {
     FragmentsUnverified,
     /// The same for the objects in a bucket.
     ObjectsUnverified,
+    /// The leader deletes objects without regard to the copies of its cluster.
+    ClaimsIgnored,
     /// The leader lease does not end with its time.
     LeaderLeaseEndless,
     /// A leader answers hellos and keep-alives under a leader lease from before they arrived.
@@ -85,6 +87,7 @@ impl Defect {
         Self::NoWriteBarrier,
         Self::FragmentsUnverified,
         Self::ObjectsUnverified,
+        Self::ClaimsIgnored,
         Self::LeaderLeaseEndless,
         Self::LeaderLeaseExtendsSessions,
         Self::LostLockUnfenced,

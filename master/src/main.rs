@@ -68,7 +68,7 @@ enum Command {
         /// until `forget-newer`
         #[arg(long)]
         discard_newer: bool,
-        /// From a bucket: the backup with this id, instead of the newest
+        /// From a bucket: the backup with this id, or with this time in its name, instead of the newest
         #[arg(long, value_name = "ID")]
         backup: Option<u64>,
         /// From a bucket: the cluster's history, if several clusters with this key have backups there

@@ -21,6 +21,7 @@ use crate::chunks::replication_factor::ReplicationUpdater;
 use crate::chunks::scanner::ChunkScanner;
 use crate::chunks::task_queue::QueueKind;
 use crate::chunks::tiers::TierProbe;
+use crate::chunks::tiers::claims::TierClaims;
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::worker::QueueWorker;
 use crate::leader::context::MasterContext;
@@ -164,6 +165,7 @@ impl Term for Subsystems {
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierProbe(chunks()));
+        jobs.spawn(TierClaims { manager: chunks(), states: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierUpkeep { manager: chunks(), states: Arc::clone(&self.tier_upkeep) });
     }
 

@@ -29,6 +29,7 @@ pub struct State {
     pub objects: BTreeMap<String, Bytes>,
     pub fired: Report,
     pub random: SmallRng,
+    pub faults_end: Duration,
     down_until: Duration,
 }
 
@@ -38,6 +39,7 @@ pub fn state() -> MutexGuard<'static, State> {
             objects: BTreeMap::new(),
             fired: Report::new(),
             random: SmallRng::seed_from_u64(0),
+            faults_end: FAULTS_END,
             down_until: Duration::ZERO,
         })
     });
@@ -50,7 +52,7 @@ fn now() -> Duration {
 
 impl State {
     fn fires(&mut self, fault: &str, one_in: u32) -> bool {
-        let fires = now() < FAULTS_END && self.random.random_ratio(1, one_in);
+        let fires = now() < self.faults_end && self.random.random_ratio(1, one_in);
         *self.fired.entry(fault.to_owned()).or_default() += u64::from(fires);
         fires
     }

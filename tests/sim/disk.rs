@@ -157,6 +157,17 @@ impl SimDisk {
         losses
     }
 
+    /// Takes a copy of each file of another disk.
+    pub fn copy_from(&self, other: &Self) {
+        let mut names = self.names.lock();
+        for (name, content) in &other.names.lock().live {
+            let live = content.lock().live.clone();
+            let copy = Content { durable: live.clone(), live, ..Content::default() };
+            names.live.insert(name.clone(), Arc::new(Mutex::new(copy)));
+        }
+        names.durable = names.live.clone();
+    }
+
     /// Everything below a directory is gone, as with a new disk.
     pub fn wipe(&self, below: &Path) {
         let mut names = self.names.lock();

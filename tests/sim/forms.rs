@@ -15,6 +15,7 @@ use dfs_env::rpc::{Tuning, connect};
 use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Cred, ErasurePolicy, SetAttr, TierPolicy};
 use rand::rngs::SmallRng;
@@ -70,7 +71,8 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     env.disk = Arc::new(disks[0].1.clone());
     let done = Rc::clone(&operations);
     sim.client(name.clone(), async move {
-        let ((), workload) = tokio::join!(add_tier(&env), work(&env, &masters[0], seed));
+        let ((), workload) =
+            tokio::join!(change_tier(&env, world::addresses(), Action::Add), work(&env, &masters[0], seed));
         let workload = workload?;
         done.set(workload.done);
         Ok(settle(&env, workload.name_changes().0, workload.model(), &masters, &disks).await?)
@@ -103,10 +105,10 @@ async fn client(env: &Env) -> Result<Client, Violation> {
 }
 
 /// The end of the simulation bounds its attempts.
-async fn add_tier(env: &Env) {
+pub async fn change_tier(env: &Env, masters: Vec<String>, action: Action) {
     let location = v1::BucketLocation::parse("s3://bucket", "http://simulated", "none").ok();
     let command = v1::TierCommand {
-        action: v1::tier_command::Action::Add.into(),
+        action: action.into(),
         name: "cold".to_owned(),
         keys: None,
         settings: Some(v1::TierSettings {
@@ -129,7 +131,7 @@ async fn add_tier(env: &Env) {
             .map(drop)?)
     };
 
-    for address in world::addresses().iter().cycle() {
+    for address in masters.iter().cycle() {
         if matches!(timeout(Duration::from_secs(3), request(address)).await, Ok(Ok(()))) {
             return;
         }
@@ -230,8 +232,8 @@ async fn settle(
     during("shutdown", client.shutdown().await)?;
     await_empty("space is not given back", async || {
         let objects: Vec<_> = bucket::state().objects.keys().cloned().collect();
-        // The marker and one backup with its manifest stay.
-        let is_clean = objects.len() == 3 && !objects.iter().any(|name| name.contains("/chunks"));
+        // The marker, one claim and one backup with its manifest stay.
+        let is_clean = objects.len() == 4 && !objects.iter().any(|name| name.contains("/chunks"));
         Ok(chunks::on_disks(disks)
             .keys()
             .map(ToString::to_string)

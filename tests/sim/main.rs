@@ -14,6 +14,7 @@ mod bandwidth;
 mod bucket;
 mod checkers;
 mod chunks;
+mod clones;
 mod contention;
 mod disk;
 mod encryption;
@@ -56,6 +57,7 @@ const SNAPSHOT_SEEDS: Count = Count { full: 60, short: 1 };
 const ENCRYPTED_SNAPSHOT_SEEDS: Count = Count { full: 20, short: 1 };
 const FORM_SEEDS: Count = Count { full: 950, short: 5 };
 const ENCRYPTED_FORM_SEEDS: Count = Count { full: 50, short: 1 };
+const CLONE_SEEDS: Count = Count { full: 500, short: 4 };
 const HISTORIES: Count = Count { full: 100, short: 6 };
 /// About one seed in five takes a delegated lock. Seed 13 does.
 const HISTORIES_FIRST_SEED: u64 = 12;
@@ -114,6 +116,8 @@ enum Scenario {
     Backup,
     /// Every fault, while data changes between replicas, erasure codes and a tier.
     Forms,
+    /// A site is cloned, and both use one bucket.
+    Clones,
     /// Two clients compete for a file, a lock or a directory.
     Contention,
     /// Asynchronous truncation and growth.
@@ -141,6 +145,7 @@ impl Scenario {
         Self::StrictQuorum,
         Self::Backup,
         Self::Forms,
+        Self::Clones,
         Self::Contention,
         Self::Resizes,
         Self::Outages,
@@ -164,6 +169,7 @@ impl Scenario {
             Self::StrictQuorum => mishaps::strict_quorum(seed),
             Self::Backup => mishaps::backup(seed),
             Self::Forms => forms::run(seed),
+            Self::Clones => clones::run(seed),
             Self::Contention => contention::run(seed),
             Self::Resizes => resizes::run(seed),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
@@ -178,6 +184,7 @@ impl Scenario {
             Self::Shared => "histories_of_shared_names_and_files_are_linearizable",
             Self::Failovers | Self::Late => "defects_are_noticed",
             Self::Forms => "data_keeps_its_protection_in_every_form",
+            Self::Clones => "a_clone_and_its_original_spare_each_others_objects",
             Self::Power => "what_was_synced_survives_power_cuts",
             Self::Masters => "files_survive_wiped_and_throttled_masters",
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
@@ -274,6 +281,11 @@ fn data_keeps_its_protection_in_every_form() {
         seeds::chosen(FORM_SEEDS),
         forms::must().chain(faults::everything().filter(|_| !seeds::is_short())),
     );
+}
+
+#[test]
+fn a_clone_and_its_original_spare_each_others_objects() {
+    seeds::covering(Scenario::Clones, seeds::chosen(CLONE_SEEDS), clones::VARIANTS);
 }
 
 #[test]
@@ -386,6 +398,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::NoWriteBarrier => (Scenario::World, "I14:", history::FIRST_SEED),
         Defect::FragmentsUnverified => (Scenario::Forms, "I16:", 3),
         Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 1),
+        Defect::ClaimsIgnored => (Scenario::Clones, "I21:", 3),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 16),

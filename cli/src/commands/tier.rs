@@ -37,9 +37,15 @@ pub enum Command {
     Rm(Named),
     /// Back up the metadata to a tier now
     Backup(Named),
-    /// After a restore: confirm that the original cluster is gone for good, so that this one backs up to the
-    /// tier and deletes from it
-    Adopt(Named),
+    /// After a restore: back up to the tier, and delete from it once the original has been silent for 7 days;
+    /// refused while the original runs
+    Adopt {
+        #[command(flatten)]
+        tier: Named,
+        /// The original and all drills and clones are gone for good: delete what only they need now
+        #[arg(long)]
+        others_are_gone: bool,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -76,11 +82,16 @@ pub struct Options {
 pub async fn run(context: &Context, command: Command) -> Result {
     let (action, Named { name, key }, options, outcome) = match command {
         Command::Ls => {
-            let status = context.status().await?.storage.unwrap_or_default();
+            let overview = context.overview(Default::default()).await?;
+            let status = overview.status.and_then(|status| status.storage).unwrap_or_default();
             return if context.output.json {
                 context.output.value(&json::tiers(&status))
             } else {
-                context.output.text(&listing(&status))
+                context.output.text(&listing(&status))?;
+                overview
+                    .claim_warnings
+                    .iter()
+                    .try_for_each(|line| context.output.text(&format!("warning: {line}\n")))
             };
         }
         Command::Add { tier, options } => (
@@ -91,7 +102,10 @@ pub async fn run(context: &Context, command: Command) -> Result {
         ),
         Command::Rm(tier) => (Action::Remove, tier, None, "was removed; its backups stay in the bucket"),
         Command::Backup(tier) => (Action::BackUp, tier, None, "has a new backup"),
-        Command::Adopt(tier) => (Action::Adopt, tier, None, "belongs to this cluster"),
+        Command::Adopt { tier, others_are_gone } => {
+            let action = if others_are_gone { Action::AdoptAlone } else { Action::Adopt };
+            (action, tier, None, "belongs to this cluster")
+        }
     };
 
     let mut command = TierCommand { action: action.into(), name: name.clone(), ..TierCommand::default() };

@@ -276,10 +276,8 @@ pub async fn restore_from_bucket(
     discard_newer: bool,
 ) -> Result<String, StartError> {
     let unusable = |error: dfs_proto::FsError| failed(format!("{location}: {}", error.message));
-    let store = BackupStore::new(
-        dfs_bucket::Bucket::open(env, location, keys).map_err(unusable)?,
-        &config.key.cluster_id(),
-    );
+    let store =
+        BackupStore::new(dfs_bucket::Bucket::open(env, location, keys).map_err(unusable)?, &config.key);
     let backup = store.newest(id, history, env.clock.system_ms()).await.map_err(unusable)?;
     let description = backup.describe(env.clock.system_ms());
     let unreadable = |error: dfs_proto::FsError| unusable(error.during(&description));

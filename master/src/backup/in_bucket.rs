@@ -2,10 +2,13 @@
 //! manifest that is written last.
 
 use super::export::Export;
+use crate::chunks::tiers::claims::branches;
+use crate::chunks::tiers::claims::store::ClaimStore;
 use crate::chunks::tiers::sweep::DELETED;
 use crate::encryption::backup::MAGIC;
 use bytes::{Bytes, BytesMut};
 use dfs_bucket::{Bucket, OBJECT_PAYLOAD};
+use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{ErrorCode, TierBackup};
 use dfs_proto::{FsError, FsResult};
 use std::collections::BTreeMap;
@@ -17,6 +20,7 @@ const MANIFEST: &str = "complete";
 /// The backups of the clusters with one key.
 pub struct BackupStore {
     bucket: Bucket,
+    key: ClusterKey,
     directory: String,
 }
 
@@ -73,8 +77,8 @@ fn decode_manifest(manifest: &[u8]) -> Option<u32> {
 }
 
 impl BackupStore {
-    pub fn new(bucket: Bucket, cluster_id: &str) -> Self {
-        Self { bucket, directory: format!("backups-v1/{cluster_id}") }
+    pub fn new(bucket: Bucket, key: &ClusterKey) -> Self {
+        Self { bucket, key: key.clone(), directory: format!("backups-v1/{}", key.cluster_id()) }
     }
 
     fn name(&self, backup: &BackupName, suffix: &str) -> String {
@@ -101,7 +105,7 @@ impl BackupStore {
     }
 
     /// Deletes the objects of some backups.
-    pub async fn sweep(&self, is_garbage: impl Fn(&TierBackup) -> bool) -> FsResult<()> {
+    pub async fn sweep(&self, mut is_garbage: impl FnMut(&TierBackup) -> bool) -> FsResult<()> {
         let mut after = String::new();
         while let Some(page) = self.bucket.list(&self.directory, &mut after).await? {
             for name in page {
@@ -128,17 +132,15 @@ impl BackupStore {
         Ok(all)
     }
 
-    /// The newest complete backup with this id and history. It refuses to choose between histories: the newer
-    /// one may be an empty cluster.
+    /// The newest complete backup with this history, and with this id or time. It refuses to choose between
+    /// histories: the newer one may be an empty cluster.
     pub async fn newest(&self, id: Option<u64>, history: Option<&str>, now_ms: u64) -> FsResult<BackupName> {
         let matches = |found: &BackupName| {
-            id.is_none_or(|id| id == found.backup.id)
+            id.is_none_or(|id| id == found.backup.id || id == found.backup.taken_ms)
                 && history.is_none_or(|history| history == found.history)
         };
-        let mut newest = BTreeMap::new();
-        newest.extend(
-            self.complete().await?.into_iter().filter(matches).map(|found| (found.history.clone(), found)),
-        );
+        let matching: Vec<_> = self.complete().await?.into_iter().filter(matches).collect();
+        let newest: BTreeMap<_, _> = matching.iter().map(|found| (&found.history, found)).collect();
 
         if newest.len() > 1 {
             let all: Vec<_> = newest
@@ -158,7 +160,41 @@ impl BackupStore {
                 self.directory
             )
         };
-        newest.into_values().next().ok_or_else(|| FsError::new(ErrorCode::ErrorNotFound, missing()))
+        let last = matching.last().ok_or_else(|| FsError::new(ErrorCode::ErrorNotFound, missing()))?;
+        let backups: Vec<_> = matching.iter().map(|found| found.backup).collect();
+        self.newest_of_production(last, &backups, now_ms).await
+    }
+
+    /// Skips the backups of mere copies of the cluster, and refuses to choose between established ones.
+    async fn newest_of_production(
+        &self,
+        last: &BackupName,
+        backups: &[TierBackup],
+        now_ms: u64,
+    ) -> FsResult<BackupName> {
+        let by_tier = ClaimStore::new(self.bucket.clone(), &self.key, &last.history).read_all().await?;
+        let claims = by_tier
+            .into_values()
+            .find(|claims| claims.values().any(|claim| claim.owners.contains(&last.backup.owner)))
+            .unwrap_or_default();
+        let named = |backup| BackupName { backup, history: last.history.clone() };
+
+        match branches::newest_of_each(backups, &claims).as_slice() {
+            [] => Ok(named(last.backup)),
+            [(only, _)] => Ok(named(*only)),
+            several => {
+                let choices = several.iter().map(|(backup, leader)| {
+                    format!(
+                        "--backup {} (led by {leader}: {})",
+                        backup.taken_ms,
+                        named(*backup).describe(now_ms)
+                    )
+                });
+                let choices = choices.collect::<Vec<_>>().join(", or ");
+                let text = format!("several copies of this cluster have backups there; choose {choices}");
+                Err(FsError::new(ErrorCode::ErrorConflict, text))
+            }
+        }
     }
 
     pub async fn parts(&self, backup: &BackupName) -> FsResult<u32> {

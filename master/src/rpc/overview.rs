@@ -32,6 +32,8 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
         status.sessions.extend(dormant);
     }
 
+    overview.claim_warnings =
+        super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?;
     overview.status = Some(status);
     Ok(overview)
 }

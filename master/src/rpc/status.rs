@@ -86,6 +86,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             master.node.conflicts(),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
             super::storage::warnings(&storage),
+            super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?,
             Vec::from_iter(
                 (open_alerts > 0)
                     .then(|| format!("{open_alerts} intrusion alerts are open: see `dfs alerts`")),

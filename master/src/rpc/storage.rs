@@ -1,11 +1,12 @@
 //! Erasure coding and tiers in the Admin service: commands, status, warnings and metrics.
 
 use crate::chunks::tiers::admin;
+use crate::chunks::tiers::claims::plan::Wait;
 use crate::leader::LeaderError;
 use crate::state::forms::tiers;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{
-    ChangeTierReply, ConversionStatus, ErrorCode, FormUsage, StorageStatus, TierCommand, TierStatus,
+    ChangeTierReply, ConversionStatus, ErrorCode, FormUsage, StorageStatus, TierCommand, TierRow, TierStatus,
 };
 use dfs_telemetry::Scrape;
 use std::io;
@@ -65,6 +66,26 @@ pub fn warnings(status: &StorageStatus) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Says which other clusters use the tiers, and why deletions wait. `dfs tier ls` repeats these lines.
+pub fn claim_warnings(term: &Subsystems) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for TierRow { id, name, .. } in tiers::read(&*term.chunks.kv())?.tiers {
+        if let Some(leader) = term.tier_upkeep.claimant(id).with(|watch| watch.running_copy(true)) {
+            warnings.push(format!("tier {name} shares its objects with the running cluster led by {leader}"));
+        }
+
+        match term.tier_upkeep.with(id, |state| state.wait.clone()) {
+            Some(wait @ (Wait::Silent { .. } | Wait::Original { .. })) => warnings.push(format!(
+                "tier {name} defers deletions: {wait}; if it is gone for good, run \
+                 `dfs tier adopt {name} --others-are-gone`"
+            )),
+            Some(wait) => warnings.push(format!("tier {name} defers deletions: {wait}")),
+            None => {}
+        }
+    }
+    Ok(warnings)
 }
 
 pub fn scrape(scrape: &mut Scrape, status: &StorageStatus) {

@@ -66,6 +66,12 @@ pub const fn was_restored(cluster: &ClusterRow) -> bool {
     cluster.next_session >= YEAR_2001.0
 }
 
+/// When the last restore ran, in seconds since 1970. Each million sessions since then add a second.
+#[must_use]
+pub fn restored_at_s(cluster: &ClusterRow) -> Option<u64> {
+    was_restored(cluster).then_some(cluster.next_session / PER_SECOND)
+}
+
 /// Transforms the rows of a backup for a restore.
 pub struct Restoring {
     base: Base,

@@ -15,9 +15,9 @@
 //!    may act on that.
 //! 5. Only then are the chunks' objects swept (`chunks/tiers/plan.rs`).
 //!
-//! A copy of the masters' directories has the same owner as the original, and each would delete what the
-//! other needs. So the leader looks for backups that it has not taken, before its first backup and before
-//! step 4. If it finds one, it disowns the tier.
+//! Steps 4 and 5 wait while a copy of the cluster may need the objects (`chunks/tiers/claims/`). A copy that
+//! runs 0.2.0 has no claim, and keeps the owner. So the leader also looks for backups that it has not taken,
+//! before its first backup and before step 4. If it finds one, it disowns the tier.
 //!
 //! `run.rs` carries out the decisions.
 
@@ -120,17 +120,20 @@ pub fn restart_timers(state: &mut UpkeepState, kind: BackupKind, began: Duration
     }
 }
 
-/// Step 4: whether a backup that was found in the bucket is deleted.
-pub fn is_expired(tier: &TierRow, last_backup: u64, found: &TierBackup) -> bool {
+/// Step 4: whether a backup that was found in the bucket is deleted. `keeps_newer`: the cluster was restored,
+/// and keeps what is newer than its backup.
+pub fn is_expired(tier: &TierRow, last_backup: u64, keeps_newer: bool, found: &TierBackup) -> bool {
+    let is_listed = tier.backups.iter().any(|kept| kept.owner == found.owner && kept.id == found.id);
+    let has_left_the_row = found.id <= last_backup && !is_listed;
     if found.owner == tier.owner {
-        let was_listed = found.id <= last_backup;
-        return was_listed && tier.backups.iter().all(|kept| kept.id != found.id);
+        return has_left_the_row;
     }
 
     // A former owner's backups that are newer than the restored one were never in the row. They go once they
     // are older than all that are.
     let is_adopted = tier.owners().any(|owner| owner == found.owner);
-    is_adopted && tier.backups.first().is_some_and(|oldest| found.taken_ms < oldest.taken_ms)
+    let is_older = tier.backups.first().is_some_and(|oldest| found.taken_ms < oldest.taken_ms);
+    is_adopted && (is_older || (has_left_the_row && !keeps_newer))
 }
 
 /// Whether a backup has this cluster's owner, although this cluster has not taken it. `last_backup` must have
@@ -154,6 +157,7 @@ pub fn take_due_listing(state: &mut UpkeepState, now: Now) -> bool {
 mod tests {
     use super::BackupKind::{Interim, Regular};
     use super::*;
+    use crate::chunks::tiers::claims::plan::Step;
     use dfs_proto::v1::TierSettings;
     use proptest::prelude::*;
 
@@ -234,7 +238,8 @@ mod tests {
         let newer = TierBackup { id: 3, taken_ms: 3000, ..restored };
         let foreign = TierBackup { owner: 99, ..older };
         let expired = |tier: &Tier| {
-            [older, restored, newer, foreign].map(|found| is_expired(&tier.row, tier.last_backup, &found))
+            [older, restored, newer, foreign]
+                .map(|found| is_expired(&tier.row, tier.last_backup, true, &found))
         };
 
         tier.row.disown();
@@ -254,7 +259,7 @@ mod tests {
         let own = tier.back_up(Regular, at(1));
         for found in [TierBackup { id: 2, ..own }, TierBackup { taken_ms: 5, ..own }] {
             assert!(is_of_a_copy(&tier.row, 1, &found));
-            assert!(!is_expired(&tier.row, 1, &found));
+            assert!(!is_expired(&tier.row, 1, false, &found));
             assert!(!is_of_a_copy(&tier.row, 1, &TierBackup { owner: 99, ..found }));
         }
     }
@@ -268,7 +273,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn exactly_the_promised_backups_survive_failures_and_clock_steps(
+        fn exactly_the_promised_backups_survive_failures_elections_and_clock_steps(
             kept in 0_u32..4,
             attempts in prop::collection::vec((any::<bool>(), any::<bool>(), 0_u64..100), 1..30),
         ) {
@@ -276,6 +281,11 @@ mod tests {
             let mut begun = Vec::new();
             let mut complete = Vec::new();
             for (is_interim, succeeds, now) in attempts {
+                if now.is_multiple_of(3) {
+                    let owner = tier.row.owner + 1;
+                    Step::DrawOwner.apply(&mut tier.row, owner);
+                }
+
                 let kind = if is_interim { Interim } else { Regular };
                 let latest = if succeeds { tier.back_up(kind, at(now)) } else { tier.begin(kind, at(now)) };
                 begun.push(latest);
@@ -285,7 +295,7 @@ mod tests {
                 let promised: Vec<_> =
                     regular.take(kept.max(1) as usize).chain(complete.last()).chain([&latest]).collect();
                 for found in &begun {
-                    let survives = !is_expired(&tier.row, tier.last_backup, found);
+                    let survives = !is_expired(&tier.row, tier.last_backup, false, found);
                     prop_assert_eq!(survives, promised.contains(&found));
                     prop_assert!(!is_of_a_copy(&tier.row, tier.last_backup, found));
                 }

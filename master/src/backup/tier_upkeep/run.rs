@@ -1,9 +1,12 @@
 //! The tier upkeep job: carries out the steps of `plan.rs` for each tier.
 
+use super::cleanup::Cleanup;
 use super::plan::{self, Now};
 use crate::backup::export::Export;
 use crate::backup::in_bucket::{BackupName, BackupStore};
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::tiers::claims::plan::Wait;
+use crate::chunks::tiers::claims::{Claimant, DeletionGate};
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::tiers::{bucket, change_one, sweep};
 use crate::encryption::WrappingKey;
@@ -40,7 +43,11 @@ impl PeriodicJob for TierUpkeep {
         for id in 1..=row.last_tier {
             match row.get(id) {
                 Some(tier) => self.maintain_if_due(tier).await?,
-                None => sweep::delete_dropped_objects(&self.manager, id, None).await?,
+                None => {
+                    let claimant = self.states.claimant(id);
+                    let mut gate = DeletionGate::new(&self.manager, &claimant);
+                    sweep::delete_dropped_objects(&self.manager, id, None, &mut gate).await?;
+                }
             }
         }
         Ok(())
@@ -84,66 +91,66 @@ impl TierUpkeep {
     async fn maintain(&self, tier: &TierRow) -> LeaderResult {
         let Self { manager, states } = self;
         let bucket = bucket(manager, tier)?;
-        let store = BackupStore::new(bucket.clone(), &manager.leader.master.cluster_id);
+        let store = BackupStore::new(bucket.clone(), &manager.leader.master.key);
+        let claimant = states.claimant(tier.id);
+        if claimant.with(|watch| watch.id().is_none()) {
+            claimant.poll(manager).await?;
+        }
+        let cleanup =
+            Cleanup { manager, states, claimant: &claimant, bucket: &bucket, store: &store, tier: tier.id };
 
         // A stale copy must not publish the newest backup.
-        let is_unchecked = states.with(tier.id, |state| state.swept_version == 0);
-        if is_unchecked && self.disown_if_copied(tier, &store).await? {
-            return Ok(());
+        if states.with(tier.id, |state| state.swept_version == 0) {
+            cleanup.look_for_foreign_backups().await?;
         }
 
         // A full bucket fails the backup, and must still be swept.
-        let backup_failure = match self.back_up_if_due(tier, &store).await {
+        let backup_failure = match self.back_up_if_due(&claimant, &store).await {
             Ok(()) => None,
             Err(failure @ LeaderError::Failed(_)) => Some(failure.during("backing up the metadata")),
             Err(other) => return Err(other),
         };
 
-        let row = tiers::read(&*manager.kv())?;
-        let Some(tier) = row.get(tier.id) else { return Ok(()) };
-        let row_has_changed = states.with(tier.id, |state| state.swept_version != row.version);
-        if row_has_changed {
-            if self.disown_if_copied(tier, &store).await? {
-                return Ok(());
-            }
-            store.sweep(|found| plan::is_expired(tier, row.last_backup, found)).await?;
-            states.with(tier.id, |state| state.swept_version = row.version);
-        }
-
-        sweep::delete_dropped_objects(manager, tier.id, Some(&bucket)).await?;
-
-        let now = self.now();
-        if states.with(tier.id, |state| plan::take_due_listing(state, now)) {
-            sweep::delete_abandoned_objects(manager, tier, &bucket)
-                .await
-                .inspect_err(|_| states.note_abandoned(tier.id, now.since_boot))?;
-        }
+        let wait = cleanup.run(self.now()).await?;
+        self.report_wait(tier, wait);
         backup_failure.map_or(Ok(()), Err)
     }
 
-    /// Disowns the tier's objects if a copy of this cluster uses them too. Returns whether it did.
-    async fn disown_if_copied(&self, tier: &TierRow, store: &BackupStore) -> LeaderResult<bool> {
-        let found = store.complete().await?;
-        let row = tiers::read(&*self.manager.kv())?;
-        if !found.iter().any(|found| plan::is_of_a_copy(tier, row.last_backup, &found.backup)) {
-            return Ok(false);
-        }
+    fn report_wait(&self, tier: &TierRow, wait: Option<Wait>) {
+        let previous = self.states.with(tier.id, |state| std::mem::replace(&mut state.wait, wait.clone()));
+        let Some(wait) = wait else { return };
 
-        change_one(&self.manager, tier.id, |tier, _| tier.disown()).await?;
-        let cause = "a copy of this cluster uses the tier; this cluster waits for `dfs tier adopt`";
-        tracing::error!(tier = tier.name, "{cause}");
-        record_error(format_args!("tier {}", tier.name), cause);
-        Ok(true)
+        record_error(format_args!("tier {} defers deletions", tier.name), &wait);
+        if previous.is_none() {
+            tracing::warn!(tier = tier.name, cause = %wait, "deletions from a tier are deferred");
+        }
     }
 
-    async fn back_up_if_due(&self, tier: &TierRow, store: &BackupStore) -> LeaderResult {
+    async fn back_up_if_due(&self, claimant: &Claimant, store: &BackupStore) -> LeaderResult {
         let Self { manager, states } = self;
         let master = &manager.leader.master;
+        let tier = &claimant.row(manager)?;
+        if let Some(leader) = claimant.with(|watch| watch.likely_original()) {
+            // In the first seconds of a term, the daemons are still attaching.
+            if tier.awaits_adoption || !claimant.with(|watch| watch.has_answers()) {
+                return Ok(());
+            }
+            let cause =
+                format!("these masters lack most of their chunk daemons, and seem to be a copy of {leader}");
+            return Err(FsError::new(ErrorCode::ErrorConflict, cause).into());
+        }
+
+        let is_requested = states.with(tier.id, |state| state.is_backup_requested);
+        if !is_requested && !claimant.with(|watch| watch.follows_backup_schedule()) {
+            return Ok(());
+        }
+
         let began = self.now();
         let Some(kind) = states.with(tier.id, |state| plan::take_due_backup(tier, state, began)) else {
             return Ok(());
         };
 
+        claimant.owner_for_upload(manager).await?;
         let backup = change_one(manager, tier.id, |tier, last_backup| {
             plan::begin_backup(tier, last_backup, kind, began.unix_ms)
         })

@@ -21,6 +21,8 @@ pub enum ConvertError {
     Hosts(#[from] TooFewHosts),
     #[error("no chunk id could be reserved")]
     NoChunkId,
+    #[error("renewing the claim on the tier: {}", .0.message)]
+    Claim(#[source] dfs_proto::FsError),
     #[error("no chunk daemon serves the data")]
     NoSource,
     #[error("{address}: {source}")]

@@ -117,7 +117,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
         replicas,
         data_key,
         form: (target != Form::default()).then_some(target),
-        owner: tiers.get(target.tier).map_or(0, |tier| tier.owner),
+        owner: owner_for_upload(manager, upkeep, target.tier).await?,
         former_form: None,
     };
     let new_chunk = rewrite::reserve_placed(manager, new).await.map_err(|error| match error {
@@ -147,6 +147,21 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
     manager.scanner.request_scan();
     upkeep.note_outdated(target.tier);
     Ok(length)
+}
+
+/// 0 without a tier.
+async fn owner_for_upload(
+    manager: &ChunkManager,
+    upkeep: &UpkeepStates,
+    tier: u32,
+) -> Result<u64, ConvertError> {
+    if tier == 0 {
+        return Ok(0);
+    }
+    match upkeep.claimant(tier).owner_for_upload(manager).await {
+        Ok(owner) => Ok(owner),
+        Err(error) => Err(ConvertError::Claim(error.into_failure()?)),
+    }
 }
 
 /// The bytes a second for one conversion; 0: no limit.

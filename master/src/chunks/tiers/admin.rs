@@ -1,7 +1,7 @@
 //! The operator's commands for tiers: add or update, remove, back up, adopt.
 
 use super::upkeep_state::UpkeepStates;
-use super::{TierState, change, change_one, marker};
+use super::{TierState, change, marker};
 use crate::chunks::manager::ChunkManager;
 use crate::encryption::{WrappingKey, random_key};
 use crate::leader::LeaderResult;
@@ -51,8 +51,9 @@ pub async fn run(
             })
             .await?
         }
-        (Action::Adopt, Ok(tier)) => {
-            change_one(manager, tier.id, |tier, _| tier.awaits_adoption = false).await.map(|()| tier.id)?
+        (Action::Adopt | Action::AdoptAlone, Ok(tier)) => {
+            upkeep.claimant(tier.id).adopt(manager, action == Action::AdoptAlone).await?;
+            tier.id
         }
         (Action::BackUp, Ok(tier)) if tier.awaits_adoption => {
             let text = format!(

@@ -1,6 +1,7 @@
 //! Cloud tiers on the leader: their keys and reachability, changes to their row, and the deletion of objects.
 
 pub mod admin;
+pub mod claims;
 mod plan;
 pub mod sweep;
 pub mod upkeep_state;
@@ -140,8 +141,7 @@ fn marker(manager: &ChunkManager) -> String {
     format!("{}/marker", manager.leader.history)
 }
 
-/// The job that checks whether each bucket can be read. It also gives the tiers of a restored cluster their
-/// new owners.
+/// The job that checks whether each bucket can be read.
 pub struct TierProbe(pub Arc<ChunkManager>);
 
 impl PeriodicJob for TierProbe {
@@ -162,11 +162,6 @@ impl PeriodicJob for TierProbe {
 }
 
 async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
-    if tier.owner == 0 {
-        change_one(manager, tier.id, |tier, _| tier.owner = manager.leader.master.env.random().max(1))
-            .await?;
-    }
-
     let marker = marker(manager);
     let read = async { bucket(manager, tier)?.get(&marker).await };
     let error = match dfs_bucket::within(PROBE_TIMEOUT, read).await {

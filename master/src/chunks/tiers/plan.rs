@@ -18,6 +18,9 @@
 //! An abandoned upload has no row. Its objects are listed first, and the state is read afterwards. An id that
 //! was issued, and is neither reserved nor a chunk by then, never becomes one.
 //!
+//! A copy of the cluster may need what this one does not. So the claims (`claims/plan.rs`) have the last word
+//! on each owner's objects.
+//!
 //! `sweep.rs` reads and deletes.
 
 use crate::state::forms::tiers::is_held;
@@ -25,6 +28,9 @@ use dfs_bucket::chunk_objects::{ChunkObjects, chunk_of};
 use dfs_proto::ChunkId;
 use dfs_proto::v1::{ClusterRow, ObjectRow, TierRow, TiersRow};
 use std::io;
+
+/// So many of the newest former owners are always listed: an upload may end long after its leader's term.
+const RECENT_OWNERS: usize = 8;
 
 /// The objects to delete, and the chunks whose rows are removed afterwards.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,12 +40,18 @@ pub struct Deletion {
 }
 
 /// Decides on a page of one tier's dropped chunks. `tiers` must have been read after `page`.
-pub fn select_dropped(page: &[(u64, ObjectRow)], tiers: &TiersRow, tier: u32, history: &str) -> Deletion {
+pub fn select_dropped(
+    page: &[(u64, ObjectRow)],
+    tiers: &TiersRow,
+    tier: u32,
+    history: &str,
+    mut claims_permit: impl FnMut(u64) -> bool,
+) -> Deletion {
     let owners: Vec<u64> = tiers.get(tier).into_iter().flat_map(TierRow::owners).collect();
 
     let mut deletion = Deletion::default();
     for &(chunk, row) in page {
-        if owners.contains(&row.owner) && !is_held(tiers, chunk, &row) {
+        if owners.contains(&row.owner) && !is_held(tiers, chunk, &row) && claims_permit(row.owner) {
             let ObjectRow { owner, length, .. } = row;
             let objects = ChunkObjects { history: history.to_owned(), owner, chunk, length };
             deletion.objects.extend(objects.names());
@@ -54,6 +66,13 @@ pub fn owners_to_list(tier: &TierRow, cluster: &ClusterRow) -> Vec<u64> {
     // An upload that was under way in the restored backup may be part of a newer one.
     let keeps_newer_chunks = !cluster.newer.is_empty();
     tier.owners().filter(|owner| *owner == tier.owner || !keeps_newer_chunks).collect()
+}
+
+/// The former owners that can leave the row, which each election would otherwise lengthen for good.
+pub fn spent_owners(tier: &TierRow, is_unused: impl Fn(u64) -> bool) -> Vec<u64> {
+    let has_backup = |owner| tier.backups.iter().any(|backup| backup.owner == owner);
+    let old = tier.former_owners.iter().copied().rev().skip(RECENT_OWNERS);
+    old.filter(|owner| is_unused(*owner) && !has_backup(*owner)).collect()
 }
 
 /// The objects to delete from a page of a directory's listing. A name of another format is left alone.
@@ -81,6 +100,7 @@ mod tests {
 
     const OWNER: u64 = 7;
     const FORMER_OWNER: u64 = 6;
+    const CLAIMED_OWNER: u64 = 5;
 
     fn tier() -> TierRow {
         TierRow { id: 1, owner: OWNER, former_owners: vec![FORMER_OWNER], ..TierRow::default() }
@@ -89,7 +109,9 @@ mod tests {
     /// Decides on chunk 10 of tier 1, which has two objects and was dropped after backup 5 had begun.
     fn decide(owner: u64, tiers: Vec<TierRow>) -> Deletion {
         let page = [(10, ObjectRow { owner, length: OBJECT_PAYLOAD + 1, last_backup: 5 })];
-        select_dropped(&page, &TiersRow { tiers, ..TiersRow::default() }, 1, "h")
+        select_dropped(&page, &TiersRow { tiers, ..TiersRow::default() }, 1, "h", |owner| {
+            owner != CLAIMED_OWNER
+        })
     }
 
     #[test]
@@ -116,6 +138,10 @@ mod tests {
         assert_eq!(decide(FORMER_OWNER, restored()), Deletion::default());
         assert_eq!(decide(OWNER, restored()).chunks, [10]);
         assert_eq!(decide(FORMER_OWNER, vec![tier()]).chunks, [10], "adopted");
+        assert_eq!(
+            decide(CLAIMED_OWNER, vec![TierRow { owner: CLAIMED_OWNER, ..tier() }]),
+            Deletion::default()
+        );
         assert_eq!(decide(99, vec![tier()]), Deletion::default());
         assert_eq!(decide(OWNER, Vec::new()), Deletion::default(), "the tier was removed meanwhile");
     }
@@ -127,6 +153,13 @@ mod tests {
         assert_eq!(owners_to_list(&tier(), &plain), [FORMER_OWNER, OWNER]);
         assert_eq!(owners_to_list(&tier(), &keeps_newer), [OWNER]);
         assert_eq!(owners_to_list(&TierRow { awaits_adoption: true, ..tier() }, &plain), [OWNER]);
+    }
+
+    #[test]
+    fn only_old_owners_without_objects_and_backups_are_spent() {
+        let former_owners = (1..).take(RECENT_OWNERS + 3).collect();
+        let backups = vec![TierBackup { owner: 2, ..TierBackup::default() }];
+        assert_eq!(spent_owners(&TierRow { former_owners, backups, ..tier() }, |owner| owner != 1), [3]);
     }
 
     #[test]

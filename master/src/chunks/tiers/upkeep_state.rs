@@ -1,8 +1,11 @@
 //! The state of the tier upkeep job (`backup/tier_upkeep/`), and the events by which conversions and
 //! operators' commands bring its work forward.
 
+use super::claims::Claimant;
+use super::claims::plan::Wait;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long after a failed conversion the bucket is listed. An upload that ends even later is left to the
@@ -24,15 +27,27 @@ pub struct UpkeepState {
     pub is_backed_up: bool,
     /// The version of the tiers' row for which expired backups were last deleted; 0: none.
     pub swept_version: u64,
+    /// The owners whose expired backups, and whose abandoned uploads, the last listing had to leave.
+    pub deferred_backups: Vec<u64>,
+    pub deferred_uploads: Vec<u64>,
+    /// Why the last pass left unused objects in the bucket.
+    pub wait: Option<Wait>,
 }
 
-/// The state for each tier, behind one leaf lock.
+/// The state for each tier, behind leaf locks.
 #[derive(Default)]
-pub struct UpkeepStates(Mutex<BTreeMap<u32, UpkeepState>>);
+pub struct UpkeepStates {
+    states: Mutex<BTreeMap<u32, UpkeepState>>,
+    claimants: Mutex<BTreeMap<u32, Arc<Claimant>>>,
+}
 
 impl UpkeepStates {
     pub fn with<T>(&self, tier: u32, access: impl FnOnce(&mut UpkeepState) -> T) -> T {
-        access(self.0.lock().entry(tier).or_default())
+        access(self.states.lock().entry(tier).or_default())
+    }
+
+    pub fn claimant(&self, tier: u32) -> Arc<Claimant> {
+        Arc::clone(self.claimants.lock().entry(tier).or_insert_with(|| Arc::new(Claimant::new(tier))))
     }
 
     pub fn request_backup(&self, tier: u32) {
@@ -46,7 +61,7 @@ impl UpkeepStates {
 
     /// Has every tier backed up soon: its backups need a key that the operator may now destroy.
     pub fn note_new_keys(&self) {
-        self.0.lock().values_mut().for_each(|state| state.is_backed_up = false);
+        self.states.lock().values_mut().for_each(|state| state.is_backed_up = false);
     }
 
     /// Has a tier listed soon: it may have the objects of an abandoned upload.
@@ -61,6 +76,7 @@ impl UpkeepStates {
                 is_backup_requested: state.is_backup_requested,
                 backed_up_at: state.backed_up_at,
                 is_backed_up: state.is_backed_up,
+                wait: state.wait.take(),
                 ..UpkeepState::default()
             };
         });

@@ -63,6 +63,14 @@ pub fn is_abandoned(kv: &dyn Kv, tier: u32, chunk: ChunkId) -> io::Result<bool> 
     })
 }
 
+/// The owner of a live or dropped chunk's objects in a tier.
+pub fn owner_of(kv: &dyn Kv, tier: u32, chunk: ChunkId) -> io::Result<Option<u64>> {
+    let tx = Tx::new(kv);
+    let live: Option<ObjectRow> = tx.row(&object_key(tier, false, chunk.get()))?;
+    let dropped: Option<ObjectRow> = tx.row(&object_key(tier, true, chunk.get()))?;
+    Ok(live.or(dropped).map(|objects| objects.owner))
+}
+
 pub(in crate::state) fn add_objects(s: &mut ApplyContext<'_>, chunk: &ChunkState) -> OpResult<()> {
     let tier_is_gone =
         row(&s.tx)?.get(chunk.form().tier).is_none_or(|tier| tier.owner == 0 || tier.owner != chunk.owner);
