@@ -21,6 +21,7 @@ LOADS: dict[str, float] = {
     "install/three_machines": BUSY,
     "cluster/set": USUAL_LOAD,
     "compatibility/stored_data": BUSY,
+    "tier/copies": WAITING,
     "tier/restore": WAITING,
     "tier/objects": USUAL_LOAD,
     "tier/outages": WAITING,
