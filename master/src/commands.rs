@@ -33,7 +33,7 @@ pub fn applied_history(kv: &dyn Kv) -> io::Result<Option<u64>> {
     history.map(|digits| u64::from_str_radix(&digits, 16).map_err(invalid)).transpose()
 }
 
-/// Stamps commands with the leader's time, always later than the stamp before.
+/// Stamps commands with the leader's time, later than the stamp before unless that command was a rewind.
 struct Stamps {
     term: u64,
     last: Timestamp,
@@ -190,7 +190,17 @@ impl Packing<'_> {
 
         // A command that has to wait for the next entry gets a later stamp there.
         command.now = Some(self.stamps.next(self.clock));
-        if self.batch.add(command) { Added::Yes } else { Added::NextEntry }
+        if !self.batch.add(command) {
+            return Added::NextEntry;
+        }
+
+        if let Some(v1::command::Body::System(system)) = &command.body
+            && let Some(v1::system::Op::SetTime(set)) = &system.op
+            && let Some(to_ms) = set.rewind_to_ms.or(set.advance_to_ms)
+        {
+            self.stamps.last = Timestamp::from_millis(to_ms);
+        }
+        Added::Yes
     }
 
     /// The entry's payload.

@@ -371,6 +371,7 @@ impl system::Op {
             }
             Self::DormancyStep(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a dormant session")),
             Self::AuditStep(_) => (Cost::ManyRows, Some(AUDIT)),
+            Self::SetTime(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a step of the cluster time")),
             Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),
             Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),
             Self::BeginHold(_) | Self::BoundHold(_) | Self::ReleaseHold(_) => {

@@ -2,7 +2,7 @@
 //! common directory lookups.
 
 use super::keys;
-use super::kv::Tx;
+use super::kv::{CtimeLimit, Tx};
 use super::rows::{Inode, OpResult, corrupt, refused};
 use super::usage::Directories;
 use dfs_proto::limits::NAME_MAX;
@@ -14,7 +14,7 @@ use std::io;
 pub struct ApplyContext<'k> {
     pub tx: Tx<'k>,
     pub cluster: v1::ClusterRow,
-    /// The time of the current command; it never runs backwards.
+    /// The time of the current command; only `ops/time.rs` sets it back.
     pub now: Timestamp,
     pub hash_key: [u8; 16],
     /// Chunks follow the replication factors of their files: see `ops/data/replication_factor.rs`.
@@ -79,6 +79,19 @@ impl ApplyContext<'_> {
     /// introduced it.
     pub const fn level(&self) -> FeatureLevel {
         FeatureLevel::of(self.cluster.format)
+    }
+
+    pub fn advance_time(&mut self, now: Option<Timestamp>) {
+        if let Some(now) = now.filter(|now| now.key() > self.now.key()) {
+            self.now = now;
+            self.cluster.now = Some(now);
+        }
+    }
+
+    /// None: the time was never set back.
+    pub fn ctime_limit(&self) -> Option<CtimeLimit> {
+        let rewind = self.cluster.time.as_ref()?.rewinds.last()?;
+        Some(CtimeLimit { latest: self.cluster.now?, replacement: Timestamp::from_millis(rewind.to_ms) })
     }
 
     /// The credentials with which a command runs. A command without any runs as `nobody`, never as root.

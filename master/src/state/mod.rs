@@ -170,7 +170,7 @@ pub fn fail(command: &v1::Command, error: FsError) -> Applied {
 
 /// Applies one command. A refused command leaves no trace, except the result that deduplication stores.
 fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Applied> {
-    advance_time(state, command.now);
+    state.advance_time(command.now);
     if let Err(error) = feature_level::check(state.level(), command) {
         return Ok(fail(command, error));
     }
@@ -204,7 +204,11 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                     if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
                         access::scope::check(&state.tx, scope, op)?;
                     }
-                    apply_mutation(state, &by, op)
+                    // Only for the operation itself: snapshots preserve the rows as they are.
+                    state.tx.ctime_limit = state.ctime_limit();
+                    let result = apply_mutation(state, &by, op);
+                    state.tx.ctime_limit = None;
+                    result
                 });
 
                 state.now = now;
@@ -224,15 +228,6 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
 /// A client's estimate of master time; None if it is invalid or ahead of `now`.
 fn past(time: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
     time.filter(|time| time.nanos < 1_000_000_000 && time.key() <= now.key())
-}
-
-fn advance_time(state: &mut ApplyContext<'_>, now: Option<Timestamp>) {
-    if let Some(now) = now
-        && now.key() > state.now.key()
-    {
-        state.now = now;
-        state.cluster.now = Some(now);
-    }
 }
 
 /// Runs an operation, and rolls back its writes if it is refused.
@@ -282,6 +277,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),
+        Some(system::Op::SetTime(op)) => ops::time::set(s, op),
         Some(system::Op::DormancyStep(op)) => dormancy::step(s, op),
         Some(system::Op::RegisterNode(op)) => nodes::register(s, op),
         Some(system::Op::FenceChunk(op)) => lifecycle::fence(s, op),

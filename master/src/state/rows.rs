@@ -115,7 +115,15 @@ impl Tx<'_> {
     /// The inode, or None where there is none of this number.
     pub fn find_inode(&self, ino: InodeNo) -> io::Result<Option<Inode>> {
         let key = keys::inode(ino);
-        self.row::<v1::InodeRow>(&key)?.map(|row| Inode::from_row(&key, row)).transpose()
+        let Some(row) = self.row::<v1::InodeRow>(&key)? else { return Ok(None) };
+
+        let mut inode = Inode::from_row(&key, row)?;
+        if let Some(limit) = self.ctime_limit
+            && inode.attr.ctime.is_some_and(|ctime| ctime.key() > limit.latest.key())
+        {
+            inode.attr.ctime = Some(limit.replacement);
+        }
+        Ok(Some(inode))
     }
 
     /// The inode; its absence is ESTALE, as it is for a handle whose file is gone: the kernel walks the path

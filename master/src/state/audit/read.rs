@@ -47,7 +47,25 @@ pub fn block_of(kv: &dyn Kv, record: u64) -> io::Result<u64> {
 /// A number that separates the blocks written before a time from the others, which begin at it or later.
 pub fn seek(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
     let tx = Tx::new(kv);
-    let AuditState { first: mut low, next: mut high, .. } = state(kv)?;
+    let cluster = cluster_row(kv)?.unwrap_or_default();
+    let now_ms = cluster.now.unwrap_or_default().millis();
+    let AuditState { mut first, next, .. } = cluster.audit.unwrap_or_default();
+
+    // Times rise only between two rewinds. Those that are still in the future count as the rewind's.
+    for rewind in cluster.time.unwrap_or_default().rewinds {
+        let is_all_earlier = now_ms < rewind.from_ms && rewind.to_ms < time_ms;
+        if !is_all_earlier {
+            let found = bisect(&tx, first, rewind.next_record, time_ms)?;
+            if found < rewind.next_record {
+                return Ok(found);
+            }
+        }
+        first = first.max(rewind.next_record);
+    }
+    bisect(&tx, first, next, time_ms)
+}
+
+fn bisect(tx: &Tx<'_>, mut low: u64, mut high: u64, time_ms: u64) -> io::Result<u64> {
     // The retention job usually needs only the oldest block.
     let mut middle = low;
     while low < high {

@@ -159,12 +159,22 @@ pub struct Tx<'k> {
     writes: WriteSet,
     /// What `writes` held before each write of this command, oldest first.
     undo: Vec<(Key, Option<Write>)>,
+    /// Applies to the inodes that are read.
+    pub(super) ctime_limit: Option<CtimeLimit>,
+}
+
+/// An inode's times never fall below its ctime. One from before a rewind would keep them in the future.
+#[derive(Clone, Copy)]
+pub struct CtimeLimit {
+    pub latest: dfs_proto::v1::Timestamp,
+    /// What a later ctime is read as.
+    pub replacement: dfs_proto::v1::Timestamp,
 }
 
 impl<'k> Tx<'k> {
     /// A transaction without writes.
     pub fn new(base: &'k dyn Kv) -> Self {
-        Self { base, writes: WriteSet::new(), undo: Vec::new() }
+        Self { base, writes: WriteSet::new(), undo: Vec::new(), ctime_limit: None }
     }
 
     /// The key's value, as this transaction sees it.

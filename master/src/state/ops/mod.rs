@@ -8,5 +8,6 @@ pub(crate) mod history;
 pub(crate) mod namespace;
 pub(crate) mod session;
 mod storage_report;
+pub(crate) mod time;
 pub(crate) mod tree;
 pub(crate) mod tree_query;

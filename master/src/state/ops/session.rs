@@ -46,6 +46,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
         client_features: Vec::new(),
         data_key: 0,
         audit: None,
+        time: None,
         uses_forms: false,
     })
 }

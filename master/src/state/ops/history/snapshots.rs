@@ -12,6 +12,9 @@ use dfs_proto::tree::{LIVE_END, SNAPSHOT_IDS_END, SNAPSHOTS_MAX};
 use dfs_proto::v1::{self, DentryRow, ErrorCode, Kind, Period, SnapshotRow, TreeReport};
 use std::io;
 
+/// Why a locked snapshot is not deleted.
+pub const LOCKED: &str = "the snapshot is locked; `dfs snapshot ls` shows until when";
+
 /// All snapshots of a directory, in no particular order.
 ///
 /// # Errors
@@ -200,10 +203,7 @@ pub(in crate::state) fn delete(
     }
 
     if row.locked_until.is_some_and(|until| until.key() > s.now.key()) {
-        return refused(
-            ErrorCode::ErrorNotPermitted,
-            "the snapshot is locked; `dfs snapshot ls` shows until when",
-        );
+        return refused(ErrorCode::ErrorNotPermitted, LOCKED);
     }
 
     remove(s, &row);

@@ -7,6 +7,7 @@ mod lifecycle;
 mod model;
 mod steps;
 mod tiers;
+mod time;
 
 use super::*;
 
