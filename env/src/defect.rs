@@ -60,11 +60,13 @@ pub enum Defect {
     TimedOutDataDropped,
     /// A master takes Raft messages from a master of another cluster history.
     ForeignLogAccepted,
+    /// A master takes its machine's wall clock for the cluster time.
+    OwnClockTrusted,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -92,6 +94,7 @@ impl Defect {
         Self::LeaderLeaseExtendsSessions,
         Self::LostLockUnfenced,
         Self::TimedOutDataDropped,
+        Self::OwnClockTrusted,
     ];
 }
 

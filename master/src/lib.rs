@@ -6,10 +6,12 @@
 //! | folder | job |
 //! |---|---|
 //! | `state/` | the deterministic state machine: what a command does, what a query returns |
+//! | `time/` | the cluster time, which replaces the machine's wall clock |
 //! | `encryption/` | wrapping keys and data keys |
 //! | `storage/` | the state store, checkpoints and the data directory |
 //! | `raft/` | consensus; it sees commands only through `commands.rs` |
 //! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
+//! | `timekeeper/` | sets the cluster time from the servers' clocks |
 //! | `chunks/` | chunk daemons, placement, and the jobs that seal, repair, compact and delete chunks |
 //! | `namespace/` | client sessions, mutations, queries, leases and locks |
 //! | `access/` | identities, join tokens, certificates and revocation |
@@ -39,6 +41,8 @@ mod start_error;
 pub mod state;
 pub mod storage;
 mod subsystems;
+mod time;
+mod timekeeper;
 
 use dfs_env::rpc::{Tuning, incoming_identified, server as grpc_server};
 use dfs_env::{Env, Listener};
@@ -81,6 +85,8 @@ pub fn start(env: Env, config: Config) -> BoxFuture<'static, Result<Master, Star
 
 async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     config.validate().map_err(|error| StartError::Usage(error.to_string()))?;
+    let clock = time::ClusterClock::new(Arc::clone(&env.clock));
+    let env = Env { clock: Arc::clone(&clock) as _, ..env };
     let (authority, env) = access::offline::open_authority(env, &config)?;
     let keys = encryption::KeyStore::open(&env, config.encryption.clone()).await?;
     let known_masters = access::known_masters::of(&env, &config);
@@ -118,10 +124,19 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         data: config.data,
     };
 
-    let master =
-        MasterContext::new(env, Arc::clone(&node), config.key, keys, authority, address.clone(), settings);
+    let master = MasterContext::new(
+        env,
+        clock,
+        Arc::clone(&node),
+        config.key,
+        keys,
+        authority,
+        address.clone(),
+        settings,
+    );
     access::authority::follow(&master).await;
     tokio::spawn(access::known_masters::follow(Arc::clone(&master), known_masters));
+    tokio::spawn(timekeeper::follower::follow(Arc::clone(&master)));
     tokio::spawn(key_files::watch(Arc::clone(&master), config.key_file));
 
     let supervisor = Supervisor::new(Arc::clone(&master));

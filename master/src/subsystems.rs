@@ -38,6 +38,7 @@ use crate::namespace::orphans::OrphanReaper;
 use crate::namespace::sessions::expiry::SessionExpiry;
 use crate::namespace::state::{Namespace, SessionState};
 use crate::state;
+use crate::timekeeper::{Timekeeper, term_start};
 use dfs_proto::v1::{self, system};
 use dfs_proto::{ChunkId, SessionId};
 use std::collections::BTreeSet;
@@ -55,6 +56,8 @@ pub struct Subsystems {
     pub chunks: Arc<ChunkManager>,
     pub backups: Arc<Backups>,
     pub monitor: Arc<Monitor>,
+    /// This master's clock was far from the last logged time at the election.
+    doubts_time: bool,
     /// The queue of the compaction job, for `dfs status`.
     pub compactions: Arc<Compactions>,
     /// The state of the tier upkeep job, for `dfs tier`, `dfs keys` and `dfs status`.
@@ -66,6 +69,7 @@ pub struct Subsystems {
 impl Term for Subsystems {
     async fn begin(master: &Arc<MasterContext>, number: u64) -> LeaderResult<Arc<Self>> {
         master.confirm().await?;
+        let doubts_time = term_start::hold(master)?;
         let kv = master.node.kv();
         let cluster = load_or_init_cluster(master).await?;
         keyring::begin_term(master, &cluster).await?;
@@ -117,10 +121,15 @@ impl Term for Subsystems {
             chunks,
             backups,
             monitor,
+            doubts_time,
             compactions: Arc::default(),
             tier_upkeep: Arc::default(),
             fsck: Arc::new(Semaphore::new(1)),
         }))
+    }
+
+    async fn prepare(&self) -> LeaderResult {
+        if self.doubts_time { term_start::decide(&self.leader.master).await } else { Ok(()) }
     }
 
     fn spawn_jobs(&self, jobs: &mut JobSet) {
@@ -129,6 +138,7 @@ impl Term for Subsystems {
         let reencryptor = Arc::new(Reencryptor::new(chunks()));
         let (empty_chunks, found_empty) = watch::channel(BTreeSet::new());
 
+        jobs.spawn(Timekeeper::new(Arc::clone(&self.leader.master)));
         jobs.spawn(SessionExpiry(namespace()));
         jobs.spawn(DormancyUpkeep(namespace()));
         jobs.spawn(HintWriter(namespace()));

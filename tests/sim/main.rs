@@ -42,6 +42,7 @@ mod unsynced;
 mod vm;
 mod workload;
 mod world;
+mod wrong_clock;
 
 use dfs_env::defect::Defect;
 use seeds::{Count, Report};
@@ -76,6 +77,7 @@ const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 /// In seed 5 a file is due for defragmentation while one daemon is left.
 const MISHAP_FIRST_SEED: u64 = 4;
+const WRONG_CLOCK_SEEDS: Count = Count { full: 500, short: 4 };
 const OUTAGE_SEEDS: Count = Count { full: 500, short: 8 };
 const PAUSED_LEADER_SEEDS: Count = Count { full: 100, short: 3 };
 /// Too rare for the gate's seeds of `World`, so the gate requires it of the power cuts.
@@ -122,6 +124,8 @@ enum Scenario {
     Contention,
     /// Asynchronous truncation and growth.
     Resizes,
+    /// One server's clock is wrong by months.
+    WrongClock,
     /// Locks and unsynced data under outages of up to two minutes, with the default timeouts.
     Outages,
     /// The same programs with short sessions, while leaders are paused under their lease.
@@ -129,7 +133,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 21] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -148,6 +152,7 @@ impl Scenario {
         Self::Clones,
         Self::Contention,
         Self::Resizes,
+        Self::WrongClock,
         Self::Outages,
         Self::PausedLeaders,
     ];
@@ -172,6 +177,7 @@ impl Scenario {
             Self::Clones => clones::run(seed),
             Self::Contention => contention::run(seed),
             Self::Resizes => resizes::run(seed),
+            Self::WrongClock => wrong_clock::run(seed),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
             Self::PausedLeaders => outages::run(seed, outages::Schedule::paused_leaders(seed)),
         }
@@ -192,6 +198,7 @@ impl Scenario {
             Self::Strangers => "no_stranger_takes_the_place_of_a_master",
             Self::Contention => "competing_clients_take_turns",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
+            Self::WrongClock => "one_wrong_clock_expires_nothing",
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
             Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
@@ -354,6 +361,11 @@ fn a_paused_leader_loses_no_write_and_extends_no_session() {
 }
 
 #[test]
+fn one_wrong_clock_expires_nothing() {
+    seeds::covering(Scenario::WrongClock, seeds::chosen(WRONG_CLOCK_SEEDS), wrong_clock::MUST);
+}
+
+#[test]
 fn competing_clients_take_turns() {
     seeds::all(Scenario::Contention, seeds::chosen_from(1, Count { full: 20, short: 1 }));
 }
@@ -400,6 +412,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 1),
         Defect::ClaimsIgnored => (Scenario::Clones, "I21:", 3),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
+        Defect::OwnClockTrusted => (Scenario::WrongClock, "I20:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 16),
         Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),

@@ -131,6 +131,12 @@ impl FileSystem {
         Self::from_client(self.client.clone(), cred)
     }
 
+    /// The cluster's time, which file times come from. This machine's clock does not affect it.
+    #[must_use]
+    pub fn now(&self) -> dfs_proto::v1::Timestamp {
+        self.client.master().now()
+    }
+
     /// The user on whose behalf calls are made.
     #[must_use]
     pub fn cred(&self) -> &Cred {

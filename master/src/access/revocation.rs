@@ -66,12 +66,14 @@ impl BackgroundJob for Revoker {
     async fn run(self) {
         let Self(access) = self;
         let mut published = None;
-        let mut next_expiry_ms = 0;
+        // The times for which the published policy is right. The cluster time can also step back.
+        let mut valid_ms = 0..0;
         loop {
             let refreshed = access.versions().and_then(|versions| {
-                let is_outdated = published != Some(versions) || access.now_ms() >= next_expiry_ms;
+                let now_ms = access.now_ms();
+                let is_outdated = published != Some(versions) || !valid_ms.contains(&now_ms);
                 if is_outdated {
-                    next_expiry_ms = access.publish_policy()?;
+                    valid_ms = now_ms..access.publish_policy()?;
                     published = Some(versions);
                 }
                 Ok(())

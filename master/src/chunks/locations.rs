@@ -80,7 +80,7 @@ impl ChunkManager {
         appends: Appends,
     ) {
         let master = &self.leader.master;
-        let expiry_ms = master.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
+        let expiry_ms = master.clock.token_time_ms().saturating_add(TOKEN_TTL_MS);
         let append = appends == Appends::All;
         let token_key = master.token_key();
         let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };

@@ -1,17 +1,19 @@
-//! Clock skew: how far the clocks of masters, chunk daemons and clients are from the leader's.
+//! Clock skew: how far the clocks of masters, chunk daemons and clients are from the cluster time.
 //!
 //! An offset is measured one way, when a message arrives, so it includes the message's delay. That is small
 //! against [`CLOCK_WARNING_MS`].
 
+use super::context::MasterContext;
 use dfs_env::Clock;
+use dfs_proto::FeatureLevel;
 use dfs_proto::limits::CLOCK_WARNING_MS;
 use dfs_proto::time::skew_warning;
-use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus};
+use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus, Timestamp};
 
 /// The most clients that get a warning each; the others are counted.
 const CLIENTS_NAMED: usize = 5;
 
-/// How far a peer's clock, read just now, is ahead of this machine's. None: the peer does not report its
+/// How far a peer's clock, read just now, is ahead of the given one. None: the peer does not report its
 /// clock.
 pub fn offset_ms(peer_ms: u64, clock: &dyn Clock) -> Option<i64> {
     (peer_ms != 0).then(|| peer_ms.checked_signed_diff(clock.system_ms()).unwrap_or(i64::MAX))
@@ -22,7 +24,35 @@ pub fn is_skewed(offset_ms: Option<i64>) -> bool {
     offset_ms.is_some_and(|offset| offset.unsigned_abs() >= CLOCK_WARNING_MS)
 }
 
-/// The warnings for `dfs status`.
+/// The warnings about the leader's own clock, and about a state whose time is in the future.
+pub fn own_warnings(master: &MasterContext) -> Vec<String> {
+    let mut lines = Vec::new();
+    let cluster = master.cluster().unwrap_or_default();
+    let now_ms = master.clock.system_ms();
+
+    let machine_ms = master.clock.machine_ms();
+    if machine_ms.abs_diff(now_ms) >= CLOCK_WARNING_MS {
+        let side = if machine_ms > now_ms { "ahead of" } else { "behind" };
+        lines.push(format!(
+            "the leader at {} distrusts its clock, which is {} s {side} the cluster time: \
+             synchronise the clocks",
+            master.address,
+            machine_ms.abs_diff(now_ms) / 1000
+        ));
+    }
+
+    let ahead_ms = cluster.now.map_or(0, Timestamp::millis).saturating_sub(now_ms);
+    if ahead_ms > CLOCK_WARNING_MS && FeatureLevel::of(cluster.format) < FeatureLevel::V7 {
+        lines.push(format!(
+            "file times stand still {} s in the future, because a clock was wrong: \
+             `dfs cluster upgrade` sets the time back",
+            ahead_ms / 1000
+        ));
+    }
+    lines
+}
+
+/// The warnings about all other clocks.
 pub fn warnings(masters: &[MasterStatus], nodes: &[NodeStatus], sessions: &[SessionStatus]) -> Vec<String> {
     let masters = masters.iter().filter_map(|master| {
         skew_warning(&format!("master {} at {}", master.id, master.address), master.clock_offset_ms?)

@@ -8,6 +8,7 @@ use super::{LeaderResult, NotLeading, store_failed};
 use crate::encryption::KeyStore;
 use crate::raft;
 use crate::state::{self, Applied};
+use crate::time::ClusterClock;
 use dfs_env::Env;
 use dfs_proto::access::Authentication;
 use dfs_proto::token::ClusterKey;
@@ -32,6 +33,8 @@ const SYSTEM_WAIT: Duration = Duration::from_secs(30);
 /// The running master owns it; the supervisor and the leader state hold references. It has no lock.
 pub struct MasterContext {
     pub env: Env,
+    /// The clock of `env`.
+    pub clock: Arc<ClusterClock>,
     pub node: Arc<raft::Node>,
     pub key: ClusterKey,
     pub keys: KeyStore,
@@ -88,8 +91,10 @@ pub struct Settings {
 impl MasterContext {
     /// What the services of one master share; no term is led yet.
     #[must_use]
+    #[expect(clippy::too_many_arguments, reason = "one for each field that the caller opens")]
     pub fn new(
         env: Env,
+        clock: Arc<ClusterClock>,
         node: Arc<raft::Node>,
         key: ClusterKey,
         keys: KeyStore,
@@ -102,6 +107,7 @@ impl MasterContext {
         let refusals = Refusals::observing(&env);
         Arc::new(Self {
             env,
+            clock,
             node,
             key,
             keys,

@@ -2,8 +2,8 @@
 //! once.
 //!
 //! A signature covers the challenge of one term of one leader, so it is void for any other term or after a
-//! restart. Within a term the leader remembers used signatures until they expire. The table is bounded and
-//! keeps the newest: a signature no newer than an evicted one is refused as used.
+//! restart. Within a term the leader remembers used signatures. The table is bounded and keeps the newest:
+//! a signature no newer than an evicted one is refused as used.
 
 use bytes::Bytes;
 use dfs_proto::limits::{PROOF_MS, PROOFS_MAX};
@@ -38,9 +38,9 @@ impl UsedSignatures {
             return Err(SignatureError::OutsideWindow);
         }
 
-        // The floor keeps evicted signatures invalid, even if the clock is set back.
+        // Evicting by age would leave the floor in the future after a step back, and refuse every request.
         while let Some((oldest, _)) = self.used.first()
-            && (oldest.saturating_add(PROOF_MS) < now_ms || self.used.len() >= PROOFS_MAX)
+            && self.used.len() >= PROOFS_MAX
         {
             self.floor_ms = self.floor_ms.max(*oldest);
             self.used.pop_first();
@@ -77,12 +77,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_not_good_again_even_if_the_clock_is_set_back() {
+    fn after_a_step_back_new_signatures_are_valid_and_used_ones_are_not() {
         let mut signatures = UsedSignatures::default();
         assert_eq!(signatures.take(NOW, NOW, proof(1)), Ok(()));
         let later = NOW + PROOF_MS + 1;
         assert_eq!(signatures.take(later, later, proof(2)), Ok(()));
-        assert_eq!(signatures.used.len(), 1, "the first is too old to be shown again");
+        assert_eq!(signatures.take(2 * later, 2 * later, proof(4)), Ok(()));
         assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(SignatureError::Used));
         assert_eq!(signatures.take(NOW, NOW + 1, proof(3)), Ok(()));
     }

@@ -25,6 +25,9 @@ pub trait Term: Sized + Send + Sync + 'static {
         number: u64,
     ) -> impl Future<Output = LeaderResult<Arc<Self>>> + Send;
 
+    /// The last step before the term serves. Chunk daemons can already attach.
+    fn prepare(&self) -> impl Future<Output = LeaderResult> + Send;
+
     /// Starts the term's background jobs.
     fn spawn_jobs(&self, jobs: &mut JobSet);
 
@@ -37,13 +40,20 @@ pub struct Supervisor<T> {
     pub master: Arc<MasterContext>,
     /// The term that this master leads, once it is ready to serve.
     current: watch::Sender<Option<Arc<T>>>,
+    /// The same term, from when it is built.
+    begun: watch::Sender<Option<Arc<T>>>,
     /// The jobs of that term, once they have started. A leaf lock.
     jobs: Mutex<Option<Vec<Arc<JobStatus>>>>,
 }
 
 impl<T> Supervisor<T> {
     pub fn new(master: Arc<MasterContext>) -> Arc<Self> {
-        Arc::new(Self { master, current: watch::Sender::new(None), jobs: Mutex::default() })
+        Arc::new(Self {
+            master,
+            current: watch::Sender::new(None),
+            begun: watch::Sender::new(None),
+            jobs: Mutex::default(),
+        })
     }
 
     /// The term that this master leads now. Does not wait.
@@ -61,7 +71,15 @@ impl<T> Supervisor<T> {
 
     /// The term this master leads. A leader that was just elected is waited for.
     pub async fn term(&self) -> Result<Arc<T>, NotLeading> {
-        let mut terms = self.current.subscribe();
+        self.wait_for_term(self.current.subscribe()).await
+    }
+
+    /// The same, but it may still be preparing.
+    pub async fn begun_term(&self) -> Result<Arc<T>, NotLeading> {
+        self.wait_for_term(self.begun.subscribe()).await
+    }
+
+    async fn wait_for_term(&self, mut terms: watch::Receiver<Option<Arc<T>>>) -> Result<Arc<T>, NotLeading> {
         let leading = self.master.node.leadership().borrow().leading;
         if let Some(term) = terms.borrow().clone() {
             return Ok(term);
@@ -90,7 +108,7 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
             let now = leadership.borrow_and_update();
             (now.leading, now.term)
         };
-        let term = if leading { begin::<T>(master, number).await } else { None };
+        let term = if leading { begin(&supervisor, number).await } else { None };
 
         let mut jobs = JobSet::new(Arc::clone(&master.env.clock));
         if let Some(term) = &term {
@@ -120,6 +138,7 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
         if let Some(term) = term {
             tracing::info!(term = number, "no longer the leader");
             supervisor.current.send_replace(None);
+            supervisor.begun.send_replace(None);
             *supervisor.jobs.lock() = None;
             term.end();
         }
@@ -137,8 +156,20 @@ async fn wait_for_change(leadership: &mut watch::Receiver<Leadership>, leading: 
     changed.is_ok()
 }
 
-async fn begin<T: Term>(master: &Arc<MasterContext>, number: u64) -> Option<Arc<T>> {
-    match T::begin(master, number).await {
+async fn build_and_prepare<T: Term>(supervisor: &Supervisor<T>, number: u64) -> LeaderResult<Arc<T>> {
+    let term = T::begin(&supervisor.master, number).await?;
+    supervisor.begun.send_replace(Some(Arc::clone(&term)));
+
+    if let Err(error) = term.prepare().await {
+        supervisor.begun.send_replace(None);
+        term.end();
+        return Err(error);
+    }
+    Ok(term)
+}
+
+async fn begin<T: Term>(supervisor: &Supervisor<T>, number: u64) -> Option<Arc<T>> {
+    match build_and_prepare(supervisor, number).await {
         Ok(term) => Some(term),
         Err(LeaderError::NotLeading(NotLeading { leader })) => {
             tracing::info!(term = number, leader, "lost the leadership at once");

@@ -6,6 +6,7 @@ use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
 use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
+use crate::time::vote::Server;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, UpgradeReply, system};
@@ -36,6 +37,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 struct Description {
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
+    cluster_time_ms: Option<u64>,
     key_warnings: Vec<String>,
     /// The settings that should equal the leader's, and do not.
     differing_settings: Vec<&'static str>,
@@ -101,7 +103,8 @@ pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
     let mut response = Response::new(DescribeReply {
         max_level: FeatureLevel::NEWEST.get(),
         common_settings: master.settings.common.iter().map(setting).collect(),
-        now_ms: master.env.clock.system_ms(),
+        now_ms: master.clock.machine_ms(),
+        cluster_time_ms: Some(master.env.clock.system_ms()),
     });
     for warning in &*master.key_warnings.borrow() {
         response.metadata_mut().append_bin(KEY_WARNING_HEADER, MetadataValue::from_bytes(warning.as_bytes()));
@@ -118,6 +121,11 @@ fn differing_settings(master: &MasterContext, theirs: &[v1::CommonSetting]) -> V
     theirs.iter().filter_map(differing).collect()
 }
 
+/// Records another master's wall clock, and returns its cluster time.
+pub async fn ask_time(master: &MasterContext, address: &str) -> Option<u64> {
+    ask(master, address).await.ok()?.cluster_time_ms
+}
+
 async fn ask(master: &MasterContext, address: &str) -> Result<Description, SurveyError> {
     let asking = async {
         let channel = rpc::connect_master(&master.env, address, Tuning::default()).await;
@@ -131,12 +139,14 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { max_level, now_ms, common_settings } = reply.into_inner();
+                let DescribeReply { max_level, now_ms, cluster_time_ms, common_settings } = reply.into_inner();
                 let differing_settings = differing_settings(master, &common_settings);
+                master.clock.record(&Server::master(address), now_ms);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
                 Ok(Description {
                     max_level: FeatureLevel::of(max_level),
                     clock_offset_ms,
+                    cluster_time_ms,
                     key_warnings,
                     differing_settings,
                 })
@@ -144,6 +154,7 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
             Err(status) if status.code() == Code::Unimplemented => Ok(Description {
                 max_level: FeatureLevel::V1,
                 clock_offset_ms: None,
+                cluster_time_ms: None,
                 key_warnings: Vec::new(),
                 differing_settings: Vec::new(),
             }),
@@ -159,6 +170,7 @@ async fn survey(master: &MasterContext) -> Survey {
     let own = || Description {
         max_level: FeatureLevel::NEWEST,
         clock_offset_ms: Some(0),
+        cluster_time_ms: None,
         key_warnings: Vec::new(),
         differing_settings: Vec::new(),
     };

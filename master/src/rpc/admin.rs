@@ -342,7 +342,7 @@ impl AdminService {
         if !self.master.key.verify_proof(purpose, number, at_ms, leader.challenge, &proof) {
             return Err(Status::unauthenticated("the request signature is invalid: check the cluster key"));
         }
-        let now_ms = self.master.env.clock.system_ms();
+        let now_ms = self.master.clock.nearest_to(at_ms);
         let taken = leader.signatures.lock().take(now_ms, at_ms, proof);
         taken.map_err(|error| match error {
             SignatureError::OutsideWindow => {

@@ -14,6 +14,7 @@ use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, LeaderResult, refusals, store_failed};
 use crate::state;
 use crate::subsystems::Subsystems;
+use crate::time::vote::Server;
 use dfs_env::LogRateLimit;
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::HEARTBEAT_MS;
@@ -123,7 +124,7 @@ async fn admit(
 ) -> LeaderResult<Step> {
     let master = &supervisor.master;
     let version = check(master, &hello, peer)?;
-    let term = supervisor.term().await?;
+    let term = supervisor.begun_term().await?;
     let manager = Arc::clone(&term.chunks);
     let mut authenticated =
         identify(master, peer)?.map(|identity| (identity.id, term.access.policy.subscribe()));
@@ -170,6 +171,7 @@ async fn admit(
         reports: ReportQueue::new(Arc::clone(&manager), id, generation),
         manager,
         node: id,
+        server: Server::daemon(&hello.address, &hello.host),
         authenticated,
         max_level,
         generation,
@@ -264,6 +266,7 @@ fn check(master: &MasterContext, hello: &NodeHello, peer: &IdentifiedPeer) -> Re
 struct NodeLink {
     manager: Arc<ChunkManager>,
     node: NodeId,
+    server: Server,
     /// The identity of a daemon with a credential, and the policy that it is sent.
     authenticated: Option<(u64, watch::Receiver<v1::TokenPolicy>)>,
     max_level: FeatureLevel,
@@ -368,6 +371,10 @@ impl NodeLink {
     async fn accept(&mut self, frame: NodeFrame) -> Result<Option<u64>, Over> {
         if self.is_barred() {
             return Err(Over);
+        }
+
+        if let Some(heartbeat) = &frame.heartbeat {
+            self.manager.leader.master.clock.record(&self.server, heartbeat.now_ms);
         }
 
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);

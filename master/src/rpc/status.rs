@@ -137,6 +137,7 @@ pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) 
     reply.warnings.extend(term.chunks.refusals.warnings(term.leader.now()));
     reply.warnings.extend(admission::shared_addresses(&reply.nodes));
     let skewed = sessions(term, |session| clock_skew::is_skewed(session.clock_offset_ms));
+    reply.warnings.extend(clock_skew::own_warnings(&term.leader.master));
     reply.warnings.extend(clock_skew::warnings(&reply.masters, &reply.nodes, &skewed));
     reply.now_ms = term.leader.master.env.clock.system_ms();
     Ok(())

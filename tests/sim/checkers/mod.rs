@@ -6,6 +6,7 @@ mod i17;
 pub mod i18;
 pub mod i19;
 mod i2;
+pub mod i20;
 pub mod i21;
 mod i4;
 mod i6;

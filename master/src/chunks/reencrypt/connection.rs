@@ -38,7 +38,7 @@ pub async fn connect(manager: &ChunkManager, address: &str) -> FsResult<ChunkCli
 
 pub fn token(manager: &ChunkManager, chunk: ChunkId, rights: Rights) -> Bytes {
     let master = &manager.leader.master;
-    let expiry_ms = master.env.clock.system_ms() + TOKEN_TTL_MS;
+    let expiry_ms = master.clock.token_time_ms() + TOKEN_TTL_MS;
     match master.token_key() {
         Some(key) => Grant { rights, chunk, expiry_ms, identity: 0, range: WHOLE }.sign(&key).into(),
         None => master.key.issue(SessionId(0), chunk, rights, expiry_ms).into(),

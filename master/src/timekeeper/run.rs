@@ -1,0 +1,137 @@
+//! The job that compares the cluster time with the servers' clocks, and logs its steps.
+
+use super::plan::{Action, Streak};
+use crate::leader::LeaderResult;
+use crate::leader::context::MasterContext;
+use crate::leader::job::{PeriodicJob, Progress};
+use crate::time::TOLERANCE_MS;
+use crate::time::vote::{self, Server, Verdict, Witness};
+use dfs_env::Clock;
+use dfs_proto::v1::{SetTime, Timestamp, system};
+use dfs_proto::{FeatureLevel, FsResult};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most pages of rows that one pass corrects after a rewind.
+const PAGES_PER_PASS: usize = 16;
+
+pub struct Timekeeper {
+    master: Arc<MasterContext>,
+    streak: Streak,
+}
+
+impl Timekeeper {
+    pub fn new(master: Arc<MasterContext>) -> Self {
+        Self { master, streak: Streak::default() }
+    }
+}
+
+impl PeriodicJob for Timekeeper {
+    const NAME: &'static str = "cluster-time";
+    const ACTIVITY: &'static str = "setting the cluster time";
+    const TICK: Duration = Duration::from_millis(500);
+
+    fn progress(&self) -> Progress {
+        Progress::default().reading("unconfirmed_seconds", &self.master, |master| {
+            master.clock.reading().unconfirmed_ms() / 1000
+        })
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        let master = &*self.master;
+        let clock = &master.clock;
+        let can_rewind = logs_steps(master)?;
+        let Some(verdict) = take_vote(master, clock.system_ms()) else { return Ok(()) };
+
+        match self.streak.next(verdict, clock.system_ms(), clock.boot(), can_rewind) {
+            Action::Wait(step_ms) => {
+                clock.set_pending(step_ms);
+                return Ok(());
+            }
+            Action::Step => step(master, verdict, false).await?,
+            Action::Keep => align(master, verdict),
+            Action::Confirm => {
+                align(master, verdict);
+                let mut steps = clock.reading().steps;
+                steps.skips.retain(|skip| !skip.is_downtime);
+                clock.set_steps(steps);
+            }
+        }
+        update_state(master).await
+    }
+}
+
+/// Follows the small corrections of a machine's clock that is right, so that they do not add up to a step.
+fn align(master: &MasterContext, verdict: Verdict) {
+    master.clock.set_pending(0);
+    if verdict.is_own {
+        master.clock.set(master.clock.system_ms());
+    }
+}
+
+/// Below level 7 the skips exist only in this process, and the state's time cannot go back.
+pub(super) fn logs_steps(master: &MasterContext) -> FsResult<bool> {
+    Ok(master.level()? >= FeatureLevel::V7)
+}
+
+pub(super) fn take_vote(master: &MasterContext, current_ms: u64) -> Option<Verdict> {
+    let others = master.clock.witnesses();
+    let own = Witness { server: Server::master(&master.address), time_ms: master.clock.machine_ms() };
+    vote::decide(&own, &others, current_ms)
+}
+
+/// Sets the clock. After a step back, [`update_state`] must follow.
+pub(super) async fn step(master: &MasterContext, verdict: Verdict, is_downtime: bool) -> LeaderResult {
+    let began = master.clock.boot();
+    let before = master.clock.reading();
+    let step_ms = verdict.time_ms.cast_signed() - before.now_ms.cast_signed();
+    let mut after = before.stepped_to(verdict.time_ms, is_downtime);
+
+    // The skip is logged before any stamp beyond it, so that the next leader cannot miss it.
+    if step_ms > 0 && logs_steps(master)? {
+        let skips = after.steps.skips.clone();
+        let advance = SetTime { skips, advance_to_ms: Some(after.now_ms), rewind_to_ms: None };
+        if let Err(error) = master.system(system::Op::SetTime(advance)).await {
+            // A master with a full disk must still serve reads. `update_state` tries again.
+            error.into_failure()?;
+        }
+    }
+
+    after.now_ms += u64::try_from(master.clock.boot().saturating_sub(began).as_millis()).unwrap_or(0);
+    master.clock.set_reading(after);
+
+    let seconds = step_ms / 1000;
+    if is_downtime || step_ms.unsigned_abs() <= TOLERANCE_MS {
+        tracing::info!(seconds, support = ?verdict.support, "set the cluster time");
+    } else {
+        tracing::warn!(seconds, support = ?verdict.support, "the cluster time follows a jump of the clocks");
+    }
+    Ok(())
+}
+
+/// Logs the skips, and takes a state whose time is in the future back to the cluster time.
+pub(super) async fn update_state(master: &MasterContext) -> LeaderResult {
+    if !logs_steps(master)? {
+        return Ok(());
+    }
+
+    for _ in 0..PAGES_PER_PASS {
+        let cluster = master.cluster()?;
+        let logged = cluster.time.unwrap_or_default();
+        let reading = master.clock.reading();
+        let ahead_ms = cluster.now.map_or(0, Timestamp::millis).saturating_sub(reading.now_ms);
+        let rewind_to_ms = (ahead_ms > TOLERANCE_MS).then_some(reading.now_ms);
+
+        let skips = reading.steps.skips;
+        if rewind_to_ms.is_none() && logged.skips == skips && logged.restamp_from.is_empty() {
+            break;
+        }
+
+        master.system(system::Op::SetTime(SetTime { skips, advance_to_ms: None, rewind_to_ms })).await?;
+        master.clock.set_steps(master.cluster()?.time.unwrap_or_default());
+        if rewind_to_ms.is_some() {
+            tracing::warn!(seconds = ahead_ms / 1000, "the metadata's time was in the future; set it back");
+        }
+    }
+    Ok(())
+}
