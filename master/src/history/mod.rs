@@ -8,6 +8,7 @@ use crate::leader::LeaderResult;
 use crate::leader::job::JobSet;
 use crate::namespace::orphans;
 use crate::namespace::state::Namespace;
+use crate::time::Reading;
 use dfs_proto::v1::{self, system, system_answer, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +35,11 @@ async fn propose_step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult 
     Ok(())
 }
 
-fn unix_seconds(namespace: &Namespace) -> u64 {
-    namespace.leader.master.env.clock.system_ms() / 1000
-}
-
 fn seconds_of(time: Option<v1::Timestamp>) -> u64 {
     time.map_or(0, |time| time.seconds.max(0).cast_unsigned())
+}
+
+/// [`Reading::now_since`] in seconds.
+fn seconds_now_since(time: &Reading, start: Option<v1::Timestamp>) -> u64 {
+    time.now_since(start.map_or(0, v1::Timestamp::millis)) / 1000
 }

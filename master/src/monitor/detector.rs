@@ -77,7 +77,7 @@ impl Detector {
 
         let key = hash((rule, record.actor.as_ref().map(|actor| (&actor.identity, &actor.address))));
         let source = self.sources.get_or_insert_mut(key, Source::default);
-        while source.events.pop_front_if(|event| event.time_ms + WINDOW_MS < time_ms).is_some() {}
+        while source.events.pop_front_if(|event| event.time_ms.abs_diff(time_ms) > WINDOW_MS).is_some() {}
 
         let mut event = Event { time_ms, count: record.repeats.saturating_add(1), ino: 0, unlinked: None };
         if let Some(loss) = record.loss {

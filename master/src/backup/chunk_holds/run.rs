@@ -90,11 +90,11 @@ async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
     // Checked after the holds were read: a free permit then shows that their backups have ended.
     let is_backup_running = backups.permit.available_permits() == 0;
 
-    let now = Timestamp::from_system(backups.leader.master.env.clock.system());
+    let time = backups.leader.master.clock.reading();
     for hold in holds {
         let id = hold.id;
         // A command that fails is repeated at the next tick.
-        match plan::next_step(&hold, is_backup_running, now) {
+        match plan::next_step(&hold, is_backup_running, time.now_for_hold(&hold)) {
             Step::Keep => {}
             Step::Release => match release(backups, id, "the hold has expired").await {
                 Ok(existed) => RELEASED.add(existed.into()),

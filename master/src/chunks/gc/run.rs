@@ -83,7 +83,11 @@ impl GarbageCollector {
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = *last;
             let current_key = manager.current_key();
-            let now = (master.env.clock.system(), manager.now());
+
+            let time = master.clock.reading();
+            let page: Vec<_> =
+                page.iter().map(|&(chunk, since)| (chunk, time.without_skips(since))).collect();
+            let now = (v1::Timestamp::from_millis(time.now_ms).to_system(), manager.now());
 
             for &(chunk, since) in &page {
                 if freed_soon < USEFUL_BYTES_MIN && self.grace.is_over(chunk, since, nearly_due, now) {

@@ -8,10 +8,12 @@
 //!
 //! * a manual snapshot, or one of a period that the schedule no longer has;
 //! * a locked snapshot;
+//! * one that is surplus only because the time has jumped;
 //! * another user's snapshot, unless root has set the schedule;
 //! * anything while a mass-change alert is open. That is checked just before each deletion.
 
-use crate::history::seconds_of;
+use crate::history::{seconds_now_since, seconds_of};
+use crate::time::Reading;
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{CreateSnapshot, Period, Schedule, SnapshotRow};
 use std::cmp::Reverse;
@@ -42,12 +44,13 @@ impl LastRun {
 
     /// Whether the directory needs no other run yet.
     pub fn is_current(&self, schedule: Schedule, now: u64) -> bool {
-        self.schedule == schedule && now < self.next_at
+        self.schedule == schedule && (self.next_at.saturating_sub(HOUR)..self.next_at).contains(&now)
     }
 }
 
 /// The changes that a schedule requires now, in order.
-pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op> {
+pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, time: &Reading) -> Vec<Op> {
+    let now = time.now_ms / 1000;
     existing.sort_by_key(|row| Reverse(row.id));
     let periods = [
         (Period::Hourly, "hourly", HOUR, schedule.hourly),
@@ -69,10 +72,22 @@ pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> 
             .filter(|row| row.period() == period)
             .filter(|row| schedule.uid == 0 || row.uid == schedule.uid)
             .skip(keep as usize - usize::from(is_due));
-        let unlocked = surplus.filter(|row| seconds_of(row.locked_until) < now);
-        ops.extend(unlocked.map(|row| Op::DeleteSnapshot(row.name.clone())));
+        let expired = surplus.filter(|row| !time.is_locked(row) && has_aged(row, length, keep, time));
+        ops.extend(expired.map(|row| Op::DeleteSnapshot(row.name.clone())));
     }
     ops
+}
+
+/// Whether `keep` periods have begun since a snapshot. The age of one from the future is unknown, so only the
+/// number of its successors counts.
+fn has_aged(row: &SnapshotRow, period_s: u64, keep: u32, time: &Reading) -> bool {
+    let created = seconds_of(row.created);
+    let now = seconds_now_since(time, row.created);
+    now < created || period_start(period_s, created) + u64::from(keep) * period_s <= now
+}
+
+fn period_start(period_s: u64, now: u64) -> u64 {
+    now.saturating_sub((now + SINCE_MONDAY) % period_s)
 }
 
 /// Whether a change is left out because of an alert.
@@ -81,7 +96,7 @@ pub fn is_suspended(op: &Op, is_expiry_paused: impl FnOnce() -> bool) -> bool {
 }
 
 fn snapshot_name(prefix: &str, period_s: u64, now: u64) -> String {
-    let start = now.saturating_sub((now + SINCE_MONDAY) % period_s);
+    let start = period_start(period_s, now);
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(start)).to_string();
     let cut_at = if period_s == HOUR { ':' } else { 'T' };
     format!("{prefix}-{}", time.split(cut_at).next().unwrap_or_default())
@@ -98,14 +113,15 @@ mod tests {
     /// The changes in a directory with one old hourly snapshot of user 5.
     fn changes_of(schedule: Schedule) -> Vec<Op> {
         let old = SnapshotRow { period: Period::Hourly.into(), uid: 5, ..SnapshotRow::default() };
-        changes(schedule, vec![old], NEW_YEAR_2026)
+        changes(schedule, vec![old], &Reading::at_second(NEW_YEAR_2026))
     }
 
     #[test]
     fn a_schedule_keeps_the_newest_of_each_period_and_spares_locked_and_manual_snapshots() {
         let mut rows = vec![SnapshotRow { name: "manual".into(), ..SnapshotRow::default() }];
         for now in (NEW_YEAR_2026..NEW_YEAR_2026 + 20 * DAY).step_by(1800) {
-            for op in changes(Schedule { hourly: 2, daily: 1, weekly: 2, uid: 0 }, rows.clone(), now) {
+            let time = Reading::at_second(now);
+            for op in changes(Schedule { hourly: 2, daily: 1, weekly: 2, uid: 0 }, rows.clone(), &time) {
                 match op {
                     Op::CreateSnapshot(CreateSnapshot { name, period, .. }) => {
                         let for_ever = Timestamp { seconds: i64::MAX, nanos: 0 };
@@ -133,6 +149,18 @@ mod tests {
         assert!(!is_suspended(&ops[0], || true));
         assert!(is_suspended(&ops[1], || true));
         assert!(!is_suspended(&ops[1], || false));
+    }
+
+    #[test]
+    fn a_jump_of_the_time_deletes_nothing_early_and_stops_no_schedule() {
+        let created = Some(Timestamp::from_millis(NEW_YEAR_2026 * 1000));
+        let old = SnapshotRow { period: Period::Hourly.into(), created, ..SnapshotRow::default() };
+        let mut time = Reading::at_second(NEW_YEAR_2026).stepped_to((NEW_YEAR_2026 + DAY) * 1000, false);
+        assert!(matches!(changes(ONE_HOURLY, vec![old.clone()], &time)[..], [Op::CreateSnapshot(_)]));
+
+        time.now_ms += HOUR * 1000;
+        assert!(matches!(changes(ONE_HOURLY, vec![old], &time)[..], [_, Op::DeleteSnapshot(_)]));
+        assert!(!LastRun::succeeded(ONE_HOURLY, DAY).is_current(ONE_HOURLY, 100));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The schedule job: finds the directories that have a schedule, and proposes their changes.
 
 use super::plan::{self, LastRun};
-use crate::history::unix_seconds;
 use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::namespace::state::Namespace;
@@ -54,7 +53,7 @@ impl PeriodicJob for Scheduler {
 
             for (dir, row) in page {
                 let Some(schedule) = row.schedule else { continue };
-                let now = unix_seconds(&self.namespace);
+                let now = self.namespace.leader.master.env.clock.system_ms() / 1000;
                 let run = match previous.get(&dir) {
                     Some(run) if run.is_current(schedule, now) => *run,
                     _ => run_schedule(&self.namespace, dir, schedule, now).await?,
@@ -74,8 +73,9 @@ async fn run_schedule(
 ) -> LeaderResult<LastRun> {
     let is_expiry_paused = || namespace.leader.master.cluster().is_ok_and(|cluster| cluster.pauses_expiry());
     let existing = snapshots::of_directory(&*namespace.kv(), dir)?;
+    let time = namespace.leader.master.clock.reading();
 
-    for op in plan::changes(schedule, existing, now) {
+    for op in plan::changes(schedule, existing, &time) {
         if plan::is_suspended(&op, is_expiry_paused) {
             continue;
         }

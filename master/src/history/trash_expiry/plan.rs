@@ -19,7 +19,8 @@
 //!
 //! `run.rs` reads the entries and proposes the batches.
 
-use crate::history::seconds_of;
+use crate::history::{seconds_now_since, seconds_of};
+use crate::time::Reading;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{Attr, TrashKey, TrashRow, TreeState};
 use std::collections::BTreeMap;
@@ -111,33 +112,33 @@ pub enum Step {
 /// One pass over the trash.
 pub struct Purge {
     excess: Excess,
-    /// The Unix time for retentions. None: expiry is paused.
-    now_s: Option<u64>,
     /// The oldest entry of each queue, by number.
     heads: BTreeMap<u64, Entry>,
     batch: Vec<TrashKey>,
 }
 
 impl Purge {
-    pub fn new(excess: Excess, now_s: Option<u64>, heads: Vec<Entry>) -> Self {
+    pub fn new(excess: Excess, heads: Vec<Entry>) -> Self {
         let heads = heads.into_iter().map(|(key, row)| (key.number, (key, row))).collect();
-        Self { excess, now_s, heads, batch: Vec::new() }
+        Self { excess, heads, batch: Vec::new() }
     }
 
-    pub fn next_step(&mut self) -> Step {
+    /// `time` is None while expiry is paused.
+    pub fn next_step(&mut self, time: Option<&Reading>) -> Step {
         while self.batch.len() < PURGE_MAX
             && let Some((_, head)) = self.heads.pop_first()
         {
-            if self.is_due(&head) {
+            if self.is_due(&head, time) {
                 return Step::Read(head);
             }
         }
         if self.batch.is_empty() { Step::Done } else { Step::Propose(std::mem::take(&mut self.batch)) }
     }
 
-    fn is_due(&self, (key, row): &Entry) -> bool {
+    fn is_due(&self, (key, row): &Entry, time: Option<&Reading>) -> bool {
         let has_excess = self.excess != Excess::default();
-        has_excess || self.now_s.is_some_and(|now| seconds_of(row.deleted) + key.retention_s < now)
+        let ends_at = seconds_of(row.deleted) + key.retention_s;
+        has_excess || time.is_some_and(|time| ends_at < seconds_now_since(time, row.deleted))
     }
 
     /// Adds a due entry to the batch. `following` is the next entry in key order.
@@ -176,10 +177,10 @@ mod tests {
         let mut heads = trash.clone();
         heads.dedup_by_key(|(key, _)| key.retention_s);
 
-        let mut purge = Purge::new(excess, now_s, heads);
+        let mut purge = Purge::new(excess, heads);
         let mut batches = Vec::new();
         loop {
-            match purge.next_step() {
+            match purge.next_step(now_s.map(Reading::at_second).as_ref()) {
                 Step::Read((key, _)) => {
                     let inode = Attr { nlink: (key.number == 1).into(), blocks: 1, ..Attr::default() };
                     let following = trash.iter().skip_while(|(other, _)| *other != key).nth(1);

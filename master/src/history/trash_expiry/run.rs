@@ -2,7 +2,7 @@
 
 use super::plan::{ENTRIES_MAX, Entry, Excess, Purge, RecentPurges, Space, Step};
 use crate::chunks::compact::EXPEDITE;
-use crate::history::{propose_step, unix_seconds};
+use crate::history::propose_step;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
@@ -90,16 +90,16 @@ impl PeriodicJob for TrashExpiry {
 
         let excess = Excess::of(tree, shortage);
         self.begin_early_purge(excess);
-        let now_s = (!cluster.pauses_expiry()).then(|| unix_seconds(&self.namespace));
-        purge_due_entries(&self.namespace, excess, now_s).await
+        purge_due_entries(&self.namespace, excess, cluster.pauses_expiry()).await
     }
 }
 
-async fn purge_due_entries(namespace: &Namespace, excess: Excess, now_s: Option<u64>) -> LeaderResult {
+async fn purge_due_entries(namespace: &Namespace, excess: Excess, is_paused: bool) -> LeaderResult {
     let kv = namespace.kv();
-    let mut purge = Purge::new(excess, now_s, read_heads(namespace).await?);
+    let mut purge = Purge::new(excess, read_heads(namespace).await?);
     loop {
-        match purge.next_step() {
+        let time = (!is_paused).then(|| namespace.leader.master.clock.reading());
+        match purge.next_step(time.as_ref()) {
             Step::Read((key, row)) => {
                 let inode = state::attr(&*kv, InodeNo(row.ino))?;
                 let following = trash::entries(&*kv, TrashKey { number: key.number + 1, ..key }, 1)?.pop();

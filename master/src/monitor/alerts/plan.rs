@@ -24,7 +24,8 @@ const SNAPSHOTS_MAX: usize = 16;
 pub fn insert(row: &mut AlertsRow, mut new: Alert) -> Option<Alert> {
     let source =
         |alert: &Alert| (alert.rule, alert.actor.clone().map(|actor| (actor.identity, actor.address)));
-    let is_recent = |old: &Alert| old.rule() != Rule::MassChange || new.raised_ms < old.raised_ms + REPEAT_MS;
+    let is_recent =
+        |old: &Alert| old.rule() != Rule::MassChange || new.raised_ms.abs_diff(old.raised_ms) < REPEAT_MS;
     if row.alerts.iter().any(|old| old.open && is_recent(old) && source(old) == source(&new)) {
         return None;
     }

@@ -207,7 +207,7 @@ impl PeriodicJob for AlertKeeper {
         // One snapshot's failure must not hold up the others.
         let mut result = Ok(());
         for alert in read::alerts(&*monitor.namespace.kv())?.alerts {
-            let now_ms = monitor.now_ms();
+            let now_ms = monitor.master.clock.reading().now_since(alert.raised_ms);
             if alert.open && plan::is_over(&alert, now_ms) {
                 monitor.update(alert.id, |alert| alert.open = false).await?;
             }

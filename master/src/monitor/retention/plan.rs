@@ -9,11 +9,6 @@
 
 use dfs_proto::v1::AuditState;
 
-/// The time before which records have expired.
-pub fn cutoff_ms(now_ms: u64, keep_s: u64) -> u64 {
-    now_ms.saturating_sub(keep_s * 1000)
-}
-
 /// The first record to keep. `first_unexpired` may come from a later state than `log`.
 pub fn first_kept(log: &AuditState, first_unexpired: u64, max_bytes: u64) -> u64 {
     let records = log.next - log.first;
@@ -47,10 +42,5 @@ mod tests {
     fn records_that_were_added_meanwhile_stay() {
         assert_eq!(first_kept(&log(), 250, 1000), 200);
         assert_eq!(first_kept(&AuditState { bytes: 1099, ..log() }, 100, 0), 200);
-    }
-
-    #[test]
-    fn a_clock_near_zero_expires_nothing() {
-        assert_eq!([5000, 61_000].map(|now_ms| cutoff_ms(now_ms, 60)), [0, 1000]);
     }
 }

@@ -32,7 +32,8 @@ impl PeriodicJob for Retention {
         let settings = monitor.master.settings.audit;
 
         let log = read::state(&*kv)?;
-        let first_unexpired = read::seek(&*kv, plan::cutoff_ms(monitor.now_ms(), settings.keep_s))?;
+        let first_unexpired =
+            read::seek(&*kv, monitor.master.clock.reading().before(settings.keep_s * 1000))?;
         let first_kept = plan::first_kept(&log, first_unexpired, settings.max_size.get());
 
         while read::state(&*kv)?.first < first_kept {

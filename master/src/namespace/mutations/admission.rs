@@ -6,11 +6,11 @@ use crate::namespace::link::SessionLink;
 use crate::namespace::recall_guard;
 use crate::namespace::write_barrier::{Barrier, Pass};
 use crate::state::kv::at_one_moment;
-use crate::state::{self, Applied, feature_level};
+use crate::state::{self, Applied, feature_level, snapshots};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Answer, Cred, Timestamp, command};
-use dfs_proto::{FsResult, InodeNo, SessionId};
+use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 
 /// What a mutation holds until it is applied.
 #[derive(Default)]
@@ -38,6 +38,7 @@ pub async fn admit(
                 return Ok(Admission::default());
             }
             outcome?;
+            check_lock(link, InodeNo(*ino), change)?;
 
             let barrier = Barrier::raise(&link.namespace, InodeNo(*ino), change).await?;
             return Ok(Admission { barrier: Some(barrier), _pass: None });
@@ -53,6 +54,19 @@ pub async fn admit(
         barrier: None,
         _pass: if needs_pass { Some(Pass::take(&link.namespace, inos()).await) } else { None },
     })
+}
+
+/// The state machine compares a snapshot's lock with the state's time, which a wrong clock may have advanced.
+fn check_lock(link: &SessionLink, dir: InodeNo, change: &v1::tree_change::Op) -> FsResult<()> {
+    let v1::tree_change::Op::DeleteSnapshot(name) = change else { return Ok(()) };
+    let rows = snapshots::of_directory(&*link.namespace.kv(), dir)
+        .map_err(|error| store_failed("reading the snapshots", &error))?;
+
+    let time = link.namespace.leader.master.clock.reading();
+    if rows.iter().any(|row| row.name == *name && time.is_locked(row)) {
+        return Err(FsError::new(v1::ErrorCode::ErrorNotPermitted, snapshots::LOCKED));
+    }
+    Ok(())
 }
 
 /// Applies a mutation without storing the result, so that only a caller with the permission can make writers
