@@ -121,11 +121,20 @@ impl Command {
 #[derive(Clone, Copy, Debug)]
 pub struct LockEnd {
     time: Timestamp,
+    /// The duration, if it was given as one.
+    period: Option<Duration>,
     /// It was given with the unit `M`, which means months and is easily taken for minutes.
     has_ambiguous_unit: bool,
 }
 
 impl LockEnd {
+    /// A duration counts from the cluster's time: this machine's clock may be wrong.
+    fn start_at(&mut self, now: Timestamp) {
+        if let Some(period) = self.period {
+            self.time = Timestamp::from_system(now.to_system() + period);
+        }
+    }
+
     /// A person must spell the unit out. A script only gets a warning, or its snapshots would stop.
     fn check_unit(self) -> Result {
         if !self.has_ambiguous_unit {
@@ -155,20 +164,23 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
 
 fn future_time(text: &str) -> Result<LockEnd, &'static str> {
     let now = dfs_env::Env::real().clock.system();
-    match arguments::utc_time(text).or_else(|| now.checked_add(duration::parse(text).ok()?)) {
+    let date = arguments::utc_time(text);
+    let period = duration::parse(text).ok().filter(|_| date.is_none());
+    match date.or_else(|| now.checked_add(period?)) {
         Some(time) if (now..now + LOCK_MAX).contains(&time) => {
-            Ok(LockEnd { time: Timestamp::from_system(time), has_ambiguous_unit: text.contains('M') })
+            Ok(LockEnd { time: Timestamp::from_system(time), period, has_ambiguous_unit: text.contains('M') })
         }
         Some(_) => Err("expected a time within the next 100 years"),
         None => Err("expected a date such as 2030-01-31, or a duration such as 30d"),
     }
 }
 
-pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Result {
     remote.refuse_ambiguous(command.dir_at_risk().as_slice()).await?;
 
     let mut lock_note = String::new();
-    if let Command::Create { lock_until: Some(end), .. } | Command::Lock { until: end, .. } = &command {
+    if let Command::Create { lock_until: Some(end), .. } | Command::Lock { until: end, .. } = &mut command {
+        end.start_at(remote.client.master().now());
         end.check_unit()?;
         lock_note = format!("; it cannot be deleted until {}", format::utc_seconds(Some(end.time)));
     }

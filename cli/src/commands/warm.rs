@@ -31,7 +31,8 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
-    let warm_until_s = u32::try_from(context.env.clock.system_ms() / 1000 + args.seconds).unwrap_or(u32::MAX);
+    let warm_until_s =
+        u32::try_from(remote.client.master().now().millis() / 1000 + args.seconds).unwrap_or(u32::MAX);
     let mut each = Each::new();
     let mut warmed = Vec::new();
     for path in args.paths.iter().map(|path| path.as_bytes()) {

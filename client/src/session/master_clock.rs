@@ -1,13 +1,17 @@
-//! Clock synchronization: the client's monotonic estimate of the master's time. No I/O.
+//! Clock synchronization: the client's estimate of the master's time. No I/O.
 
 use dfs_proto::v1::Timestamp;
 use std::time::Duration;
 
 /// Frame delays vary. The estimate is ahead of the master only if it was ahead of every frame for this long.
 const LONG: Duration = Duration::from_secs(5);
+/// A lead beyond this means that the master's time was set back.
+const FAR: Duration = Duration::from_millis(dfs_proto::limits::CLOCK_WARNING_MS);
+/// Frames that waited while this process was stopped show such a lead too, but for less than this.
+const BACKLOG: Duration = Duration::from_secs(1);
 
-/// Never runs backwards, and is never behind a time that the master has reported. While it is ahead of the
-/// master, it runs at half speed.
+/// Is never behind a time that the master has reported. While it is ahead of the master, it runs at half
+/// speed. It runs backwards only if it stays far ahead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MasterClock {
     then: Timestamp,
@@ -17,12 +21,14 @@ pub(super) struct MasterClock {
     /// The smallest lead of this estimate over any frame since `since`.
     least: Duration,
     since: Duration,
+    /// Since when every frame has been [`FAR`] behind.
+    far_since: Option<Duration>,
 }
 
 impl MasterClock {
     /// A clock that reads `then` when the boot clock reads `boot`.
     pub const fn at(then: Timestamp, boot: Duration) -> Self {
-        Self { then, at: boot, ahead: Duration::ZERO, least: Duration::MAX, since: boot }
+        Self { then, at: boot, ahead: Duration::ZERO, least: Duration::MAX, since: boot, far_since: None }
     }
 
     pub fn now(&self, boot: Duration) -> Timestamp {
@@ -42,6 +48,15 @@ impl MasterClock {
             *self = Self::at(now, boot);
             return;
         };
+
+        self.far_since = (ahead > FAR).then(|| self.far_since.unwrap_or(boot));
+        if let Some(far_since) = self.far_since {
+            if boot.saturating_sub(far_since) >= BACKLOG {
+                *self = Self::at(now, boot);
+            }
+            return;
+        }
+
         self.least = self.least.min(ahead);
         if boot.saturating_sub(self.since) >= LONG {
             *self = Self { ahead: self.least, ..Self::at(ours, boot) };
@@ -86,6 +101,19 @@ mod tests {
             before = now;
         }
         assert!(before.to_system().duration_since(stamp(60_500).to_system()).unwrap() < ms(10));
+    }
+
+    #[test]
+    fn a_large_step_back_is_followed_but_a_backlog_of_frames_is_not() {
+        let mut time = MasterClock::at(stamp(0), ms(0));
+        for sent in [1000, 2000, 900_000] {
+            time.observe(stamp(sent), ms(900_000));
+            assert_eq!(time.now(ms(900_000)), stamp(900_000));
+        }
+
+        time.observe(stamp(1000), ms(901_000));
+        time.observe(stamp(2000), ms(902_000));
+        assert_eq!(time.now(ms(903_000)), stamp(3000));
     }
 
     #[test]

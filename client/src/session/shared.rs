@@ -447,7 +447,7 @@ impl Shared {
         self.time.lock().now(self.env.clock.boot())
     }
 
-    /// Takes the master's time. The estimate never goes back before a time that it has already returned.
+    /// Takes the master's time. The estimate goes back only if the cluster time was set back.
     pub fn set_time(&self, now: Timestamp) {
         let connected = self.session.borrow().get() != 0;
         let boot = self.env.clock.boot();

@@ -73,7 +73,7 @@ impl Store<'_> {
                 selection.common_prefix(&key).map_or((&key[..], id), |group| (group, String::new()));
             let is_later_upload_of_marker = key == after && !after_id.is_empty() && *id > *after_id;
             let is_after = key > after || is_later_upload_of_marker;
-            if is_after && key.starts_with(prefix) && !is_expired(dir.attr(), self.upload_expiry_s) {
+            if is_after && key.starts_with(prefix) && !is_expired(self.fs, dir.attr(), self.upload_expiry_s) {
                 rows.insert((key.to_owned(), id), time(dir.attr().btime));
             }
         }

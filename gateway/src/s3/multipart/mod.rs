@@ -91,7 +91,8 @@ impl Store<'_> {
     async fn find_upload(&self, bucket: &str, key: &str, id: &str) -> Result<Upload> {
         self.bucket(bucket).await?;
         let staging = Staging::new(self.fs, bucket);
-        if let Some(dir) = staging.find(id).await?.filter(|dir| !is_expired(dir.attr(), self.upload_expiry_s))
+        if let Some(dir) =
+            staging.find(id).await?.filter(|dir| !is_expired(self.fs, dir.attr(), self.upload_expiry_s))
             && let Some(record) = found(Record::load(&dir).await)?.filter(|record| record.key == key)
         {
             return Ok(Upload { dir, path: staging.path_of(id), record });

@@ -131,7 +131,7 @@ impl<'s> Staging<'s> {
     /// Removes the uploads that have not received a part for so long.
     pub async fn expire(&self, seconds: u64) -> FsResult<()> {
         for (id, dir) in self.all().await? {
-            if is_expired(dir.attr(), seconds) {
+            if is_expired(self.fs, dir.attr(), seconds) {
                 self.remove(&id).await?;
             }
         }
@@ -155,8 +155,8 @@ fn is_private_dir(attr: &Attr, uid: u32) -> bool {
     attr.kind() == Kind::Dir && attr.uid == uid && !others_can_write
 }
 
-pub fn is_expired(upload: &Attr, seconds: u64) -> bool {
-    idle_time(upload, SystemTime::now()) >= Duration::from_secs(seconds)
+pub fn is_expired(fs: &FileSystem, upload: &Attr, seconds: u64) -> bool {
+    idle_time(upload, fs.now().to_system()) >= Duration::from_secs(seconds)
 }
 
 /// Each part that arrives sets the modification time of the upload's directory.
