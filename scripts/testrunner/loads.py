@@ -26,6 +26,7 @@ LOADS: dict[str, float] = {
     "tier/objects": USUAL_LOAD,
     "tier/outages": WAITING,
     "cluster/rolling_restart": WAITING,
+    "history/wrong_clock": WAITING,
     "callers/signals": WAITING,
     "replication/maintenance": WAITING,
     "replication/min_replicas": WAITING,

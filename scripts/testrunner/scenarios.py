@@ -55,6 +55,7 @@ EXTRA_PACKAGES = {
     "gateway/webdav": {"litmus": "litmus"},
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
     "gateway/console": {"chromium": "chromium"},
+    "history/wrong_clock": {"faketime": "faketime"},
     "monitoring/monitor": {"tmux": "tmux"},
     "monitoring/prometheus": {"promtool": "prometheus"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
