@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "monitor",
         "storage",
         "claims",
+        "backups",
         "takeover",
         "dormant",
         "jobs",
@@ -32,6 +33,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
+        .type_attribute(".dfs.v1.BackupKey", "#[derive(PartialOrd, Ord)]")
+        .type_attribute(".dfs.v1.BackupsStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".dfs.v1.DrainProgress", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.MaintenanceStatus", "#[non_exhaustive]")

@@ -377,6 +377,9 @@ impl system::Op {
             Self::BeginHold(_) | Self::BoundHold(_) | Self::ReleaseHold(_) => {
                 (Cost::Bounded, feature(FeatureLevel::V2, "keeping the chunks of a backup"))
             }
+            Self::BackupStep(_) => {
+                (Cost::Bounded, feature(FeatureLevel::V7, crate::storage::backups::FEATURE))
+            }
             Self::RequireClients(_) => (Cost::Bounded, feature(FeatureLevel::V2, "a client requirement")),
             Self::Reap(_)
             | Self::CloseSession(_)

@@ -59,6 +59,7 @@
 //! 2e   session                                 DormantRow, from level 7 like all below
 //! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
 //! 30                                           DormancyClockRow
+//! 38                                           AutomaticBackupsRow
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -113,6 +114,7 @@ pub mod tag {
     pub const DORMANT: u8 = 0x2e;
     pub const CONTESTED: u8 = 0x2f;
     pub const DORMANCY_CLOCK: u8 = 0x30;
+    pub const AUTOMATIC_BACKUPS: u8 = 0x38;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

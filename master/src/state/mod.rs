@@ -47,6 +47,7 @@ use std::io;
 pub use check::{Check, Findings, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
+pub use ops::automatic_backups;
 pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
 pub use ops::history::{release, snapshots};
@@ -306,6 +307,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::AuditStep(op)) => audit::step(s, op),
         Some(system::Op::SetKeyring(op)) => keyring::set(s, op),
         Some(system::Op::BeginHold(op)) => retention::begin(s, op),
+        Some(system::Op::BackupStep(op)) => automatic_backups::step(s, op),
         Some(system::Op::BoundHold(op)) => retention::bound(s, op),
         Some(system::Op::ReleaseHold(op)) => retention::release(s, op),
         Some(system::Op::RequireClients(op)) => {

@@ -10,6 +10,7 @@
 //!
 //! The state machine has no clock: the leader releases a hold when it expires (`backup/chunk_holds/`).
 
+use super::automatic_backups;
 use super::context::ApplyContext;
 use super::keys::{self, tag};
 use super::kv::{Kv, Tx};
@@ -38,7 +39,7 @@ fn all(tx: &Tx<'_>) -> io::Result<Vec<BackupHold>> {
     tx.collect(&keys::table(tag::HOLD), BACKUP_HOLDS_MAX, decode)
 }
 
-/// Every hold, the oldest first.
+/// The hold of every explicit backup, the oldest first.
 ///
 /// # Errors
 /// When the store cannot be read.
@@ -55,14 +56,46 @@ pub fn is_held(kv: &dyn Kv, chunk: ChunkId) -> io::Result<bool> {
 }
 
 pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
-    let Some(idle_since) = tx.row::<Timestamp>(&keys::idle(chunk))? else { return Ok(false) };
+    Ok(find_holder(tx, chunk)?.is_some())
+}
+
+/// The kind of backup that holds a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder {
+    /// Its hold never gives way. Automatic backups may hold the chunk too.
+    Explicit,
+    Automatic,
+}
+
+/// As [`is_held`], with the kind of backup.
+///
+/// # Errors
+/// When the store cannot be read.
+pub fn holder(kv: &dyn Kv, chunk: ChunkId) -> io::Result<Option<Holder>> {
+    find_holder(&Tx::new(kv), chunk)
+}
+
+fn find_holder(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<Option<Holder>> {
+    let Some(idle_since) = tx.row::<Timestamp>(&keys::idle(chunk))? else { return Ok(None) };
+    let idle_since_s = seconds(Some(idle_since));
+
+    let holder = if explicit_hold_covers(tx, chunk, idle_since_s)? {
+        Holder::Explicit
+    } else if automatic_backups::covers(tx, chunk, idle_since_s)? {
+        Holder::Automatic
+    } else {
+        return Ok(None);
+    };
+    Ok(tx.find_chunk(chunk)?.is_some_and(|chunk| chunk.committed > 0).then_some(holder))
+}
+
+fn explicit_hold_covers(tx: &Tx<'_>, chunk: ChunkId, idle_since_s: u64) -> io::Result<bool> {
     // Backups are taken one after another, so the newest hold before that time has a bound above all that the
     // earlier backups name.
     let from = keys::table(tag::HOLD).0;
-    let to = keys::hold(seconds(Some(idle_since)) + 1, 0);
+    let to = keys::hold(idle_since_s + 1, 0);
     let Some((key, value)) = tx.last(&from, &to)? else { return Ok(false) };
-    let existed = chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound;
-    Ok(existed && tx.find_chunk(chunk)?.is_some_and(|chunk| chunk.committed > 0))
+    Ok(chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound)
 }
 
 pub(super) fn begin(s: &mut ApplyContext<'_>, op: &v1::BeginHold) -> OpResult<Body> {
@@ -106,6 +139,10 @@ pub(super) fn bound(s: &mut ApplyContext<'_>, op: &v1::BoundHold) -> OpResult<Bo
 }
 
 pub(super) fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseHold) -> OpResult<Body> {
+    if automatic_backups::release(s, op.id)? {
+        return Ok(Body::Empty(v1::Empty {}));
+    }
+
     let hold = find(s, op.id)?;
     s.tx.delete(key_of(&hold));
     Ok(Body::Hold(hold))

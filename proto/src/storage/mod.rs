@@ -1,5 +1,6 @@
 //! Storage forms: erasure coding and cloud tiers (docs/design/forms.md).
 
+pub mod backups;
 mod form;
 pub mod locator;
 mod tier;

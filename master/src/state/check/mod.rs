@@ -274,6 +274,7 @@ impl Found {
             Some(tag::TIERS) => self.tiers = decode(key, value)?,
             Some(tag::OBJECT) => drop(self.objects.insert(key.to_vec(), decode(key, value)?)),
             Some(tag::ALERTS) => drop(decode::<v1::AlertsRow>(key, value)?),
+            Some(tag::AUTOMATIC_BACKUPS) => drop(decode::<v1::AutomaticBackupsRow>(key, value)?),
             Some(tag::HOLD) => {
                 if retention::key_of(&decode(key, value)?) != key {
                     return Err(corrupt(key, "the hold of a backup under another key"));

@@ -1,6 +1,7 @@
 //! Operations: what each command does to the state, grouped by what it changes.
 
 mod attr_rules;
+pub mod automatic_backups;
 pub(crate) mod chunks;
 pub(crate) mod data;
 pub mod dormancy;

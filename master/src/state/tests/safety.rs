@@ -49,6 +49,32 @@ fn kept(w: &World, chunks: &[u64]) -> Vec<u64> {
 }
 
 #[test]
+fn an_automatic_hold_gives_way_for_good_and_leaves_explicit_ones() {
+    use v1::backup_step::Op;
+    let w = World::new();
+    let step = |op| w.system(system::Op::BackupStep(v1::BackupStep { op: Some(op) })).unwrap();
+    let in_both = stored(&w, "both");
+    hold(&w, system::Op::BoundHold(v1::BoundHold { id: hold(&w, begin()).id }));
+
+    let in_automatic = stored(&w, "automatic");
+    step(Op::Begin(v1::BackupKey { term: 1, id: 7 }));
+    let begun = crate::state::automatic_backups::read(&w.kv).unwrap().backups.remove(0);
+    let complete = v1::AutomaticBackup { bytes: 1, chunk_bound: in_automatic + 1, ..begun };
+    step(Op::Update(complete.clone()));
+
+    let later = stored(&w, "later");
+    for name in ["both", "automatic", "later"] {
+        remove(&w, name);
+    }
+    assert_eq!(kept(&w, &[in_both, in_automatic, later]), [in_both, in_automatic]);
+    assert_eq!(retention::holder(&w.kv, ChunkId(in_both)).unwrap(), Some(retention::Holder::Explicit));
+
+    w.system(system::Op::ReleaseHold(v1::ReleaseHold { id: 7 })).unwrap();
+    step(Op::Update(complete));
+    assert_eq!(kept(&w, &[in_both, in_automatic]), [in_both]);
+}
+
+#[test]
 fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
     let w = World::new();
     let before = stored(&w, "before");
