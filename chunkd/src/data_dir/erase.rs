@@ -4,7 +4,7 @@
 //! The chunks cannot be kept: another history gives their numbers to other data.
 
 use super::identity::{self, StartError};
-use super::{cluster_history, directory_list};
+use super::{backup_files, cluster_history, directory_list};
 use dfs_env::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,7 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
     // it belongs to.
     let mut deleted = 0;
     for (path, _) in &owned {
+        backup_files::erase(disk, path).map_err(|error| failed(path, error))?;
         deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;
     }
     for name in ["TERM", directory_list::FILE, cluster_history::FILE, "IDENTITY"] {

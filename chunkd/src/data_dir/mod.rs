@@ -1,6 +1,7 @@
 //! Data directory metadata: the files beside the chunks that bind a directory to one daemon, cluster, history
 //! and Raft term.
 
+pub mod backup_files;
 pub mod cluster_history;
 pub mod directory_list;
 pub mod erase;

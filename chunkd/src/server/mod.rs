@@ -1,6 +1,7 @@
 //! The chunk gRPC service for clients and other daemons: decode, validate, call the store, reply.
 
 mod append;
+pub(crate) mod backup_store;
 mod busy_time;
 mod fetch;
 pub(crate) mod framed;
