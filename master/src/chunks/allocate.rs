@@ -73,13 +73,13 @@ fn no_quorum(
 }
 
 /// The error for a failed allocation. `ERROR_NO_SPACE` means that waiting does not help, and applications get
-/// it soon. So it requires that no absent daemon may have space, and that neither the trash nor garbage
-/// collection can free any. For files removed before an election, that is known only once all sessions have
-/// reclaimed their opens.
+/// it soon. So it requires that no absent daemon may have space, and that automatic backups, the trash and
+/// garbage collection cannot free any. For files removed before an election, that is known only once all
+/// sessions have reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
     if are_full {
-        manager.space.note_full();
+        manager.space.note_full(manager.now());
     }
 
     let has_trash = manager.leader.master.tree().trash_bytes > 0;

@@ -169,7 +169,12 @@ impl ChunkManager {
     }
 
     fn complete_stats(&self, stats: &mut FsStats) {
-        let space = self.nodes.space();
+        // Like the trash, what only automatic backups hold counts as free.
+        let mut space = self.nodes.space();
+        let reclaimable = self.space.reclaimable().bytes.min(space.chunks);
+        space.free = space.free.saturating_add(reclaimable);
+        space.chunks -= reclaimable;
+
         let replicas = u64::from(self.leader.replicas.max(1));
         let total = space.total / replicas;
         let free = (space.free / replicas).saturating_add(stats.trash_bytes.min(stats.live_bytes)).min(total);

@@ -25,7 +25,7 @@ pub(crate) mod reports;
 mod rewrite;
 pub(crate) mod scanner;
 pub mod seal;
-mod space;
+pub(crate) mod space;
 pub(crate) mod stripe;
 pub(crate) mod task_queue;
 pub(crate) mod tiers;

@@ -3,11 +3,13 @@
 use super::plan::{Delays, Grace, add};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas::{self, is_held, is_kept};
+use crate::chunks::space::{Reclaimable, USEFUL_BYTES_MIN};
 use crate::chunks::task_queue::Task;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
-use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
+use crate::state::retention::{self, Holder};
+use dfs_proto::limits::OPERATION_MS;
 use dfs_proto::v1::{self, system, system_answer};
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId, SessionId};
 use std::collections::BTreeSet;
@@ -19,13 +21,14 @@ use tokio::sync::watch;
 const TICK: Duration = Duration::from_secs(1);
 /// Chunks dropped with one command.
 const BATCH: usize = 256;
+/// The pause after a page without a chunk to drop. Backups can hold very many.
+const PAUSE: Duration = Duration::from_millis(10);
 /// Chunks read at once, and the limit for counting orphans.
 const SURVEY_PAGE: usize = 1024;
 const ORPHANS_MAX: usize = 100_000;
 
-/// How long a client waits for space in a full cluster, and the fewest freed bytes that help it.
+/// How long a client waits for space in a full cluster.
 const SPACE_WAIT: Duration = Duration::from_millis(OPERATION_MS);
-const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
 
 const DROPPED: Total = Total("dropped_chunks");
 
@@ -49,9 +52,9 @@ impl BackgroundJob for GarbageCollector {
     async fn run(mut self) {
         loop {
             tokio::time::sleep(TICK).await;
-            if self.collect().await.is_err() {
-                return;
-            }
+            let as_of = self.manager.now();
+            let Ok(bytes) = self.collect().await else { return };
+            self.manager.space.set_reclaimable(Reclaimable { bytes, as_of });
         }
     }
 }
@@ -61,8 +64,8 @@ impl GarbageCollector {
         Self { manager, empty_chunks, grace: Grace::default() }
     }
 
-    /// Makes one pass over the idle chunks.
-    async fn collect(&mut self) -> Result<(), NotLeading> {
+    /// Makes one pass over the idle chunks. Returns the bytes that only automatic backups hold.
+    async fn collect(&mut self) -> Result<u64, NotLeading> {
         let manager = &*self.manager;
         let master = &manager.leader.master;
         let delays = Delays {
@@ -75,12 +78,13 @@ impl GarbageCollector {
         self.grace.begin();
         let mut after = ChunkId(0);
         let mut freed_soon = 0;
+        let mut reclaimable = 0;
         loop {
             let page = state::idle_chunks(&*manager.kv(), after, BATCH).unwrap_or_else(|error| {
                 store_failed("reading the idle chunks", &error);
                 Vec::new()
             });
-            let Some((last, _)) = page.last() else { return Ok(()) };
+            let Some((last, _)) = page.last() else { return Ok(reclaimable) };
             after = *last;
             let current_key = manager.current_key();
 
@@ -90,11 +94,16 @@ impl GarbageCollector {
             let now = (v1::Timestamp::from_millis(time.now_ms).to_system(), manager.now());
 
             for &(chunk, since) in &page {
-                if freed_soon < USEFUL_BYTES_MIN && self.grace.is_over(chunk, since, nearly_due, now) {
+                if !self.grace.is_over(chunk, since, nearly_due, now) {
+                    continue;
+                }
+                if let Some(bytes) = bytes_held_automatically(manager, chunk) {
+                    reclaimable += bytes;
+                } else if freed_soon < USEFUL_BYTES_MIN {
                     freed_soon += bytes_freed_by(manager, chunk);
                 }
             }
-            if freed_soon >= USEFUL_BYTES_MIN {
+            if freed_soon.max(reclaimable) >= USEFUL_BYTES_MIN {
                 manager.space.expect_relief(now.1);
             }
 
@@ -111,7 +120,10 @@ impl GarbageCollector {
                 drop_chunks(manager, &due).await?;
             }
             if page.len() < BATCH {
-                return Ok(());
+                return Ok(reclaimable);
+            }
+            if due.is_empty() {
+                tokio::time::sleep(PAUSE).await;
             }
         }
     }
@@ -123,6 +135,16 @@ fn bytes_freed_by(manager: &ChunkManager, id: ChunkId) -> u64 {
     chunk
         .filter(|chunk| !chunk.form().tier_only)
         .map_or(0, |chunk| chunk.committed / u64::from(chunk.form().data.max(1)))
+}
+
+/// The space of an idle chunk on all its daemons, if only automatic backups keep it.
+fn bytes_held_automatically(manager: &ChunkManager, id: ChunkId) -> Option<u64> {
+    // `may_drop` logs a failure of the store.
+    let holder = retention::holder(&*manager.kv(), id).ok()??;
+    if holder != Holder::Automatic || is_kept(manager, id) {
+        return None;
+    }
+    replicas::read(manager, id).map(|chunk| chunk.local_bytes(chunk.committed))
 }
 
 /// Whether an empty chunk was sealed by a key change that its idle client may not have noticed. Its replicas
