@@ -75,6 +75,9 @@ pub struct Config {
     pub keep_deleted: Duration,
     /// The trash retention that a new cluster starts with.
     pub trash: Duration,
+    /// The time between two automatic backups (zero: none are taken), and how many are kept.
+    pub backup_every: Duration,
+    pub backups_kept: usize,
     /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded
     /// up.
     pub min_replicas: u32,
@@ -150,6 +153,10 @@ struct File {
     keep_deleted_s: u64,
     #[serde(default = "trash_s")]
     trash_s: u64,
+    #[serde(default = "backup_every_s")]
+    backup_every_s: u64,
+    #[serde(default = "backups_kept")]
+    backups_kept: usize,
     min_replicas: Option<u32>,
     #[serde(default)]
     encrypt: bool,
@@ -194,6 +201,12 @@ const fn state_cache() -> ByteSize {
 }
 const fn repair_bandwidth() -> ByteSize {
     ByteSize(limits::REPAIR_BANDWIDTH)
+}
+const fn backup_every_s() -> u64 {
+    3600
+}
+const fn backups_kept() -> usize {
+    3
 }
 const fn trash_s() -> u64 {
     86_400
@@ -261,6 +274,8 @@ impl Config {
             dead_after: Duration::from_secs(dead_after_s()),
             keep_deleted: Duration::ZERO,
             trash: Duration::from_secs(trash_s()),
+            backup_every: Duration::from_secs(backup_every_s()),
+            backups_kept: backups_kept(),
             min_replicas: 0,
             compaction_bandwidth: compaction_bandwidth().get(),
             conversion_bandwidth: compaction_bandwidth().get(),
@@ -360,6 +375,8 @@ impl Config {
             dfs_proto::tree::TRASH_SECONDS_MAX * 1000,
         )?;
 
+        within("backup_every_s", self.backup_every.as_secs().saturating_mul(1000), 0, YEAR_MS)?;
+        within("backups_kept", self.backups_kept as u64, 1, 24)?;
         within("compact_after_s", self.compact_after_ms, 0, 86_400_000)?;
         within("raft_heartbeat_ms", self.raft_heartbeat_ms, 10, 10_000)?;
         within("raft_election_ms", self.raft_election_ms, self.raft_heartbeat_ms * 2, 60_000)?;
@@ -472,6 +489,8 @@ impl File {
             dormant: Duration::from_secs(self.dormant_s),
             keep_deleted: Duration::from_secs(self.keep_deleted_s),
             trash: Duration::from_secs(self.trash_s),
+            backup_every: Duration::from_secs(self.backup_every_s),
+            backups_kept: self.backups_kept,
             min_replicas: self.min_replicas.unwrap_or(0),
             compaction_bandwidth: self.compaction_bandwidth.get(),
             conversion_bandwidth: self.conversion_bandwidth.get(),

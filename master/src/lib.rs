@@ -101,6 +101,8 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         return Err(error.into());
     }
 
+    backup::verify::remove_leftover(&env, &config.data);
+
     let settings = Settings {
         common: common_settings::of(&config),
         replicas: config.replicas,
@@ -117,6 +119,9 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         dormant: config.dormant,
         keep_deleted: config.keep_deleted,
         trash: config.trash,
+        backup_every: config.backup_every,
+        backups_kept: config.backups_kept,
+        reserve_bytes: config.reserve_bytes,
         compaction_bandwidth: config.compaction_bandwidth,
         conversion_bandwidth: config.conversion_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
@@ -147,6 +152,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         .add_service(rpc::session_service(&supervisor))
         .add_service(rpc::control_service(&supervisor))
         .add_service(rpc::identities_service(&supervisor))
+        .add_service(rpc::backups_service(&supervisor))
         .add_service(rpc::monitor_service(&supervisor))
         .add_service(rpc::servers::maintenance_service(&supervisor))
         .add_service(rpc::jobs_service(&supervisor))

@@ -4,6 +4,7 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use dfs_env::Env;
 use dfs_master::access::offline;
+use dfs_master::backup::automatic::discovery;
 use dfs_master::backup::commands;
 use dfs_master::{Config, Master, StartError};
 use dfs_proto::access::{Authentication, check_name};
@@ -61,17 +62,20 @@ enum Command {
     /// Restore a backup into this master's empty data directory, as a group of one
     Restore {
         /// A file written by `dfs-master backup`, a checkpoint of a lost master, or a tier's
-        /// s3://BUCKET/PREFIX
+        /// s3://BUCKET/PREFIX (default: the newest automatic backup on the chunk daemons)
         #[arg(value_name = "FILE")]
-        file: PathBuf,
+        file: Option<PathBuf>,
+        /// Any chunk daemon to ask for automatic backups; needed only if none calls this master's address
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', conflicts_with = "file")]
+        from: Vec<String>,
         /// Delete what was written after the backup as soon as its chunk daemons attach; otherwise it is kept
         /// until `forget-newer`
         #[arg(long)]
         discard_newer: bool,
-        /// From a bucket: the backup with this id, or with this time in its name, instead of the newest
+        /// The backup with this id, or in a bucket with this time in its name, instead of the newest
         #[arg(long, value_name = "ID")]
         backup: Option<u64>,
-        /// From a bucket: the cluster's history, if several clusters with this key have backups there
+        /// From a bucket or the chunk daemons: the history, if several clusters with this key have backups
         #[arg(long, value_name = "ID")]
         history: Option<String>,
         #[command(flatten)]
@@ -202,7 +206,10 @@ async fn run_command(env: Env, config: &Config, command: Command) -> Result<Stri
     let env = offline::network(env, config)?;
     match command {
         Command::Backup { out, keep } => commands::backup_and_keep(&env, config, &out, keep).await,
-        Command::Restore { file, discard_newer, backup, history, bucket } => {
+        Command::Restore { file: None, from, discard_newer, backup: id, history, .. } => {
+            discovery::restore(&env, config, &discovery::Search { from, id, history }, discard_newer).await
+        }
+        Command::Restore { file: Some(file), discard_newer, backup, history, bucket, .. } => {
             let is_from_bucket =
                 backup.is_some() || history.is_some() || file.to_string_lossy().starts_with("s3://");
             if is_from_bucket {

@@ -171,6 +171,7 @@ impl Term for Subsystems {
         jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
+        crate::backup::automatic::run::spawn_jobs(&self.backups, jobs);
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });

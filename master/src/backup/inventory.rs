@@ -4,8 +4,8 @@ use super::file;
 use crate::encryption::WrappingKey;
 use crate::state::keys::tag;
 use crate::storage::checkpoint::RowIter;
-use dfs_proto::v1::Form;
-use dfs_proto::v1::{ChunkState, NodeRow};
+use bytes::Bytes;
+use dfs_proto::v1::{ChunkState, ClusterRow, Form, NodeRow};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -27,9 +27,11 @@ pub struct Inventory {
     pub chunks: Vec<Needed>,
     /// The erasure-coded chunks. `chunks` has their fragments.
     pub coded: BTreeMap<u64, Form>,
-    /// How many chunks have a copy in a tier. They need no chunk daemon.
-    pub tiered: usize,
+    /// The chunks that have a copy in a tier. They need no chunk daemon.
+    pub tiered: Vec<ChunkState>,
     pub daemons: Vec<NodeRow>,
+    /// It differs between cluster histories.
+    pub hash_key: Bytes,
 }
 
 impl Inventory {
@@ -42,21 +44,24 @@ impl Inventory {
         for row in RowIter::from(file::open(path, keys)?) {
             let (key, value) = row?;
             match key.first().copied() {
-                Some(tag::CHUNK) => {
-                    let ChunkState { chunk, committed, nodes, live, form, fragment_of, .. } =
-                        ChunkState::decode(&*value)?;
-                    if let Some(form) = form.filter(|_| live > 0) {
-                        inventory.tiered += usize::from(form.tier != 0);
-                        inventory.coded.extend((form.tier == 0).then_some((chunk, form)));
-                    } else if live > 0 || inventory.coded.contains_key(&fragment_of) {
-                        inventory.chunks.push(Needed { chunk, length: committed, nodes });
-                    }
-                }
+                Some(tag::CLUSTER) => inventory.hash_key = ClusterRow::decode(&*value)?.hash_key,
+                Some(tag::CHUNK) => inventory.add(ChunkState::decode(&*value)?),
                 Some(tag::NODE) => inventory.daemons.push(NodeRow::decode(&*value)?),
                 _ => {}
             }
         }
 
         Ok(inventory)
+    }
+
+    fn add(&mut self, state: ChunkState) {
+        match state.form.filter(|_| state.live > 0) {
+            Some(form) if form.tier == 0 => self.coded.extend([(state.chunk, form)]),
+            Some(_) => self.tiered.push(state),
+            None if state.live > 0 || self.coded.contains_key(&state.fragment_of) => {
+                self.chunks.push(Needed { chunk: state.chunk, length: state.committed, nodes: state.nodes });
+            }
+            None => {}
+        }
     }
 }

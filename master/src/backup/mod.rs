@@ -2,8 +2,10 @@
 //!
 //! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`chunk_holds/`). The
 //! subcommands of `dfs-master` (`commands.rs`) fetch a backup, restore one (`restore.rs`), or recover from
-//! the loss of a quorum (`quorum_recovery.rs`).
+//! the loss of a quorum (`quorum_recovery.rs`). The leader also stores backups on the chunk daemons
+//! (`automatic/`), and rehearses a restore on request (`verify/`).
 
+pub mod automatic;
 pub(crate) mod chunk_holds;
 pub mod commands;
 mod export;
@@ -16,3 +18,4 @@ mod restore_check;
 pub(crate) mod state;
 pub(crate) mod stream;
 pub(crate) mod tier_upkeep;
+pub(crate) mod verify;

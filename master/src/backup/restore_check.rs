@@ -13,7 +13,7 @@ use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::{ErrorCode, NodeRow, ReadRequest};
 use dfs_proto::{ChunkId, PROTOCOL_VERSION, SessionId};
 use futures::future::join_all;
-use std::cell::RefCell;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -30,26 +30,27 @@ const TOKEN_LIFETIME_MS: u64 = 600_000;
 struct Check<'a> {
     env: &'a Env,
     key: &'a ClusterKey,
-    deadline: Instant,
-    found: RefCell<BTreeSet<u64>>,
+    found: Mutex<BTreeSet<u64>>,
 }
 
 /// Checks a backup's chunks; returns the result in a few words.
 pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
-    let check = Check { env, key, deadline: Instant::now() + CHECK_TIME, found: RefCell::default() };
+    let deadline = Instant::now() + CHECK_TIME;
+    let check = Check { env, key, found: Mutex::default() };
     let mut answering: Vec<&NodeRow> = inventory.daemons.iter().collect();
     for listed in [true, false] {
+        let unfound: Vec<&Needed> =
+            inventory.chunks.iter().filter(|needed| !check.found.lock().contains(&needed.chunk)).collect();
         let answered = join_all(answering.iter().map(|daemon| {
-            let wanted =
-                inventory.chunks.iter().filter(move |chunk| chunk.nodes.contains(&daemon.node) == listed);
-            timeout_at(check.deadline, check.ask(&daemon.address, wanted))
+            let wanted = unfound.iter().copied().filter(|chunk| chunk.nodes.contains(&daemon.node) == listed);
+            timeout_at(deadline, check.ask(&daemon.address, wanted.collect()))
         }));
         let mut answered = answered.await.into_iter();
         answering.retain(|_| answered.next() == Some(Ok(Some(()))));
     }
 
     let mut chunks = inventory.chunks.len();
-    let mut found = check.found.take();
+    let mut found = check.found.into_inner();
     for (chunk, form) in &inventory.coded {
         let fragments = form.fragments(ChunkId(*chunk)).filter(|id| found.remove(&id.get())).count();
         found.extend((fragments >= form.data as usize).then_some(*chunk));
@@ -58,7 +59,7 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
 
     let local =
         summary(chunks, chunks.saturating_sub(found.len()), inventory.daemons.len() - answering.len());
-    match (inventory.tiered, chunks) {
+    match (inventory.tiered.len(), chunks) {
         (0, _) => local,
         (tiered, 0) => {
             format!("all {tiered} chunks with file data are tiered; `dfs fsck` checks their objects")
@@ -67,11 +68,17 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
     }
 }
 
+/// Those of the chunks that one daemon can read. None: it did not respond for all of them.
+pub async fn find_on(env: &Env, key: &ClusterKey, address: &str, chunks: &[&Needed]) -> Option<Vec<u64>> {
+    let check = Check { env, key, found: Mutex::default() };
+    check.ask(address, chunks.to_vec()).await?;
+    Some(check.found.into_inner().into_iter().collect())
+}
+
 impl Check<'_> {
     /// Asks one daemon for the chunks that are not found yet. None: it did not respond for all of them.
-    async fn ask(&self, address: &str, chunks: impl Iterator<Item = &Needed>) -> Option<()> {
-        let mut chunks = chunks.filter(|needed| !self.found.borrow().contains(&needed.chunk)).peekable();
-        if chunks.peek().is_none() {
+    async fn ask(&self, address: &str, mut chunks: Vec<&Needed>) -> Option<()> {
+        if chunks.is_empty() {
             return Some(());
         }
 
@@ -83,9 +90,14 @@ impl Check<'_> {
         let mut in_flight = 0;
 
         loop {
-            for needed in chunks.by_ref().take(WINDOW - in_flight) {
-                requests.send(self.last_byte(needed)).await.ok()?;
-                in_flight += 1;
+            while in_flight < WINDOW
+                && let Some(needed) = chunks.pop()
+            {
+                let is_found_elsewhere = self.found.lock().contains(&needed.chunk);
+                if !is_found_elsewhere {
+                    requests.send(self.last_byte(needed)).await.ok()?;
+                    in_flight += 1;
+                }
             }
             if in_flight == 0 {
                 return Some(());
@@ -94,7 +106,7 @@ impl Check<'_> {
             let reply = timeout(SILENCE, replies.message()).await.ok()?.ok()??;
             in_flight -= 1;
             match reply.failure.map(|failure| failure.code()) {
-                None if !reply.data.is_empty() => drop(self.found.borrow_mut().insert(reply.id)),
+                None if !reply.data.is_empty() => drop(self.found.lock().insert(reply.id)),
                 // The daemon refuses this program; that says nothing about the chunk.
                 Some(ErrorCode::ErrorBadToken | ErrorCode::ErrorVersion) => return None,
                 _ => {}

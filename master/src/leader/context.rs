@@ -75,6 +75,11 @@ pub struct Settings {
     pub keep_deleted: Duration,
     /// The trash retention that a new cluster starts with.
     pub trash: Duration,
+    /// The time between two automatic backups (zero: none are taken), and how many are kept.
+    pub backup_every: Duration,
+    pub backups_kept: usize,
+    /// Bytes that are kept free on the disk of the data directory.
+    pub reserve_bytes: u64,
     /// The write quorum of files that have none of their own; 0: the default of their replication factor.
     pub min_replicas: u32,
     /// The bandwidth limit for compaction, and how long a chunk must have lost no bytes before it is

@@ -68,6 +68,7 @@ impl Source for Supervisor<Subsystems> {
         }
 
         sessions(scrape, &term);
+        super::backups::scrape(scrape, &term);
         if let Err(error) = quotas(scrape, &term).and_then(|()| audit(scrape, &term)) {
             store_failed("collecting metrics", &error);
         }

@@ -2,6 +2,7 @@
 //! the current term, and encodes the response.
 
 mod admin;
+mod backups;
 mod control;
 pub mod gate;
 mod identities;
@@ -64,6 +65,13 @@ pub fn identities_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
 ) -> v1::identities_server::IdentitiesServer<identities::IdentitiesService> {
     v1::identities_server::IdentitiesServer::new(identities::IdentitiesService(Arc::clone(supervisor)))
+}
+
+/// The service for `dfs backup now` and `dfs backup verify`.
+pub fn backups_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::backups_server::BackupsServer<admin::AdminService> {
+    v1::backups_server::BackupsServer::new(admin::AdminService::new(Arc::clone(supervisor)))
 }
 
 /// The service for `dfs top`, `dfs audit` and `dfs alerts`.

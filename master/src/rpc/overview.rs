@@ -23,6 +23,10 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
     super::servers::report::add_to(term, &mut status, &mut overview)?;
     status::add_levels_and_clocks(term, &mut status)?;
 
+    let backups = crate::backup::automatic::status::collect(&term.chunks)?;
+    status.warnings.extend((!backups.warning.is_empty()).then(|| backups.warning.clone()));
+    overview.backups = Some(backups);
+
     if request.sessions {
         status.sessions = status::sessions(term, |_| true);
 

@@ -24,6 +24,9 @@ const RPCS: &[(&str, &str)] = &[
     ("Admin/Backup", "aM"),
     ("Admin/BackupAndKeep", "aM"),
     ("Admin/ReleaseBackup", "aM"),
+    ("Backups/Take", "aM"),
+    ("Backups/Verify", "aM"),
+    ("BackupStore/Execute", "M"),
     ("Admin/ForgetNewer", "aM"),
     ("Admin/Describe", "aM"),
     ("Admin/Upgrade", "aM"),
@@ -130,9 +133,9 @@ async fn every_rpc_admits_exactly_its_roles() {
         ('-', with(offline(Role::Admin, 7_200_000)), "has expired"),
         ('-', with(Credential::new(foreign.issued, foreign.key).expect("valid")), "is foreign"),
     ];
-    let served = RPCS
-        .iter()
-        .map(|&(rpc, admitted)| (if rpc.starts_with("Chunk/") { chunkd } else { master }, rpc, admitted));
+    let is_of_chunkd = |rpc: &str| rpc.starts_with("Chunk/") || rpc.starts_with("BackupStore/");
+    let served =
+        RPCS.iter().map(|&(rpc, admitted)| (if is_of_chunkd(rpc) { chunkd } else { master }, rpc, admitted));
     for (address, rpc, admitted) in served.chain([(chunkd, "Logs/Read", "aM")]) {
         for (caller, env, cause) in &callers {
             let refusal = refusal(address, env, rpc).await;

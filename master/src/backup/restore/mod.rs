@@ -76,14 +76,14 @@ pub struct Prepared {
 }
 
 impl Restore {
-    /// Runs the restore.
+    /// Runs the restore to verify a backup. No master starts from it, so the clock does not matter.
     ///
     /// # Errors
     /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when
     /// the directory cannot be written. Then there is nothing in it that was not there before.
     pub async fn run(self, env: &Env) -> Result<Restored, StartError> {
         let prepared = self.prepare(env).await?;
-        self.finish(env, prepared, false).await
+        self.finish(env, prepared, true).await
     }
 
     /// The first half of [`Self::run`]: checks the file, and locks the directory.

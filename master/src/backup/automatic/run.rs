@@ -1,0 +1,254 @@
+//! The jobs of automatic backups. Space has its own, because writes cannot wait for an upload to end.
+
+use super::give_way::{self, Space, Step};
+use super::plan::{self, Reason, Situation};
+use super::status;
+use super::sweep::Sweeper;
+use super::upload::Upload;
+use crate::backup::chunk_holds;
+use crate::backup::state::Backups;
+use crate::leader::job::{JobSet, PeriodicJob, Progress, Total};
+use crate::leader::{LeaderResult, NotLeading};
+use crate::state::{automatic_backups, feature_level};
+use dfs_proto::FeatureLevel;
+use dfs_proto::storage::backups::FEATURE;
+use dfs_proto::v1::backup_step::Op;
+use dfs_proto::v1::{AutomaticBackupStatus, BackupCopy, BackupKey, BackupStep, system};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// How long a new leader waits for the daemons to attach.
+const SETTLE: Duration = Duration::from_secs(3);
+
+const STORED: Total = Total("stored_backups");
+const RELEASED: Total = Total("released_holds");
+
+/// What the two jobs and `dfs backup now` share.
+#[derive(Default)]
+pub struct AutomaticBackups {
+    /// Held during a sweep or an upload. It is taken before any other lock.
+    worker: Mutex<Worker>,
+    /// The id of the backup that must be replaced for lack of space.
+    to_replace: AtomicU64,
+}
+
+#[derive(Default)]
+struct Worker {
+    sweeper: Sweeper,
+    failed_daemons: BTreeSet<u64>,
+}
+
+pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
+    let elected = backups.leader.elected;
+    jobs.spawn(Schedule {
+        backups: Arc::clone(backups),
+        upgraded_ms: None,
+        failures: 0,
+        rest_until: elected,
+    });
+    jobs.spawn(SpaceKeeper { backups: Arc::clone(backups), released_at: elected, waiting_since: None });
+}
+
+/// Takes a backup, after any that is in progress.
+pub async fn take_now(backups: &Backups) -> LeaderResult<AutomaticBackupStatus> {
+    feature_level::require(backups.leader.master.level()?, FeatureLevel::V7, FEATURE)?;
+
+    let mut worker = backups.automatic.worker.lock().await;
+    worker.failed_daemons.clear();
+    worker.tidy(backups).await?;
+    let taken = worker.take(backups).await?;
+    worker.tidy(backups).await?;
+    Ok(taken)
+}
+
+async fn propose(backups: &Backups, op: Op) -> LeaderResult {
+    backups.leader.master.system(system::Op::BackupStep(BackupStep { op: Some(op) })).await.map(drop)
+}
+
+impl Worker {
+    fn situation(&self, backups: &Backups) -> LeaderResult<Situation> {
+        let mut situation = status::situation(&backups.chunks)?;
+        for daemon in &mut situation.daemons {
+            daemon.has_failed = self.failed_daemons.contains(&daemon.node);
+        }
+        Ok(situation)
+    }
+
+    /// Sweeps the daemons, and ends the backups and holds that are no longer wanted.
+    async fn tidy(&mut self, backups: &Backups) -> LeaderResult {
+        let situation = self.situation(backups)?;
+        for corrected in self.sweeper.pass(&backups.leader, &situation).await {
+            propose(backups, Op::Update(corrected)).await?;
+        }
+
+        let situation = self.situation(backups)?;
+        let mut unwanted = situation.surplus(backups.leader.master.settings.backups_kept);
+        // Only a daemon can show that an incomplete backup was in fact stored.
+        if situation.daemons.iter().any(|daemon| daemon.is_up) {
+            unwanted.extend(situation.row.incomplete().map(|backup| backup.id));
+        }
+        for id in unwanted {
+            propose(backups, Op::Forget(id)).await?;
+        }
+
+        for id in situation.expired_holds() {
+            chunk_holds::release(backups, id, "the hold has expired").await?;
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, backups: &Backups) -> LeaderResult<AutomaticBackupStatus> {
+        let leader = &backups.leader;
+        let situation = self.situation(backups)?;
+        let mut targets = Vec::new();
+        for daemon in situation.targets() {
+            // It counts as failed until it has its copy.
+            self.failed_daemons.insert(daemon.node);
+            targets.push(BackupCopy { node: daemon.node, address: daemon.address.clone() });
+        }
+        let upload = Upload::connect(&leader.master, targets).await?;
+
+        let key = BackupKey { term: leader.number, id: self.sweeper.highest_id + 1 };
+        propose(backups, Op::Begin(key)).await?;
+        let begun = automatic_backups::read(&*leader.kv())?.backups.pop();
+        let is_own = begun.as_ref().is_some_and(|last| last.term == key.term && !last.is_complete());
+        let mut backup = begun.filter(|_| is_own).ok_or_else(NotLeading::default)?;
+
+        backup.history.clone_from(&leader.history);
+        upload.run(&leader.master, &mut backup).await?;
+        propose(backups, Op::Update(backup.clone())).await?;
+
+        self.failed_daemons.retain(|node| backup.copies.iter().all(|copy| copy.node != *node));
+        let copies = backup.copies.len();
+        tracing::info!(backup = backup.id, bytes = backup.bytes, copies, "an automatic backup was stored");
+        Ok(status::describe(&situation, &backup))
+    }
+}
+
+/// The job that takes the backups and deletes old ones.
+struct Schedule {
+    backups: Arc<Backups>,
+    /// When the feature level was last seen too low.
+    upgraded_ms: Option<u64>,
+    /// Consecutive failed attempts.
+    failures: u32,
+    /// In time since boot.
+    rest_until: Duration,
+}
+
+impl PeriodicJob for Schedule {
+    const NAME: &'static str = "backup-schedule";
+    const ACTIVITY: &'static str = "the automatic backup";
+    const TICK: Duration = Duration::from_secs(1);
+
+    fn progress(&self) -> Progress {
+        Progress::default().total(STORED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        let backups = &*self.backups;
+        let leader = &backups.leader;
+        if leader.master.level()? < FeatureLevel::V7 {
+            self.upgraded_ms = Some(leader.master.env.clock.system_ms());
+            return Ok(());
+        }
+        if leader.now() < leader.elected + SETTLE {
+            return Ok(());
+        }
+
+        let mut worker = backups.automatic.worker.lock().await;
+        let to_replace = backups.automatic.to_replace.load(Ordering::Relaxed);
+        let situation = worker.situation(backups)?;
+        if situation.row.backups.is_empty() && situation.due(self.upgraded_ms, to_replace).is_none() {
+            return Ok(());
+        }
+        worker.tidy(backups).await?;
+
+        let situation = worker.situation(backups)?;
+        let Some(reason) = situation.due(self.upgraded_ms, to_replace) else { return Ok(()) };
+        let is_urgent = reason == Reason::Space && self.failures == 0;
+        let is_resting = leader.now() < self.rest_until && !is_urgent;
+        if is_resting || situation.targets().is_empty() {
+            return Ok(());
+        }
+        if reason == Reason::Schedule && self.failures == 0 {
+            worker.failed_daemons.clear();
+        }
+
+        tracing::debug!(?reason, "an automatic backup is due");
+        let began = leader.now();
+        let result = worker.take(backups).await;
+        self.failures = if result.is_ok() { 0 } else { self.failures + 1 };
+        self.rest_until = leader.now() + plan::rest(leader.now().saturating_sub(began), self.failures);
+        result.map(|_| STORED.add(1))
+    }
+}
+
+/// The job that makes automatic backups give way. Times are since boot.
+struct SpaceKeeper {
+    backups: Arc<Backups>,
+    released_at: Duration,
+    /// Since when writes have waited for a new backup.
+    waiting_since: Option<Duration>,
+}
+
+impl PeriodicJob for SpaceKeeper {
+    const NAME: &'static str = "backup-space";
+    const ACTIVITY: &'static str = "freeing the space of automatic backups";
+    const TICK: Duration = Duration::from_secs(1);
+
+    fn progress(&self) -> Progress {
+        Progress::default()
+            .reading("held_bytes", &self.backups, |backups| backups.chunks.space.reclaimable().bytes)
+            .total(RELEASED)
+    }
+
+    async fn pass(&mut self) -> LeaderResult {
+        let backups = &*self.backups;
+        let chunks = &backups.chunks;
+        let now = chunks.now();
+        let held = chunks.space.reclaimable();
+        let is_outdated = held.as_of <= self.released_at;
+        if is_outdated || now < backups.leader.elected + SETTLE {
+            return Ok(());
+        }
+
+        let disks = chunks.nodes.space();
+        let space = Space {
+            total_bytes: disks.total,
+            free_bytes: disks.free,
+            held_bytes: held.bytes,
+            is_exhausted: chunks.space.is_exhausted(now),
+        };
+        let row = automatic_backups::read(&*chunks.kv())?;
+        let waiting_since = self.waiting_since.take().unwrap_or(now);
+
+        match give_way::next_step(&row, space, now.saturating_sub(waiting_since)) {
+            Step::Keep => return Ok(()),
+            Step::Replace(id) => {
+                backups.automatic.to_replace.store(id, Ordering::Relaxed);
+                self.waiting_since = space.is_exhausted.then_some(waiting_since);
+                return Ok(());
+            }
+            Step::Forget(ids) => {
+                tracing::warn!(?ids, "the chunk daemons are nearly full; deleting older automatic backups");
+                for id in ids {
+                    propose(backups, Op::Forget(id)).await?;
+                    RELEASED.add(1);
+                }
+            }
+            Step::Release(id) => {
+                tracing::warn!(id, "the chunk daemons are full; the newest automatic backup loses its hold");
+                let existed = chunk_holds::release(backups, id, "the chunk daemons are full").await?;
+                RELEASED.add(existed.into());
+            }
+        }
+
+        self.released_at = chunks.now();
+        chunks.space.expect_relief(self.released_at);
+        Ok(())
+    }
+}

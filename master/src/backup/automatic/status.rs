@@ -1,0 +1,91 @@
+//! Reads the situation of the automatic backups, for the jobs and for `dfs status`.
+
+use super::plan::{Daemon, Situation};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::Health;
+use crate::encryption::WrappingKey;
+use crate::leader::LeaderResult;
+use crate::state::{self, automatic_backups, keyring, retention};
+use dfs_proto::v1::{AutomaticBackup, AutomaticBackupStatus, BackupsStatus};
+use dfs_proto::{FeatureLevel, InodeNo};
+use std::time::Duration;
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+fn live_daemons(manager: &ChunkManager) -> Vec<Daemon> {
+    let masters = manager.leader.master.node.status().members;
+    let live = manager.nodes.candidates().into_iter().filter(|one| one.health != Health::Dead);
+
+    live.filter_map(|one| {
+        let address = manager.nodes.address(one.node)?;
+        Some(Daemon {
+            node: one.node.get(),
+            host: one.domain.host,
+            rack: one.domain.rack,
+            free_bytes: one.free.get(),
+            is_up: one.health < Health::Suspect && manager.nodes.is_attached(one.node),
+            is_draining: one.draining,
+            is_beside_master: masters.iter().any(|master| host_of(&master.address) == host_of(&address)),
+            has_failed: false,
+            address,
+        })
+    })
+    .collect()
+}
+
+pub(super) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
+    let master = &manager.leader.master;
+    let kv = manager.kv();
+    let cluster = master.cluster()?;
+    let is_supported = FeatureLevel::of(cluster.format) >= FeatureLevel::V7;
+    let root = state::attr(&*kv, InodeNo::ROOT)?.unwrap_or_default();
+    let fallback_key = || WrappingKey::of_cluster(&master.key).fingerprint().0;
+
+    Ok(Situation {
+        row: automatic_backups::read(&*kv)?,
+        daemons: live_daemons(manager),
+        every: if is_supported { master.settings.backup_every } else { Duration::ZERO },
+        now_ms: master.env.clock.system_ms(),
+        founded_ms: root.btime.unwrap_or_default().millis(),
+        wrapping_key: keyring::read(&*kv)?.map_or_else(fallback_key, |row| row.wrapping_key),
+        lost_chunks: cluster.newer,
+    })
+}
+
+pub(super) fn describe(situation: &Situation, backup: &AutomaticBackup) -> AutomaticBackupStatus {
+    AutomaticBackupStatus {
+        id: backup.id,
+        taken_ms: backup.taken_ms,
+        bytes: backup.bytes,
+        is_held: backup.is_held(),
+        daemons: situation.holders(backup).map(|daemon| daemon.address.clone()).collect(),
+    }
+}
+
+/// When the newest explicit backup that has a hold, or the newest in a tier, was taken.
+fn newest_other_ms(kv: &dyn state::Kv) -> LeaderResult<Option<u64>> {
+    let explicit = retention::holds(kv)?.into_iter().map(|hold| hold.taken.unwrap_or_default().millis());
+    let tiered = state::forms::tiers::read(kv)?.tiers.into_iter().flat_map(|tier| tier.backups);
+    Ok(tiered.filter(|one| one.chunk_bound.is_some()).map(|one| one.taken_ms).chain(explicit).max())
+}
+
+pub fn collect(manager: &ChunkManager) -> LeaderResult<BackupsStatus> {
+    let situation = situation(manager)?;
+    let gap = situation.gap(newest_other_ms(&*manager.kv())?);
+    let remedy = if manager.leader.master.level()? < FeatureLevel::V7 {
+        "run `dfs-master backup`, or `dfs cluster upgrade` for automatic backups"
+    } else if situation.every.is_zero() {
+        "run `dfs-master backup`, or set backup_every_s"
+    } else {
+        "run `dfs backup now`"
+    };
+
+    let mut status = BackupsStatus::default();
+    status.backups.extend(situation.row.complete().map(|backup| describe(&situation, backup)));
+    status.every_s = situation.every.as_secs();
+    status.reclaimable_bytes = manager.space.reclaimable().bytes;
+    status.warning = gap.map(|gap| format!("{gap}: {remedy}")).unwrap_or_default();
+    Ok(status)
+}
