@@ -10,6 +10,7 @@ mod join;
 mod policy;
 mod requests;
 mod signer;
+mod verify_backup;
 
 pub use client::{Answer, Client};
 pub use error::{Error, NoLeader, ProbeError, describe};
@@ -17,3 +18,4 @@ pub use join::{JoinError, join};
 pub use policy::Policy;
 pub use requests::Request;
 pub use signer::Signer;
+pub use verify_backup::VerifyBackup;

@@ -4,6 +4,7 @@ use crate::signer::Signer;
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1;
 use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::backups_client::BackupsClient;
 use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change as NodeChange;
 use dfs_proto::v1::identities_client::IdentitiesClient;
@@ -40,6 +41,10 @@ pub fn admin(channel: Channel) -> AdminClient<Channel> {
 
 fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel)
+}
+
+fn backups(channel: Channel) -> BackupsClient<Channel> {
+    BackupsClient::new(channel)
 }
 
 fn monitor(channel: Channel) -> MonitorClient<Channel> {
@@ -154,6 +159,9 @@ request!(BackupRequest => Streaming<v1::BackupPart>, admin.backup, signed |_| ("
 request!(BackupAndKeepRequest => Streaming<v1::BackupPart>, admin.backup_and_keep,
     signed |request| ("backup and keep", request.keep_s),
     too_old "this master is too old for --keep: upgrade it");
+request!(TakeBackupRequest => Streaming<v1::AutomaticBackupStatus>, backups.take,
+    signed |_| ("take backup", 0),
+    too_old "the leader is too old for automatic backups: upgrade dfs-master to 0.3.0 or later");
 request!(ReleaseBackupRequest => v1::ReleaseBackupReply, admin.release_backup,
     signed |request| ("release backup", request.id));
 request!(ForgetNewerRequest => v1::ForgetNewerReply, admin.forget_newer, signed |_| ("forget newer", 0));

@@ -215,6 +215,8 @@ impl Report {
             cluster_status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
         );
 
+        self.check_backups(context).await;
+
         let masters = status.masters.iter().map(|master| &master.address);
         self.check_ports("master", masters.filter(|address| !members.contains(address))).await;
 
@@ -231,6 +233,19 @@ impl Report {
         self.check_cluster(&status);
         self.check_health(context).await;
         Ok(())
+    }
+
+    async fn check_backups(&mut self, context: &Context) {
+        match context.overview(Default::default()).await.map(|overview| overview.backups) {
+            Ok(Some(backups)) => {
+                if !backups.warning.is_empty() {
+                    self.warn("backups", &backups.warning, "follow docs/operations/backup.md");
+                }
+                self.otherwise_ok("backups", &super::backup::summary(&backups));
+            }
+            Ok(None) => self.warn("backups", "the leader takes no automatic backups", "upgrade dfs-master"),
+            Err(error) => self.warn("backups", error.line().unwrap_or_default(), "run this again"),
+        }
     }
 
     /// Returns how many of the addresses accept a connection.

@@ -170,7 +170,7 @@ enum Command {
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(master::Command),
-    /// Show and release the file data that backups hold; `dfs-master backup` takes one
+    /// Show, take and verify backups of the metadata; `dfs-master backup` writes one to a file
     #[command(subcommand)]
     Backup(backup::Command),
     /// Create, list and revoke identities

@@ -105,6 +105,7 @@ fn to_text(status: &StatusReply, overview: &OverviewReply) -> String {
         text.push_str(&format!("cache     metadata cache hit rate {}%\n", cache.hits * 100 / cache.watched));
     }
     text.extend(status.storage.as_ref().map(conversion_lines));
+    text.extend(overview.backups.as_ref().map(|all| format!("backup    {}\n", super::backup::summary(all))));
     text.push_str(&backup_line(status));
     text.push_str(&level_lines(status));
 

@@ -1,7 +1,7 @@
 //! Which command prints which type. The reference page and the compatibility scenario read this catalog from
 //! the hidden command `dfs json-schema`.
 
-use super::{access::*, cluster::*, files::*, history::*, machine::*, monitor::*, storage::*};
+use super::{access::*, backups::*, cluster::*, files::*, history::*, machine::*, monitor::*, storage::*};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
@@ -25,7 +25,10 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("audit", lines::<AuditRecord>),
     ("audit verify", one::<AuditVerified>),
     ("backup ls", one::<Vec<BackupHold>>),
+    ("backup now", one::<AutomaticBackup>),
     ("backup release", one::<Released>),
+    ("backup status", one::<AutomaticBackups>),
+    ("backup verify", one::<BackupVerified>),
     ("bench", one::<Vec<Measurement>>),
     ("cat", |_| Printed::Contents),
     ("cd", one::<Directory>),

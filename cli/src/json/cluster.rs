@@ -1,7 +1,7 @@
 //! JSON of the cluster's status and of changes to its members.
 
 use super::storage::{BackupHold, Conversion, Form, Tier, tiers};
-use super::values::{if_set, list};
+use super::values::{Time, if_set, list};
 use crate::{cluster_status, format};
 use dfs_client::v1;
 use dfs_proto::FeatureLevel;
@@ -85,7 +85,9 @@ pub struct Status {
     pub erasure: Conversion,
     /// The progress of tiering.
     pub tiering: Conversion,
-    /// The backups whose chunks are kept.
+    /// When the newest automatic backup was taken. Null if there is none.
+    pub last_backup: Option<Time>,
+    /// The backups of `dfs-master backup` whose chunks are kept.
     pub backups: Vec<BackupHold>,
     /// The space that only backups hold, with all replicas.
     pub backup_held_bytes: u64,
@@ -133,6 +135,7 @@ impl Status {
             tiers: tiers(&storage),
             erasure: storage.coding.unwrap_or_default().into(),
             tiering: storage.tiering.unwrap_or_default().into(),
+            last_backup: overview.backups.as_ref().and_then(|all| Time::if_set(all.backups.last()?.taken_ms)),
             backups: list(&status.backups),
             backup_held_bytes: status.backup_held_bytes,
         }

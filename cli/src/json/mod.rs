@@ -4,6 +4,7 @@
 //! are the text of docs/reference/json.md. A field that is `None` is `null`, unless it is marked as skipped.
 
 mod access;
+mod backups;
 pub mod catalog;
 mod cluster;
 mod files;
@@ -14,6 +15,7 @@ mod storage;
 mod values;
 
 pub use access::*;
+pub use backups::*;
 pub use cluster::*;
 pub use files::*;
 pub use history::*;

@@ -20,8 +20,8 @@ from .json_tours import TOURS
 FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 # Commands and keys that 0.2.0 lacks. These commands must run with their ARGUMENTS, or with none.
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
-ADDED_COMMANDS = {*ARGUMENTS, "jobs"}
-ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant"}
+ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
+ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
 ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports"}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
@@ -110,7 +110,7 @@ def test_output_is_that_of_the_release(sandbox, tour):
 
 def test_newer_commands_print_what_is_documented(sandbox):
     cluster = Cluster(sandbox).up()
-    for command in ADDED_COMMANDS:
+    for command in sorted(ADDED_COMMANDS):
         _, values = parse(cluster.dfs("--json", *command.split(), *ARGUMENTS.get(command, [])).stdout)
         assert values[0], command
         read_catalog().check(command, shape_of(values))
