@@ -35,6 +35,7 @@ LOADS: dict[str, float] = {
     "erasure/repair": WAITING,
     "access/encryption": WAITING,
     "access/become_secure": WAITING,
+    "backups/automatic": WAITING,
     "backups/backup_retention": WAITING,
     "cluster/bad_input": WAITING,
     "cluster/dead_masters": WAITING,

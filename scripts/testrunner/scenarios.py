@@ -50,6 +50,7 @@ PODMAN = {name: name for name in ("mmdebstrap", "podman", "runc", "iptables", "h
 PODMAN |= {f"/usr/lib/podman/{name}": name for name in ("netavark", "aardvark-dns")}
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
+    "backups/automatic": {"faketime": "faketime"},
     "install/packages": PODMAN | {"lintian": "lintian"},
     "install/containers": PODMAN | {"podman-compose": "podman-compose"},
     "gateway/webdav": {"litmus": "litmus"},
@@ -60,7 +61,7 @@ EXTRA_PACKAGES = {
     "monitoring/prometheus": {"promtool": "prometheus"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
 }
-NEED_S3_SERVER = {"compatibility/json", "compatibility/stored_data", "tier"}
+NEED_S3_SERVER = {"backups/verify", "compatibility/json", "compatibility/stored_data", "tier"}
 CRATES = {
     "posix/pjdfstest": "pjdfstest",
     "posix/fsx": "fsx",

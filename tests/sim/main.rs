@@ -116,6 +116,8 @@ enum Scenario {
     StrictQuorum,
     /// Files are removed and compacted after a backup.
     Backup,
+    /// The same after an automatic backup, which is then replaced.
+    AutomaticBackup,
     /// Every fault, while data changes between replicas, erasure codes and a tier.
     Forms,
     /// A site is cloned, and both use one bucket.
@@ -148,6 +150,7 @@ impl Scenario {
         Self::LostQuorum,
         Self::StrictQuorum,
         Self::Backup,
+        Self::AutomaticBackup,
         Self::Forms,
         Self::Clones,
         Self::Contention,
@@ -173,6 +176,7 @@ impl Scenario {
             Self::LostQuorum => mishaps::lost_quorum(seed),
             Self::StrictQuorum => mishaps::strict_quorum(seed),
             Self::Backup => mishaps::backup(seed),
+            Self::AutomaticBackup => mishaps::automatic_backup(seed),
             Self::Forms => forms::run(seed),
             Self::Clones => clones::run(seed),
             Self::Contention => contention::run(seed),
@@ -202,9 +206,11 @@ impl Scenario {
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
             Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
-            Self::EmptyMaster | Self::LostQuorum | Self::StrictQuorum | Self::Backup => {
-                "the_mishaps_of_an_operator_lose_nothing"
-            }
+            Self::EmptyMaster
+            | Self::LostQuorum
+            | Self::StrictQuorum
+            | Self::Backup
+            | Self::AutomaticBackup => "the_mishaps_of_an_operator_lose_nothing",
         }
     }
 }
@@ -382,6 +388,7 @@ fn the_mishaps_of_an_operator_lose_nothing() {
     run(Scenario::StrictQuorum);
     seeds::assert_fired(&run(Scenario::LostQuorum), [mishaps::WRITE_REFUSED]);
     seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);
+    seeds::assert_fired(&run(Scenario::AutomaticBackup), [mishaps::HELD]);
 }
 
 /// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An

@@ -14,7 +14,10 @@ use dfs_env::rpc::{Tuning, connect};
 use dfs_master::state;
 use dfs_master::storage::SimStorage;
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{BackupRequest, ChunkState, Cred, ReleaseBackupRequest, SetAttr, StatusRequest};
+use dfs_proto::v1::backups_client::BackupsClient;
+use dfs_proto::v1::{
+    BackupRequest, ChunkState, Cred, ReleaseBackupRequest, SetAttr, StatusRequest, TakeBackupRequest,
+};
 use dfs_proto::{ChunkId, InodeNo};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::cell::Cell;
@@ -271,6 +274,55 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
         return Err("chunks stay after their backup was released".to_owned());
     }
     Ok(site.report(Some((HELD, held))))
+}
+
+/// An automatic backup holds removed files. The leader replaces it after its release, across power cuts.
+pub fn automatic_backup(seed: u64) -> Result<Report, Violation> {
+    let mut site = Site::start(seed)?;
+    let model = site.write("files")?;
+    site.wait(COLLECTION / 2)?;
+
+    let needed = site.live_chunks()?;
+    let id = site.run(async |env| {
+        let (_, now_ms, proof) = admin(&env, "take backup", 0).await?;
+        let mut master = BackupsClient::new(connect(&env, &world::addresses()[0], Tuning::default()).await?);
+        let mut reply = master.take(TakeBackupRequest { now_ms, proof }).await?.into_inner();
+        Ok(reply.message().await?.ok_or("no backup was taken")?.id)
+    })?;
+
+    site.remove_all_but_one("files", model)?;
+    site.sim.bounce(site.master.host.as_str());
+    site.wait(COLLECTION)?;
+    if site.copies(&needed).contains(&0) {
+        return Err("I14: a chunk that an automatic backup refers to was deleted".to_owned());
+    }
+
+    let held = site.chunks()?.len() - site.live_chunks()?.len();
+    site.run(async move |env| {
+        let (mut master, now_ms, proof) = admin(&env, "release backup", id).await?;
+        Ok(master.release_backup(ReleaseBackupRequest { id, now_ms, proof }).await.map(drop)?)
+    })?;
+    site.wait_up_to(2)?;
+    site.sim.bounce(site.master.host.as_str());
+    for (host, disk) in &site.disks {
+        site.sim.crash(host.as_str());
+        disk.crash(seed);
+        site.sim.bounce(host.as_str());
+    }
+    site.wait(COLLECTION)?;
+
+    let row = state::automatic_backups::read(site.master.storage.kv()).map_err(|error| error.to_string())?;
+    let newest = row.newest().filter(|newest| newest.is_held()).ok_or("the backup was not replaced")?;
+    for (host, disk) in &site.disks {
+        let copies = disk.named(&format!("{}.backup", newest.key().file_stem()));
+        if !copies.iter().any(|copy| dfs_proto::checksum::crc32c(copy) == newest.checksum) {
+            return Err(format!("{host} lacks an intact copy of the newest backup"));
+        }
+        if disk.any(|path, _| path.to_string_lossy().ends_with(&format!("-{id:020}.backup"))) {
+            return Err(format!("{host} keeps a backup that was replaced"));
+        }
+    }
+    Ok(site.report(Some((HELD, held as u64))))
 }
 
 /// The leader's Admin service, with the time and the signature of one command.
