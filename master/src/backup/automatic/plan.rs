@@ -139,12 +139,12 @@ impl Situation {
         older.filter(|(newer, one)| *newer >= kept || is_useless(one)).map(|(_, one)| one.id).collect()
     }
 
-    /// The holds to release, because no schedule will replace their backups.
-    pub fn expired_holds(&self) -> Vec<u64> {
-        let is_expired = |backup: &&AutomaticBackup| {
-            let ends_s = backup.held_since_s.map(|since_s| since_s + UNSCHEDULED_LIFE.as_secs());
-            self.every.is_zero() && ends_s.is_some_and(|ends_s| ends_s < self.now_ms / 1000)
-        };
+    /// The holds to release, because no schedule will replace their backups. `now_since`: the time without
+    /// the clock's steps since the given one.
+    pub fn expired_holds(&self, now_since: impl Fn(u64) -> u64) -> Vec<u64> {
+        let is_over = |since_s: u64| since_s + UNSCHEDULED_LIFE.as_secs() < now_since(since_s * 1000) / 1000;
+        let is_expired =
+            |one: &&AutomaticBackup| self.every.is_zero() && one.held_since_s.is_some_and(is_over);
         self.row.complete().filter(is_expired).map(|backup| backup.id).collect()
     }
 
@@ -283,9 +283,9 @@ mod tests {
 
     #[test]
     fn holds_expire_only_without_a_schedule() {
-        let late = after(|s| s.now_ms = 54 * HOUR_MS);
-        assert!(late.expired_holds().is_empty());
-        assert_eq!(Situation { every: Duration::ZERO, ..late }.expired_holds(), [5]);
+        let late = after(|s| s.now_ms = 999 * HOUR_MS);
+        assert!(late.expired_holds(|_| 54 * HOUR_MS).is_empty());
+        assert_eq!(Situation { every: Duration::ZERO, ..late }.expired_holds(|_| 54 * HOUR_MS), [5]);
     }
 
     #[test]

@@ -94,7 +94,9 @@ impl Worker {
             propose(backups, Op::Forget(id)).await?;
         }
 
-        for id in situation.expired_holds() {
+        let expired =
+            situation.expired_holds(|since_ms| backups.leader.master.clock.reading().now_since(since_ms));
+        for id in expired {
             chunk_holds::release(backups, id, "the hold has expired").await?;
         }
         Ok(())

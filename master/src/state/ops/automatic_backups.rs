@@ -69,3 +69,13 @@ pub(in crate::state) fn release(s: &mut ApplyContext<'_>, id: u64) -> io::Result
     }
     Ok(was_held)
 }
+
+/// Follows a step back of the state's time, so that the holds cover the chunks that become idle next.
+pub(in crate::state) fn rewind(s: &mut ApplyContext<'_>) -> io::Result<()> {
+    let Some(mut row) = s.tx.row::<AutomaticBackupsRow>(&KEY)? else { return Ok(()) };
+    for since_s in row.backups.iter_mut().filter_map(|backup| backup.held_since_s.as_mut()) {
+        *since_s = (s.now.millis() / 1000).min(*since_s);
+    }
+    s.tx.put_row(KEY.to_vec(), &row);
+    Ok(())
+}

@@ -57,7 +57,7 @@ fn rewind(s: &mut ApplyContext<'_>, to_ms: u64) -> io::Result<()> {
             s.tx.put_row(retention::key_of(&restamped), &restamped);
         }
     }
-    Ok(())
+    super::automatic_backups::rewind(s)
 }
 
 fn is_future(s: &ApplyContext<'_>, time: Option<Timestamp>) -> bool {

@@ -75,6 +75,20 @@ fn an_automatic_hold_gives_way_for_good_and_leaves_explicit_ones() {
 }
 
 #[test]
+fn an_automatic_hold_follows_a_step_back_of_the_time() {
+    let w = World::new();
+    let chunk = stored(&w, "file");
+    let set_time = |op| w.system(system::Op::SetTime(op)).unwrap();
+    set_time(v1::SetTime { advance_to_ms: Some(1 << 42), ..Default::default() });
+    let begin = v1::backup_step::Op::Begin(v1::BackupKey::default());
+    w.system(system::Op::BackupStep(v1::BackupStep { op: Some(begin) })).unwrap();
+
+    set_time(v1::SetTime { rewind_to_ms: Some(1 << 41), ..Default::default() });
+    remove(&w, "file");
+    assert_eq!(kept(&w, &[chunk]), [chunk]);
+}
+
+#[test]
 fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
     let w = World::new();
     let before = stored(&w, "before");
