@@ -139,7 +139,8 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { max_level, now_ms, cluster_time_ms, common_settings } = reply.into_inner();
+                let DescribeReply { max_level, now_ms, cluster_time_ms, common_settings } =
+                    reply.into_inner();
                 let differing_settings = differing_settings(master, &common_settings);
                 master.clock.record(&Server::master(address), now_ms);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);

@@ -72,7 +72,8 @@ def test_a_reboot_of_the_leaders_machine_copies_nothing(sandbox):
 
     leader = cluster.leader()
     cluster.processes[leader].terminate()
-    cluster.stop("chunkd-1", leader)
+    cluster.stop("chunkd-1")
+    assert cluster.processes.pop(leader).wait(60) == 0
     time.sleep(size(120, 0))
     wait_dead(cluster, "chunkd-1")
     wait_scanned(cluster)

@@ -83,13 +83,15 @@ pub async fn check_stop(context: &Context, args: StopArgs) -> Result {
     let masters = verdict.masters.iter().map(|id| format!("master {id}"));
     let daemons = verdict.nodes.iter().map(|id| format!("chunk daemon {id}"));
     let servers = masters.chain(daemons).collect::<Vec<_>>().join(", ");
-    if verdict.ok {
-        let lines = [vec![format!("ok to stop {servers}")], verdict.notes.clone()].concat();
-        return context.output.summary(&verdict, &lines.join("\nnote: "));
-    }
-
     if context.output.json {
         context.output.value(&verdict)?;
+    } else if verdict.ok {
+        let lines = [vec![format!("ok to stop {servers}")], verdict.notes.clone()].concat();
+        context.output.text(&(lines.join("\nnote: ") + "\n"))?;
+    }
+
+    if verdict.ok {
+        return Ok(());
     }
     Err(CliError::Failed(format!("do not stop {servers}: {}", verdict.obstacles.join("; "))))
 }

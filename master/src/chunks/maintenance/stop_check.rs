@@ -126,7 +126,7 @@ impl Stop<'_> {
         Ok(counts)
     }
 
-    /// The risk to the chunk of a replica or fragment on `found_on`. Only its first stopping daemon counts it.
+    /// The risk to the chunk of a replica or fragment on `found_on`. It counts for one daemon only.
     fn risk_to(&self, part: ChunkState, found_on: NodeId) -> Option<Risk> {
         let manager = self.manager;
         let Stripe { chunk, members } = Stripe::of(manager, &part)
