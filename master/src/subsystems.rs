@@ -150,7 +150,7 @@ impl Term for Subsystems {
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));
         jobs.spawn(Repairer(chunks()));
         jobs.spawn(DrainWatch(chunks()));
-        jobs.spawn(MaintenanceUpkeep(chunks()));
+        jobs.spawn(MaintenanceUpkeep::new(chunks()));
         jobs.spawn(GarbageCollector::new(chunks(), found_empty));
         jobs.spawn(Compactor {
             manager: chunks(),

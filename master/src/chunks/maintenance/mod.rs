@@ -55,7 +55,15 @@ async fn settle(manager: &ChunkManager) -> LeaderResult<bool> {
 }
 
 /// The job that ends and stores windows.
-pub struct MaintenanceUpkeep(pub Arc<ChunkManager>);
+pub struct MaintenanceUpkeep(Arc<ChunkManager>);
+
+impl MaintenanceUpkeep {
+    /// Call it once the term has decided the cluster time.
+    pub fn new(manager: Arc<ChunkManager>) -> Self {
+        manager.nodes.align_windows();
+        Self(manager)
+    }
+}
 
 impl PeriodicJob for MaintenanceUpkeep {
     const NAME: &'static str = "maintenance";

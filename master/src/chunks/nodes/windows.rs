@@ -1,6 +1,6 @@
 //! The maintenance windows in the daemon registry. Within a term they run on the time since boot.
 
-use super::{Node, Nodes};
+use super::{Node, Nodes, millis};
 use dfs_proto::NodeId;
 use dfs_proto::limits::MAINTENANCE_MAX_S;
 use dfs_proto::v1::{MaintenanceWindow, SetMaintenance};
@@ -12,6 +12,8 @@ pub(super) struct Window {
     stored: MaintenanceWindow,
     /// Time since boot.
     ends: Duration,
+    /// An earlier leader opened it.
+    is_inherited: bool,
 }
 
 impl Window {
@@ -20,7 +22,16 @@ impl Window {
     pub(super) fn of(stored: MaintenanceWindow, system_ms: u64, now: Duration) -> Self {
         let length = Duration::from_secs(stored.seconds.min(MAINTENANCE_MAX_S));
         let elapsed = Duration::from_millis(system_ms.abs_diff(stored.began_ms));
-        Self { stored, ends: now + length.saturating_sub(elapsed) }
+        Self { stored, ends: now + length.saturating_sub(elapsed), is_inherited: true }
+    }
+
+    fn align(&mut self, system_ms: u64, now: Duration) {
+        if self.is_inherited {
+            self.ends = self.ends.min(Self::of(self.stored, system_ms, now).ends);
+        } else {
+            let elapsed = (now + Duration::from_secs(self.stored.seconds)).saturating_sub(self.ends);
+            self.stored.began_ms = system_ms.saturating_sub(millis(elapsed));
+        }
     }
 }
 
@@ -52,8 +63,17 @@ impl Nodes {
 
         let is_admins = |window: Window| window.stored.instance.is_none() && now < window.ends;
         if instance.is_none() || !node.maintenance.is_some_and(is_admins) {
-            node.maintenance =
-                Some(Window::of(MaintenanceWindow { began_ms, seconds, instance }, began_ms, now));
+            let stored = MaintenanceWindow { began_ms, seconds: seconds.min(MAINTENANCE_MAX_S), instance };
+            node.maintenance = Some(Window { is_inherited: false, ..Window::of(stored, began_ms, now) });
+        }
+    }
+
+    /// Corrects the windows once the term has decided the cluster time, which may have lagged until then.
+    pub fn align_windows(&self) {
+        let now = self.clock.boot();
+        let system_ms = self.clock.system_ms();
+        for window in self.table().nodes.values_mut().filter_map(|node| node.maintenance.as_mut()) {
+            window.align(system_ms, now);
         }
     }
 
@@ -135,5 +155,16 @@ mod tests {
 
         nodes.set_draining(NODE, true);
         assert_eq!(nodes.close_windows(), [NODE]);
+    }
+
+    #[test]
+    fn a_time_that_lagged_at_the_election_neither_lengthens_nor_shortens_a_window() {
+        let stored = MaintenanceWindow { began_ms: 0, seconds: 60, instance: None };
+        let mut inherited = Window::of(stored, 0, Duration::ZERO);
+        let mut own = Window { is_inherited: false, ..inherited };
+
+        inherited.align(41_000, Duration::from_secs(1));
+        own.align(41_000, Duration::from_secs(1));
+        assert_eq!((inherited.ends.as_secs(), own.ends.as_secs(), own.stored.began_ms), (20, 60, 40_000));
     }
 }
