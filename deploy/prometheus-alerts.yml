@@ -132,6 +132,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The leader could not write audit records"
+      - alert: DfsBackupOverdue
+        expr: dfs_cluster_backup_overdue == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The metadata has no recent backup"
       - alert: DfsTierDown
         expr: dfs_cluster_tier_up == 0
         for: 5m
