@@ -1,6 +1,6 @@
 //! When the cluster time steps, and when downtime begins to count, as pure decisions.
 
-use crate::time::vote::{Support, Verdict};
+use crate::time::vote::{Server, Support, Verdict, count_machines};
 use crate::time::{SNAP_MS, TOLERANCE_MS};
 use std::time::Duration;
 
@@ -62,6 +62,11 @@ impl Streak {
     }
 }
 
+/// One machine confirms downtime only if there is no other: its wrong clock may be what keeps them away.
+pub fn may_confirm(support: Support, servers: &[Server]) -> bool {
+    support == Support::Majority || count_machines(servers) <= 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +87,14 @@ mod tests {
         assert_eq!(first(&Action::Step, Support::Majority, false, |_| 2 * DAY_MS), Some(10));
         assert_eq!(first(&Action::Step, Support::OneMachine, false, |_| 2 * DAY_MS), Some(600));
         assert_eq!(first(&Action::Step, Support::Majority, true, |second| second / 9 % 3 * DAY_MS), None);
+    }
+
+    #[test]
+    fn a_machine_confirms_nothing_while_the_others_are_silent() {
+        let servers = [Server::master("a:1"), Server::daemon("a:2", "a"), Server::daemon("b:2", "b")];
+        assert!(may_confirm(Support::OneMachine, &servers[..2]));
+        assert!(!may_confirm(Support::OneMachine, &servers));
+        assert!(may_confirm(Support::Majority, &servers));
     }
 
     #[test]

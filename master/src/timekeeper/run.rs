@@ -1,14 +1,16 @@
 //! The job that compares the cluster time with the servers' clocks, and logs its steps.
 
-use super::plan::{Action, Streak};
+use super::plan::{self, Action, Streak};
 use crate::leader::LeaderResult;
 use crate::leader::context::MasterContext;
 use crate::leader::job::{PeriodicJob, Progress};
+use crate::state;
 use crate::time::TOLERANCE_MS;
-use crate::time::vote::{self, Server, Verdict, Witness};
+use crate::time::vote::{self, Server, Support, Verdict, Witness};
 use dfs_env::Clock;
 use dfs_proto::v1::{SetTime, Timestamp, system};
 use dfs_proto::{FeatureLevel, FsResult};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,9 +54,7 @@ impl PeriodicJob for Timekeeper {
             Action::Keep => align(master, verdict),
             Action::Confirm => {
                 align(master, verdict);
-                let mut steps = clock.reading().steps;
-                steps.skips.retain(|skip| !skip.is_downtime);
-                clock.set_steps(steps);
+                count_downtime(master, verdict.support)?;
             }
         }
         update_state(master).await
@@ -67,6 +67,22 @@ fn align(master: &MasterContext, verdict: Verdict) {
     if verdict.is_own {
         master.clock.set(master.clock.system_ms());
     }
+}
+
+fn count_downtime(master: &MasterContext, support: Support) -> io::Result<()> {
+    let mut reading = master.clock.reading();
+    if reading.unconfirmed_ms() > 0 && plan::may_confirm(support, &servers(master)?) {
+        reading.steps.skips.retain(|skip| !skip.is_downtime);
+        master.clock.set_steps(reading.steps);
+    }
+    Ok(())
+}
+
+/// All masters and registered chunk daemons.
+pub(super) fn servers(master: &MasterContext) -> io::Result<Vec<Server>> {
+    let masters = master.node.status().members.into_iter().map(|member| Server::master(&member.address));
+    let daemons = state::nodes(&*master.node.kv())?;
+    Ok(masters.chain(daemons.iter().map(|row| Server::daemon(&row.address, &row.host))).collect())
 }
 
 /// Below level 7 the skips exist only in this process, and the state's time cannot go back.

@@ -1,10 +1,9 @@
 //! The time at the start of a term. A leader whose clock is far from the last logged time cannot tell
 //! downtime from a wrong clock, so it asks the other servers before it serves.
 
-use super::run::{logs_steps, step, take_vote, update_state};
+use super::run::{logs_steps, servers, step, take_vote, update_state};
 use crate::leader::context::MasterContext;
 use crate::leader::{LeaderResult, upgrade};
-use crate::state;
 use crate::time::vote::{Server, Support, count_machines};
 use crate::time::{EARLIEST_MS, TOLERANCE_MS};
 use dfs_env::Clock;
@@ -36,14 +35,12 @@ pub fn hold(master: &MasterContext) -> LeaderResult<bool> {
 pub async fn decide(master: &MasterContext) -> LeaderResult {
     let status = master.node.status();
     let peers: Vec<_> = status.members.iter().filter(|member| member.id != status.id).collect();
-    let daemons = state::nodes(&*master.node.kv())?;
-    let mut others: Vec<_> = peers.iter().map(|peer| Server::master(&peer.address)).collect();
-    others.extend(daemons.iter().map(|row| Server::daemon(&row.address, &row.host)));
+    let servers = servers(master)?;
 
     let questions: Vec<_> = peers.iter().map(|peer| upgrade::ask_time(master, &peer.address)).collect();
     let asking = futures::future::join(join_all(questions), std::future::pending::<()>());
     let listening = async {
-        while !has_heard_enough(master, &others) {
+        while !has_heard_enough(master, &servers) {
             tokio::time::sleep(POLL).await;
         }
     };
@@ -70,10 +67,9 @@ pub async fn decide(master: &MasterContext) -> LeaderResult {
     Ok(())
 }
 
-fn has_heard_enough(master: &MasterContext, others: &[Server]) -> bool {
+fn has_heard_enough(master: &MasterContext, servers: &[Server]) -> bool {
     let heard = master.clock.witnesses().len();
-    let own = Server::master(&master.address);
-    let is_majority_possible = count_machines(others.iter().chain([&own])) > 1;
+    let is_majority_possible = count_machines(servers) > 1;
     let has_majority = take_vote(master, 0).is_some_and(|verdict| verdict.support == Support::Majority);
-    has_majority || heard >= others.len() || (heard > 0 && !is_majority_possible)
+    has_majority || heard + 1 >= servers.len() || (heard > 0 && !is_majority_possible)
 }
