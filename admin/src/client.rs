@@ -6,7 +6,7 @@ use crate::policy::{Policy, Retries};
 use crate::requests::Request;
 use crate::signer::Signer;
 use dfs_env::Env;
-use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{StatusReply, StatusRequest};
 use std::time::Duration;

@@ -7,7 +7,7 @@ use crate::error::{Error, NoLeader, ProbeError};
 use crate::requests::admin;
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect_master};
-use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::known_masters::KnownMasters;
 use dfs_env::tls::renewal;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::{RenewRequest, StatusReply, StatusRequest};

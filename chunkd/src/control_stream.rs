@@ -21,7 +21,7 @@ use crate::store::queue::ChunkCommand;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use dfs_env::rpc::{self, Tuning};
-use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::known_masters::KnownMasters;
 use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{

@@ -6,7 +6,7 @@ use crate::json::Finding;
 use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
 use dfs_client::v1::{OverviewRequest, Role, StatusReply, StatusRequest};
-use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::time::skew_warning;

@@ -9,7 +9,7 @@ use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
-use dfs_env::settings::known_masters::{KnownMasters, OtherCluster};
+use dfs_env::tls::known_masters::{KnownMasters, OtherCluster};
 use dfs_proto::v1::{Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use parking_lot::{Mutex, MutexGuard};

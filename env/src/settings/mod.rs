@@ -4,7 +4,6 @@
 //! * A key that ends in `_s` or `_ms` also takes a duration with a unit. The suffix may then be left out.
 //! * An error is one line. It names the line or the variable, and suggests a key for a misspelt one.
 
-pub mod known_masters;
 mod mismatch;
 #[cfg(test)]
 mod tests;

@@ -38,6 +38,7 @@ macro_rules! write_when_open {
 pub mod authority;
 pub mod credential;
 pub mod expired;
+pub mod known_masters;
 mod listener;
 mod mutual;
 pub mod private_file;

@@ -1,9 +1,9 @@
 //! Certificate renewal: asks the leader for new certificates for the same key, and stores them in the
 //! credential file.
 
+use super::known_masters::KnownMasters;
 use super::{Credential, MutualTls, expired, private_file, verify};
 use crate::rpc::{self, Tuning};
-use crate::settings::known_masters::KnownMasters;
 use crate::{Env, LogRateLimit};
 use dfs_proto::limits::MASTER_ADDRESSES_MAX;
 use dfs_proto::v1::identities_client::IdentitiesClient;

@@ -3,7 +3,7 @@
 use crate::Config;
 use crate::leader::context::MasterContext;
 use dfs_env::Env;
-use dfs_env::settings::known_masters::KnownMasters;
+use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::history;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,8 +7,8 @@
 //! * It records the cluster history. A leader of another history is followed only if the settings lead to it,
 //!   because a remembered address may have passed to another cluster.
 
+use super::private_file::PrivateFile;
 use crate::Env;
-use crate::tls::private_file::PrivateFile;
 use dfs_proto::access::digest;
 use dfs_proto::address;
 use dfs_proto::limits::MASTER_ADDRESSES_MAX;
@@ -136,7 +136,7 @@ impl KnownMasters {
     #[must_use]
     pub fn new(env: &Env, configured: &[String]) -> Self {
         let tls = env.net.mutual_tls();
-        let credential_file = tls.and_then(crate::tls::MutualTls::file);
+        let credential_file = tls.and_then(super::MutualTls::file);
 
         Self {
             env: env.clone(),
@@ -248,7 +248,7 @@ impl KnownMasters {
             state.writer = Some(tokio::task::spawn_blocking(move || {
                 if let Err(error) = known.store() {
                     if !retry_is_due {
-                        tracing::warn!(%error, "cannot store the list of masters: name them all in `masters`");
+                        tracing::warn!(%error, "cannot store the list of masters: list all in `masters`");
                     }
                     known.state.lock().retry_at = Some(Instant::now() + RETRY_INTERVAL);
                 }
