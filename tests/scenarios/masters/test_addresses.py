@@ -27,17 +27,20 @@ def wait_recorded(cluster, *names):
     cluster.wait_for("a leader records the addresses", lambda: all(map(is_recorded, names)))
 
 
-def test_a_master_moves_while_the_others_list_its_old_address(sandbox):
+def test_masters_move_in_turn_while_their_peers_list_the_old_addresses(sandbox):
     group = Group(sandbox).up()
-    moved = group.leader()
-    group.kill(moved)
-    move(group, moved)
-    group.start(moved)
-    group.wait_shown(group.address[moved])
-    group.wait_replicated()
+    for name in group.masters:
+        settings = group.config(name).read_text()
+        old_address = group.address[name]
+        group.kill(name)
+        move(group, name)
+        group.config(name).write_text(settings.replace(old_address, group.address[name]))
+        group.start(name)
+        wait_recorded(group, name)
+        group.wait_replicated()
 
     group.kill(*group.masters)
-    group.start(moved, group.others(moved)[0])
+    group.start("master-1", "master-2")
     group.wait_ready()
     group.dfs("mkdir", "/after")
 

@@ -14,7 +14,7 @@
 //! form a second majority with the copy. If a majority has moved there is no leader, and the operator gives
 //! the addresses as `peers`.
 
-use crate::raft::codec::{Body, Envelope, ProbeRow};
+use crate::raft::codec::{Body, Envelope, ProbeRow, SenderRow};
 use crate::raft::replica::ReplicaState;
 use crate::raft::transport::address_book::{IS_COPY, Move};
 use crate::raft::transport::auth::{Auth, reply_body};
@@ -24,7 +24,7 @@ use crate::raft::types::Raft;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::raft_client::RaftClient;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -34,7 +34,9 @@ const CALL_BACK_TIME: Duration = Duration::from_secs(3);
 const ANNOUNCE_TIME: Duration = CALL_BACK_TIME.saturating_mul(3);
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
 /// After so many announcements a master logs why its address is not accepted.
-const WARN_AFTER: u64 = 8;
+const WARN_AFTER: u64 = 15;
+/// How long a master that has moved gives the others to start at the addresses in its `peers`.
+const PEERS_START_TIME: Duration = Duration::from_secs(5);
 /// The recipient of a probe that any master answers, without calling back.
 const ANYBODY: u64 = 0;
 
@@ -57,10 +59,15 @@ async fn probe(env: &Env, auth: &Auth, to: u64, address: &str, bound: Duration) 
     timeout(bound, Box::pin(call)).await.ok()?
 }
 
-/// The process that answers as master `id` at an address; 0 if its release does not tell.
-async fn identify(env: &Env, auth: &Auth, id: u64, address: &str) -> Option<u64> {
+/// The process that answers as master `id` at an address; the default if its release does not tell.
+async fn process_at(env: &Env, auth: &Auth, id: u64, address: &str) -> Option<SenderRow> {
     let reply = probe(env, auth, ANYBODY, address, CALL_BACK_TIME).await?;
-    (reply.from == id).then(|| reply.sender.unwrap_or_default().instance)
+    (reply.from == id).then(|| reply.sender.unwrap_or_default())
+}
+
+/// The number of that process.
+async fn identify(env: &Env, auth: &Auth, id: u64, address: &str) -> Option<u64> {
+    process_at(env, auth, id, address).await.map(|process| process.instance)
 }
 
 /// Checks that a request comes from the member whose id it has.
@@ -85,9 +92,10 @@ pub async fn check_sender(env: &Env, auth: &Auth, request: &Envelope) -> Result<
         return Ok(());
     }
 
-    // A listed sender has moved since this master's `peers` were written.
-    let may_redirect = sender.address != address
-        && (sender.address == listed || (found.is_none() && book.claim(id, sender)));
+    // The membership and the settings may disagree, and either may be the outdated one.
+    let is_configured = book.configured().get(&id) == Some(&sender.address);
+    let may_replace_silent = || found.is_none() && (is_configured || book.claim(id, sender));
+    let may_redirect = sender.address != address && (sender.address == listed || may_replace_silent());
     if may_redirect && identify(env, auth, id, &sender.address).await == Some(sender.instance) {
         tracing::info!(master = id, from = address, to = sender.address, "a master has a new address");
         book.redirect(id, sender.clone());
@@ -121,7 +129,7 @@ pub struct Announcer {
 
 impl Announcer {
     pub async fn run(self) {
-        join(self.follow_membership(), self.announce_while_needed()).await;
+        join3(self.follow_membership(), self.announce_while_needed(), self.bypass_stale_peers()).await;
     }
 
     async fn follow_membership(&self) {
@@ -135,6 +143,28 @@ impl Announcer {
             if metrics.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Falls back to the membership for masters that have moved since this one's `peers` were written.
+    async fn bypass_stale_peers(&self) {
+        let env = &self.shared.env;
+        let book = &self.auth.addresses;
+        if book.own().listed_by.is_none() {
+            sleep(PEERS_START_TIME).await;
+        }
+
+        loop {
+            for (id, listed) in book.overridden_in_vain() {
+                if let Some(process) = process_at(env, &self.auth, id, &book.address(id, &listed)).await {
+                    book.recognise(id, process);
+                } else if let Some(process) = process_at(env, &self.auth, id, &listed).await
+                    && process.address == listed
+                {
+                    book.redirect(id, process);
+                }
+            }
+            sleep(ANNOUNCE_EVERY).await;
         }
     }
 

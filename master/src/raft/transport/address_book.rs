@@ -98,6 +98,17 @@ impl AddressBook {
         self.state.lock().members.iter().map(|(id, member)| (*id, member.listed.clone())).collect()
     }
 
+    /// The listed addresses of the members that have not answered at the different address in the settings.
+    pub fn overridden_in_vain(&self) -> Vec<(u64, String)> {
+        let is_in_vain = |id: &u64, member: &Member| {
+            let is_overridden = self.configured.get(id).is_some_and(|address| *address != member.listed);
+            *id != self.id && is_overridden && member.holder.is_none()
+        };
+        let state = self.state.lock();
+        let members = state.members.iter().filter(|(id, member)| is_in_vain(id, member));
+        members.map(|(id, member)| (*id, member.listed.clone())).collect()
+    }
+
     /// Where to look for the master that the membership lists at `listed`.
     pub fn address(&self, id: u64, listed: &str) -> String {
         let state = self.state.lock();
