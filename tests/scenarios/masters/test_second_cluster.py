@@ -136,3 +136,21 @@ def test_a_daemon_that_finds_a_drill_stays_with_its_masters_even_when_they_are_d
     run(*restore(cluster, "master-5"))
     cluster.start("master-5")
     cluster.wait_logged("chunkd-1", f"attached to the master.*{cluster.address['master-5']}")
+
+
+def test_a_recovered_master_with_new_data_outlasts_the_return_of_the_others(sandbox):
+    cluster = Cluster(sandbox, masters=3, chunkds=2, settings={"replicas": 1})
+    cluster.start(*cluster.masters, "chunkd-1")
+    cluster.wait_ready(1)
+    for name in ("master-2", "master-3"):
+        cluster.wait_logged(name, "votes from now on")
+    cluster.kill(*cluster.processes)
+    run(*cluster.command("master-1"), "recover", "--others-are-lost")
+    cluster.start("master-1", "chunkd-2")
+    cluster.wait_logged("chunkd-2", "attached to the master")
+    samples = Samples(cluster).put("a")
+
+    cluster.environment["DFS_MASTERS"] = cluster.address["master-1"]
+    cluster.start("master-2", "master-3", "chunkd-1")
+    cluster.wait_shown("another group, with a master at")
+    samples.verify()

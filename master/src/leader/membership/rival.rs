@@ -4,7 +4,7 @@
 //! group that still serves. The two refuse each other's Raft messages, but clients would reach either.
 
 use crate::leader::state::LeaderState;
-use crate::state;
+use crate::state::{self, restored::Base};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::MESSAGE_MAX;
@@ -81,6 +81,8 @@ fn has_its_daemons(status: &StatusReply) -> bool {
 
 /// Ends the service of a group of one if a serving group counts this master as its member. Masters that
 /// return after a restore has replaced them are no such group: the chunk daemons have left them.
+///
+/// If this master has stored data meanwhile, only the operator can choose between the two.
 pub async fn give_way(leader: &LeaderState) {
     let node = &leader.master.node;
     let Some(address) = node.take_rival().filter(|_| node.status().members.len() == 1) else { return };
@@ -93,10 +95,21 @@ pub async fn give_way(leader: &LeaderState) {
 
     // The caller may have named this master itself as its leader.
     let is_other_group = rival.masters.len() > 1 && rival.masters.iter().any(|master| master.id == node.id);
-    let is_unused_file_system =
-        rival.history != leader.history && state::nodes(&*leader.kv()).is_ok_and(|nodes| nodes.is_empty());
-    if is_other_group && (is_unused_file_system || has_its_daemons(&rival)) {
+    let is_same_history = rival.history == leader.history;
+    if !is_other_group || (is_same_history && !has_its_daemons(&rival)) {
+        return;
+    }
+
+    let has_no_data_of_its_own = if is_same_history {
+        let first_chunk = node.restored_at_ms().map(|ms| Base::of_second(ms / 1000).lift(0));
+        leader.master.cluster().is_ok_and(|row| Some(row.next_chunk) == first_chunk)
+    } else {
+        state::nodes(&*leader.kv()).is_ok_and(|nodes| nodes.is_empty())
+    };
+    if has_no_data_of_its_own {
         node.displace(address).await;
+    } else {
+        node.report_rival(&address);
     }
 }
 

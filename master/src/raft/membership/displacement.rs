@@ -15,8 +15,8 @@ fn redirect(lead: &PublishedLeadership, leader: String) {
     tracing::error!(
         leader,
         "this master serves nobody, because it has the place of a member of a group that still serves: stop \
-         it, empty its data directory, and start it with `bootstrap = false` to rejoin; if that group is \
-         lost for good, run `dfs-master restore` or `recover`"
+         it, move its data directory away, and start it with `bootstrap = false` to rejoin; if that group \
+         is lost for good, run `dfs-master restore` or `recover`"
     );
     lead.redirect_to(leader);
 }
@@ -35,6 +35,20 @@ impl Node {
     /// The address of another group's master that has taken this one for a member since the last call.
     pub(crate) fn take_rival(&self) -> Option<String> {
         self.auth.group.take_rival()
+    }
+
+    /// When the restore or recovery ran that began this group, in milliseconds since 1970.
+    pub(crate) fn restored_at_ms(&self) -> Option<u64> {
+        Some(self.auth.group.number()).filter(|ms| *ms != 0)
+    }
+
+    /// Has the status warn that both groups serve.
+    pub(crate) fn report_rival(&self, address: &str) {
+        let warning = format!(
+            "another group, with a master at {address}, serves too and counts this master as its member: \
+             stop one of the two"
+        );
+        self.auth.addresses.report_conflict(self.id, warning);
     }
 
     /// Stops leading for good, in favour of the master at `leader`.

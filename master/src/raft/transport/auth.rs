@@ -86,7 +86,7 @@ impl Group {
         self.rival.lock().take()
     }
 
-    fn number(&self) -> u64 {
+    pub fn number(&self) -> u64 {
         self.number.load(Ordering::Acquire)
     }
 
