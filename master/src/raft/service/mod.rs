@@ -5,6 +5,7 @@ pub(crate) mod backpressure;
 mod dispatch;
 
 use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
+use super::membership::reconfigure::was_removed;
 use super::membership::relocation::check_sender;
 use super::replica::ReplicaState;
 use super::transport::auth::Auth;
@@ -12,7 +13,7 @@ use super::types::{Raft, TypeConfig};
 use super::voter::candidacy::Elections;
 use crate::storage::checkpoint;
 use crate::storage::disk_reserve::SpaceLevel;
-use crate::storage::raft_meta::Vote;
+use crate::storage::raft_meta::{self, Vote};
 use dfs_env::Seldom;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1;
@@ -68,14 +69,35 @@ async fn answer(
     Ok(auth.seal(envelope.from, envelope.call, body))
 }
 
+/// Whether a master of a release that sends no history wants to lead this one, which is a group of one.
+fn is_unchecked_stranger(shared: &ReplicaState, auth: &Auth, request: &Envelope) -> bool {
+    // A joining master passes through the memberships of the past.
+    if request.sender.is_some()
+        || shared.joining.active()
+        || !auth.addresses.listed().into_keys().eq([auth.id])
+    {
+        return false;
+    }
+    match &request.body {
+        Some(Body::Vote(row)) => {
+            !was_removed(&shared.applied().1, request.from, raft_meta::log_id(row.last.as_ref()).as_ref())
+        }
+        _ => request.is_from_leader(),
+    }
+}
+
 /// The reply to a request whose sender is not the member whose id it has.
 async fn refusal_of_sender(
     shared: &ReplicaState,
     auth: &Auth,
     request: &Envelope,
 ) -> Option<v1::RaftMessage> {
-    let refusal = check_sender(&shared.env, auth, request).await.err()?;
-    Some(auth.seal(request.from, request.call, Body::Failed(refusal.to_string())))
+    let refusal = if is_unchecked_stranger(shared, auth, request) {
+        format!("master {} is a group of one, and master {} is not in it", auth.id, request.from)
+    } else {
+        check_sender(&shared.env, auth, request).await.err()?.to_string()
+    };
+    Some(auth.seal(request.from, request.call, Body::Failed(refusal)))
 }
 
 /// Handles the messages of one stream in order, because each append builds on the previous one.
@@ -297,6 +319,19 @@ mod tests {
             timeout(Duration::from_secs(30), served).await.unwrap().unwrap();
         }
         assert!(!hangs.is_finished());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_group_of_one_follows_no_leader_that_names_no_history() {
+        let home = tempfile::tempdir().unwrap();
+        let settings = RaftConfig { storage: Storage::Sim(SimStorage::new()), ..single_master(home.path()) };
+        let node = Node::start(Env::real(), settings).await.unwrap();
+        until("it has formed its group", || node.auth.addresses.listed().len() == 1).await;
+
+        let body = Some(Body::Append(AppendRow::default()));
+        let append = Envelope { from: 2, to: 1, body, ..Envelope::default() };
+        assert!(refusal_of_sender(&node.shared, &node.auth, &append).await.is_some());
+        node.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
