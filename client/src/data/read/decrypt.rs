@@ -125,8 +125,7 @@ impl Decryptor {
             let access = self.locations.get(place, from, len, fresh).await?;
             let mut may_recover = !fresh;
             for peer in peers.order(chunk, &access.replicas) {
-                let fetched =
-                    self.fetcher.read_replica(Arc::clone(&peer), &access, from, len, Checksums::Verify).await;
+                let fetched = self.fetcher.read_replica(&peer, &access, from, len, Checksums::Verify).await;
                 match fetched.map(|run| units.decrypt(&access, &run)) {
                     Ok(Ok(plaintext)) => return Ok(plaintext),
                     Ok(Err(error)) => {

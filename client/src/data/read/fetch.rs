@@ -26,6 +26,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUND: Duration = Duration::from_secs(10);
 /// How long a short-circuit read may take before the client also asks the daemons.
 const SHORT_CIRCUIT_WAIT: Duration = Duration::from_millis(250);
+/// The least time between two requests for data that a daemon is downloading from a bucket.
+const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// Rounds over all replicas after which corruption on all of them is considered final.
 const ROUNDS_FINAL: u32 = 3;
 
@@ -158,6 +160,8 @@ impl Fetcher {
     /// error: unreachable (may recover), then corrupt, then missing. For more than one byte, corrupt ranks
     /// first: that replica may still have the bytes needed, so the caller retries it with a smaller range
     /// before waiting for the others.
+    ///
+    /// A daemon that is downloading the data from a bucket is asked again and again, and no other meanwhile.
     async fn read_replicas(
         &self,
         access: &ChunkAccess,
@@ -175,6 +179,12 @@ impl Fetcher {
             order.insert(0, first);
         }
 
+        let is_tiered = access.form.is_some_and(|form| form.tier != 0);
+        let ask = |peer: Arc<Peer>| async move {
+            let repeat_at = is_tiered.then(|| Instant::now() + BUSY_INTERVAL);
+            (self.read_replica(&peer, access, from, len, checksums).await, peer, repeat_at)
+        };
+
         let mut waiting = order.into_iter();
         let mut in_flight = FuturesUnordered::new();
         let mut hedge_after = Duration::ZERO;
@@ -185,7 +195,7 @@ impl Fetcher {
                     Some(peer) => {
                         hedge_after =
                             peer.hedge_after().max(self.peers.bandwidth.patience(len)).max(hedge_min);
-                        in_flight.push(self.read_replica(peer, access, from, len, checksums));
+                        in_flight.push(ask(peer));
                     }
                     None if in_flight.is_empty() => break,
                     None => hedge_after = ATTEMPT_TIMEOUT,
@@ -193,8 +203,15 @@ impl Fetcher {
             }
 
             match tokio::time::timeout(hedge_after, in_flight.next()).await {
-                Ok(Some(Ok(run))) => return Ok(run),
-                Ok(Some(Err(error))) => {
+                Ok(Some((Ok(run), ..))) => return Ok(run),
+                Ok(Some((Err(error), peer, Some(repeat_at)))) if error.code == ErrorCode::ErrorBusy => {
+                    self.peers.tier_downloads.record(chunk, peer.address());
+                    in_flight.clear();
+                    tokio::time::sleep_until(repeat_at).await;
+                    in_flight.push(ask(peer));
+                    hedge_after = ATTEMPT_TIMEOUT;
+                }
+                Ok(Some((Err(error), ..))) => {
                     let rank = |error: &FsError| match error.code {
                         ErrorCode::ErrorNoChunk => 0,
                         ErrorCode::ErrorCorrupt if len > 1 => 3,
@@ -221,7 +238,7 @@ impl Fetcher {
 
     pub(super) async fn read_replica(
         &self,
-        peer: Arc<Peer>,
+        peer: &Peer,
         access: &ChunkAccess,
         from: u64,
         len: usize,
@@ -245,27 +262,31 @@ impl Fetcher {
         let tier_only = access.form.is_some_and(|form| form.tier_only);
         let sent = async {
             if tier_only {
-                self.peers.send_tier_read(&peer, request).await
+                self.peers.send_tier_read(peer, request).await
             } else {
-                self.peers.send_read(&peer, request).await
+                self.peers.send_read(peer, request).await
             }
         };
 
         let reply = match tokio::time::timeout(patience, sent).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
-                self.peers.penalize(&peer);
+                self.peers.penalize(peer);
                 return Err(error);
             }
             Err(_) => {
                 self.peers.bandwidth.missed();
-                self.peers.penalize(&peer);
+                self.peers.penalize(peer);
                 let text = format!("{} did not answer a read", peer.address());
                 return Err(FsError::new(ErrorCode::ErrorTimedOut, text));
             }
         };
 
         verify(reply, from, len, checksums).inspect_err(|error| {
+            if error.code == ErrorCode::ErrorBusy {
+                return;
+            }
+
             if error.code == ErrorCode::ErrorNoChunk {
                 // The chunk was probably compacted or moved. The caller asks the masters for its new
                 // location.
@@ -275,9 +296,9 @@ impl Fetcher {
             }
 
             match error.code {
-                ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk => self.peers.record_damage(&peer, chunk),
+                ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk => self.peers.record_damage(peer, chunk),
                 _ if tier_only => {}
-                _ => self.peers.penalize(&peer),
+                _ => self.peers.penalize(peer),
             }
         })
     }

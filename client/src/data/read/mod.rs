@@ -22,6 +22,7 @@ mod route;
 pub(crate) mod short_circuit;
 pub(crate) mod single_flight;
 pub(crate) mod small_file_readahead;
+mod tier_downloads;
 
 pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;

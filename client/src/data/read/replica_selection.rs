@@ -3,6 +3,7 @@
 
 use super::bandwidth::Bandwidth;
 use super::short_circuit::{Files, Locality, ShortCircuit};
+use super::tier_downloads::TierDownloads;
 use crate::data::streams::ReadLink;
 use crate::master::Master;
 use dfs_env::Env;
@@ -155,6 +156,7 @@ pub(crate) struct Peers {
     host: Mutex<String>,
     /// The bandwidth of this client's link, which all daemons share.
     pub(crate) bandwidth: Bandwidth,
+    pub(crate) tier_downloads: TierDownloads,
 }
 
 impl Peers {
@@ -170,6 +172,7 @@ impl Peers {
             short_circuit,
             host: Mutex::new(String::new()),
             bandwidth: Bandwidth::default(),
+            tier_downloads: TierDownloads::default(),
         }
     }
 

@@ -47,6 +47,12 @@ pub(super) fn plan(peers: &Peers, access: &ChunkAccess, from: u64) -> (Vec<Arc<P
     let chunk = ChunkId(access.chunk);
     let form = access.form.unwrap_or_default();
     let mut order = peers.order(chunk, &access.replicas);
+    if form.tier != 0
+        && let Some(address) = peers.tier_downloads.daemon_of(chunk)
+    {
+        order.sort_by_cached_key(|peer| peer.address() != address || peers.is_penalized(peer));
+        return (order, HEDGE_TIER);
+    }
     if form.has_replicas() {
         return (order, Duration::ZERO);
     }
