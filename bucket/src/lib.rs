@@ -2,63 +2,122 @@
 //! of a chunk's objects.
 
 pub mod chunk_objects;
+mod progress;
 mod s3;
+mod transport;
+mod trust;
+
+pub use progress::{Progress, no_response};
 
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_env::bucket::ObjectStore;
 use dfs_env::defect::{self, Defect};
-use dfs_proto::v1::{BucketKeys, BucketLocation, ErrorCode};
+use dfs_proto::v1::{BucketConnection, BucketKeys, BucketLocation, ErrorCode};
 use dfs_proto::{FsError, FsResult};
+use parking_lot::Mutex;
+use progress::Attempt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest pauses before the retries of a request. Each is shortened at random by up to half.
 const BACKOFF_MS: [u64; 3] = [100, 400, 1600];
-/// An attempt may take this long, and its bytes their time at the slowest rate.
-const LATENCY_MAX: Duration = Duration::from_secs(10);
-pub const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
+/// An attempt ends when no byte has moved for this long.
+pub const STALL_LIMIT: Duration = Duration::from_secs(10);
+/// An upload shows no progress while the buffers of the kernel and of proxies drain. It gets the time for its
+/// bytes at this rate on top, up to a limit.
+const DRAIN_BYTES_PER_SECOND: u64 = 32 << 10;
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(60);
+/// Even an attempt that advances ends after the time for a whole object at about 2 KiB a second.
+const ATTEMPT_MAX: Duration = Duration::from_secs(3600);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For the deadlines of whole jobs. They are a last resort: a dead bucket fails their requests much sooner.
+pub const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+/// The pause before a read is repeated that a chunk daemon has answered with `ErrorBusy`.
+pub const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// The most payload in one object. Each is one PUT, so there are no multipart uploads to abandon.
 pub const OBJECT_PAYLOAD: u64 = 8 << 20;
+
+/// What a bucket's responses have shown of its configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Policies {
+    /// The latest deletion only hid its object.
+    pub keeps_versions: bool,
+    /// A lifecycle rule will delete the object of the latest probe.
+    pub expires_objects: bool,
+}
 
 /// The objects below one prefix of a bucket. Cheap to clone. Its methods fail as those of [`ObjectStore`] do.
 #[derive(Clone)]
 pub struct Bucket {
     env: Env,
     store: Arc<dyn ObjectStore>,
+    attempt: Attempt,
+    policies: Arc<Mutex<Policies>>,
 }
 
 impl Bucket {
-    /// Sends no request.
-    pub fn open(env: &Env, location: &BucketLocation, keys: &BucketKeys) -> FsResult<Self> {
+    /// Sends no request, and does not depend on the machine's state.
+    pub fn open(
+        env: &Env,
+        location: &BucketLocation,
+        keys: &BucketKeys,
+        connection: &BucketConnection,
+    ) -> FsResult<Self> {
+        let policies = Arc::default();
         let store = match env.net.simulated_bucket() {
             Some(store) => store,
-            None => Arc::new(s3::S3::open(location, keys)?),
+            None => Arc::new(s3::S3::open(location, keys, connection, Arc::clone(&policies))?),
         };
-        Ok(Self { env: env.clone(), store })
+        Ok(Self { env: env.clone(), store, attempt: Attempt::default(), policies })
+    }
+
+    /// Has the requests through this handle advance `progress` too.
+    #[must_use]
+    pub fn reporting_to(mut self, progress: &Progress) -> Self {
+        self.attempt.observers.push(progress.clone());
+        self
+    }
+
+    #[must_use]
+    pub fn policies(&self) -> Policies {
+        *self.policies.lock()
     }
 
     async fn retry<T, F: Future<Output = FsResult<T>>>(
         &self,
-        bytes: u64,
-        attempt: impl Fn() -> F,
+        uploaded_bytes: u64,
+        request: impl Fn() -> F,
     ) -> FsResult<T> {
-        let bound = LATENCY_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let drain_time = Duration::from_secs(uploaded_bytes / DRAIN_BYTES_PER_SECOND).min(DRAIN_TIME_MAX);
         let mut pauses = BACKOFF_MS.into_iter();
         loop {
-            match (within(bound, attempt()).await, pauses.next()) {
+            let attempt = self.attempt.clone().run(STALL_LIMIT + drain_time, request());
+            match (within(ATTEMPT_MAX, attempt).await, pauses.next()) {
                 (Err(error), Some(pause)) if error.code == ErrorCode::ErrorUnavailable => {
                     tokio::time::sleep(Duration::from_millis(pause - self.env.random() % (pause / 2))).await;
                 }
-                (result, _) => return result,
+                (result, _) => return result.inspect(|_| self.attempt.advance()),
             }
         }
     }
 
+    /// Reads a short object over a new connection. An open one would hide a change of the certificate, the
+    /// name or a firewall until more connections are needed.
+    pub async fn probe(&self, name: &str) -> FsResult<()> {
+        let attempt = Attempt { observers: Vec::new(), needs_new_connection: true };
+        within(PROBE_TIMEOUT, Self { attempt, ..self.clone() }.get(name)).await.map(drop)
+    }
+
+    /// Stores an object that nothing depends on.
+    pub async fn put(&self, name: &str, bytes: &Bytes) -> FsResult<()> {
+        self.retry(bytes.len() as u64, || self.store.put(name, bytes.clone())).await
+    }
+
     /// Stores an object, reads it back and compares it.
     pub async fn put_verified(&self, name: &str, bytes: Bytes) -> FsResult<()> {
-        self.retry(bytes.len() as u64, || self.store.put(name, bytes.clone())).await?;
+        self.put(name, &bytes).await?;
         if defect::has(Defect::ObjectsUnverified) || self.get(name).await? == bytes {
             return Ok(());
         }
@@ -66,11 +125,11 @@ impl Bucket {
     }
 
     pub async fn get(&self, name: &str) -> FsResult<Bytes> {
-        self.retry(OBJECT_PAYLOAD, || self.store.get(name, None)).await
+        self.retry(0, || self.store.get(name, None)).await
     }
 
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> FsResult<Bytes> {
-        self.retry(range.end - range.start, || self.store.get(name, Some(range.clone()))).await
+        self.retry(0, || self.store.get(name, Some(range.clone()))).await
     }
 
     /// A missing object counts as deleted.
@@ -95,7 +154,23 @@ impl Bucket {
 /// # Errors
 /// Those of `work`; `ErrorUnavailable` after the bound.
 pub async fn within<T>(bound: Duration, work: impl Future<Output = FsResult<T>>) -> FsResult<T> {
-    let late =
-        |_| FsError::new(ErrorCode::ErrorUnavailable, format!("the bucket did not respond within {bound:?}"));
-    tokio::time::timeout(bound, work).await.map_err(late)?
+    tokio::time::timeout(bound, work).await.map_err(|_| no_response(bound))?
+}
+
+/// The time that a job gets for moving this many bytes from or to a bucket.
+#[must_use]
+pub fn transfer_allowance(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
+}
+
+/// The object that shows that an endpoint has a cluster's data.
+#[must_use]
+pub fn marker(history: &str) -> String {
+    format!("{history}/marker")
+}
+
+/// Whether a read failed because its object is missing or corrupt.
+#[must_use]
+pub fn is_damage(error: &FsError) -> bool {
+    matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorCorrupt)
 }

@@ -1,47 +1,64 @@
 //! The S3 implementation of [`ObjectStore`].
 
-use crate::OBJECT_PAYLOAD;
+use crate::transport::Connector;
+use crate::{OBJECT_PAYLOAD, Policies};
 use async_trait::async_trait;
 use bytes::Bytes;
 use dfs_env::bucket::{ObjectStore, PAGE};
-use dfs_proto::v1::{BucketKeys, BucketLocation, ErrorCode};
+use dfs_proto::v1::{BucketConnection, BucketKeys, BucketLocation, ErrorCode};
 use dfs_proto::{FsError, FsResult};
 use futures::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
-use object_store::{ClientOptions, Error, GetOptions, ObjectStore as _, ObjectStoreExt, RetryConfig};
+use object_store::{Error, GetOptions, ObjectStore as _, ObjectStoreExt, RetryConfig};
+use parking_lot::Mutex;
+use std::net::Ipv4Addr;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The longest cause in an error: a server may answer with a whole page.
 const CAUSE_CHARS_MAX: usize = 200;
 
 pub struct S3 {
     client: AmazonS3,
+    /// Adds a checksum header to uploads. A bucket with Object Lock requires it, but not every server knows
+    /// it, so it is used once it has made an upload succeed.
+    checksumming_client: AmazonS3,
+    needs_checksums: AtomicBool,
     prefix: String,
 }
 
 impl S3 {
-    pub fn open(location: &BucketLocation, keys: &BucketKeys) -> FsResult<Self> {
+    pub fn open(
+        location: &BucketLocation,
+        keys: &BucketKeys,
+        connection: &BucketConnection,
+        policies: Arc<Mutex<Policies>>,
+    ) -> FsResult<Self> {
         if !keys.is_usable() {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "the bucket's keys are missing or invalid"));
         }
 
-        // `Bucket` has the time-outs and the retries.
-        let is_plain = location.endpoint.starts_with("http://");
-        let options = ClientOptions::new()
-            .with_allow_http(is_plain)
-            .with_no_system_certificates(is_plain)
-            .with_timeout_disabled();
+        let connector = Connector {
+            region: location.region.clone(),
+            is_plain: location.endpoint.starts_with("http://"),
+            certificates: connection.certificates().to_vec(),
+            policies,
+        };
 
+        // `Bucket` has the time-outs and the retries.
         let mut builder = AmazonS3Builder::new()
-            .with_client_options(options)
+            .with_http_connector(connector)
+            .with_virtual_hosted_style_request(connection.is_virtual_host())
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_disable_bulk_delete(true)
             .with_bucket_name(&location.bucket)
             .with_region(&location.region);
 
         if !location.endpoint.is_empty() {
-            builder = builder.with_endpoint(&location.endpoint);
+            let virtual_host = virtual_host(location).filter(|_| connection.is_virtual_host());
+            builder = builder.with_endpoint(virtual_host.as_ref().unwrap_or(&location.endpoint));
         }
         if !keys.instance {
             builder = builder.with_access_key_id(&keys.access_key).with_secret_access_key(&keys.secret_key);
@@ -49,11 +66,42 @@ impl S3 {
         if !keys.session_token.is_empty() {
             builder = builder.with_token(&keys.session_token);
         }
-        Ok(Self { client: builder.build().map_err(failed)?, prefix: location.prefix.clone() })
+
+        Ok(Self {
+            client: builder.clone().build().map_err(failed)?,
+            checksumming_client: builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(failed)?,
+            needs_checksums: AtomicBool::new(false),
+            prefix: location.prefix.clone(),
+        })
     }
 
     fn path(&self, name: &str) -> FsResult<Path> {
         Path::parse(format!("{}/{name}", self.prefix)).map_err(|error| failed(error.into()))
+    }
+}
+
+/// The endpoint with the bucket's name before its host. None: it stands for the bucket as it is, because it
+/// begins with that name or is an IP address.
+fn virtual_host(location: &BucketLocation) -> Option<String> {
+    let (scheme, rest) = location.endpoint.split_once("://")?;
+    let is_address = rest.starts_with('[') || rest.split([':', '/']).next()?.parse::<Ipv4Addr>().is_ok();
+    let label = format!("{}.", location.bucket);
+    (!is_address && !rest.starts_with(&label)).then(|| format!("{scheme}://{label}{rest}"))
+}
+
+/// What an operator can do about a cause, if it does not say that itself.
+fn remedy(cause: &str) -> Option<&'static str> {
+    let mentions = |words: &[&str]| words.iter().any(|word| cause.contains(word));
+    if mentions(&["UnknownIssuer", "CaUsedAsEndEntity", "No CA certificates"]) {
+        Some("install the endpoint's CA certificate, or give it with --ca-file")
+    } else if mentions(&["SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHost"]) {
+        Some("give --addressing virtual")
+    } else if mentions(&["InvalidObjectState"]) {
+        Some("restore the object from its archive storage class")
+    } else if mentions(&["Object Lock", "object lock", "WORM"]) {
+        Some("check the bucket's Object Lock settings")
+    } else {
+        None
     }
 }
 
@@ -78,13 +126,34 @@ fn failed(error: Error) -> FsError {
         _ if answer == Some("InvalidRange") => ErrorCode::ErrorCorrupt,
         _ => ErrorCode::ErrorUnavailable,
     };
-    FsError::new(code, cause.chars().filter(|c| !c.is_control()).take(CAUSE_CHARS_MAX).collect::<String>())
+    let cause: String = cause.chars().filter(|c| !c.is_control()).take(CAUSE_CHARS_MAX).collect();
+    match remedy(&text) {
+        Some(remedy) => FsError::new(code, format!("{cause}: {remedy}")),
+        None => FsError::new(code, cause),
+    }
+}
+
+fn both_causes(plain: FsError, with_checksum: &FsError) -> FsError {
+    if plain == *with_checksum {
+        return plain;
+    }
+    FsError::new(plain.code, format!("{}; with a checksum, {}", plain.message, with_checksum.message))
 }
 
 #[async_trait]
 impl ObjectStore for S3 {
     async fn put(&self, name: &str, bytes: Bytes) -> FsResult<()> {
-        self.client.put(&self.path(name)?, bytes.into()).await.map(drop).map_err(failed)
+        let path = self.path(name)?;
+        if self.needs_checksums.load(Ordering::Relaxed) {
+            return self.checksumming_client.put(&path, bytes.into()).await.map(drop).map_err(failed);
+        }
+
+        // Servers word the refusal differently, or close the connection before the body is sent.
+        let Err(refusal) = self.client.put(&path, bytes.clone().into()).await else { return Ok(()) };
+        let second = self.checksumming_client.put(&path, bytes.into()).await;
+        second.map_err(|error| both_causes(failed(refusal), &failed(error)))?;
+        self.needs_checksums.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> FsResult<Bytes> {
@@ -121,6 +190,15 @@ impl ObjectStore for S3 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_virtual_host_names_the_bucket_once() {
+        let host = |endpoint| virtual_host(&BucketLocation::parse("s3://b/p", endpoint, "r").unwrap());
+        assert_eq!(host("https://big.test:9").as_deref(), Some("https://b.big.test:9"));
+        for endpoint in ["", "https://b.big.test", "http://127.0.0.1:9", "http://[::1]"] {
+            assert_eq!(host(endpoint), None, "{endpoint}");
+        }
+    }
 
     #[test]
     fn a_missing_bucket_is_not_taken_for_a_missing_object_and_no_key_is_quoted() {

@@ -4,9 +4,11 @@ use crate::{Env, settings};
 use async_trait::async_trait;
 use bytes::Bytes;
 use dfs_proto::FsResult;
-use dfs_proto::v1::{BucketKeys, BucketLocation};
+use dfs_proto::v1::{BucketAuthorities, BucketConnection, BucketKeys, BucketLocation};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 
 /// The most names in one page of a listing.
 pub const PAGE: usize = 1000;
@@ -39,6 +41,22 @@ pub struct BucketOptions {
     /// Use no keys: each server asks its cloud's instance metadata service
     #[arg(long, conflicts_with = "keys_file")]
     instance_credentials: bool,
+    /// Where requests name the bucket: in the path, as HOST/BUCKET (the default), or in a virtual host, as
+    /// BUCKET.HOST
+    #[arg(long, value_name = "STYLE")]
+    addressing: Option<Addressing>,
+    /// Trust the CA certificates in this PEM file for the endpoint, instead of the system's
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Trust the system's CA certificates (the default), and no longer a tier's CA file
+    #[arg(long, conflicts_with = "ca_file")]
+    system_ca: bool,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Addressing {
+    Path,
+    Virtual,
 }
 
 impl BucketOptions {
@@ -62,12 +80,45 @@ impl BucketOptions {
         Ok((location, keys))
     }
 
+    /// The addressing and the CA certificates, as far as they are given.
+    ///
+    /// # Errors
+    /// One line that says what is invalid.
+    pub fn connection(&self, env: &Env, location: &BucketLocation) -> Result<BucketConnection, String> {
+        let authorities = match &self.ca_file {
+            Some(path) => {
+                Some(read_ca_file(env, path).map_err(|error| format!("{}: {error}", path.display()))?)
+            }
+            None => self.system_ca.then(BucketAuthorities::default),
+        };
+
+        let is_virtual_host = self.addressing.map(|style| style == Addressing::Virtual);
+        let connection = BucketConnection { is_virtual_host, authorities };
+        connection.check(location)?;
+        Ok(connection)
+    }
+
     fn load_keys(&self, env: &Env) -> Result<BucketKeys, KeysError> {
         match &self.keys_file {
             _ if self.instance_credentials => Ok(BucketKeys { instance: true, ..BucketKeys::default() }),
             Some(path) => read_keys_file(env, path),
             None => read_key_variables(),
         }
+    }
+}
+
+/// Takes only the certificates: the file may also have a private key.
+fn read_ca_file(env: &Env, path: &Path) -> std::io::Result<BucketAuthorities> {
+    let text = settings::read(env, path)?;
+    let certificates: Option<Vec<Bytes>> =
+        CertificateDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes())
+            .map(|parsed| parsed.ok().filter(|der| webpki::anchor_from_trusted_cert(der).is_ok()))
+            .map(|valid| valid.map(|der| der.to_vec().into()))
+            .collect();
+
+    match certificates {
+        Some(certificates) if !certificates.is_empty() => Ok(BucketAuthorities { certificates }),
+        _ => Err(std::io::Error::other("expected CA certificates in PEM format")),
     }
 }
 

@@ -215,10 +215,11 @@ async fn run_command(env: Env, config: &Config, command: Command) -> Result<Stri
             if is_from_bucket {
                 let (location, keys) =
                     bucket.resolve(&env, &file.to_string_lossy()).map_err(StartError::Usage)?;
+                let connection = bucket.connection(&env, &location).map_err(StartError::Usage)?;
                 return commands::restore_from_bucket(
                     &env,
                     config,
-                    (&location, &keys),
+                    (&location, &keys, &connection),
                     (backup, history.as_deref()),
                     discard_newer,
                 )

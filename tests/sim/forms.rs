@@ -111,6 +111,7 @@ pub async fn change_tier(env: &Env, masters: Vec<String>, action: Action) {
         action: action.into(),
         name: "cold".to_owned(),
         keys: None,
+        connection: None,
         settings: Some(v1::TierSettings {
             location,
             bytes_per_second: 8 << 20,

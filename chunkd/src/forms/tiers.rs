@@ -41,7 +41,12 @@ pub struct Tier {
 impl Tier {
     fn open(env: &Env, access: TierAccess) -> Self {
         let settings = access.settings.clone().unwrap_or_default();
-        let bucket = Bucket::open(env, &settings.location(), &access.keys.clone().unwrap_or_default());
+        let bucket = Bucket::open(
+            env,
+            &settings.location(),
+            &access.keys.clone().unwrap_or_default(),
+            &access.connection.clone().unwrap_or_default(),
+        );
         let cached = LruCache::new(
             NonZeroUsize::new((settings.cache_bytes / BLOCK) as usize).unwrap_or(NonZeroUsize::MIN),
         );

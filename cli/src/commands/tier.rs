@@ -2,14 +2,16 @@
 
 use crate::admin::KeyFile;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, print_error};
 use crate::output::table;
 use crate::{Result, arguments, cluster_status, format, json};
 use dfs_env::bucket::BucketOptions;
-use dfs_proto::storage::check_tier_name;
+use dfs_proto::storage::{DATA_PROBLEM, check_tier_name};
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::tier_command::Action;
-use dfs_proto::v1::{ChangeTierRequest, StatusRequest, StorageStatus, TierCommand, TierSettings, TierStatus};
+use dfs_proto::v1::{
+    BucketConnection, ChangeTierRequest, StatusRequest, StorageStatus, TierCommand, TierSettings, TierStatus,
+};
 use std::time::Duration;
 
 /// How long a backup may take, unless `--timeout` is given.
@@ -121,6 +123,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         old.location.into_iter().for_each(|known| bucket.default_to(known));
 
         let (location, keys) = bucket.resolve(&context.env, &url).map_err(CliError::Usage)?;
+        let connection = bucket.connection(&context.env, &location).map_err(CliError::Usage)?;
         let settings = TierSettings {
             location: Some(location),
             bytes_per_second: bandwidth.unwrap_or(old.bytes_per_second),
@@ -131,10 +134,20 @@ pub async fn run(context: &Context, command: Command) -> Result {
         settings.check().map_err(|cause| CliError::Usage(cause.to_owned()))?;
         command.settings = Some(settings);
         command.keys = Some(keys);
+        command.connection = (connection != BucketConnection::default()).then_some(connection);
     }
 
+    let sets_connection = command.connection.is_some();
     let request = ChangeTierRequest { command: Some(command), ..Default::default() };
     let reply = context.signing_admin(&key)?.call(request).await?;
+    if sets_connection && !reply.has_set_connection {
+        let text = format!("tier {name} was stored without its addressing and CA file: upgrade dfs-master");
+        return Err(CliError::Failed(text));
+    }
+    for warning in &reply.warnings {
+        print_error(&format!("warning: {warning}"));
+    }
+
     let backup = match action {
         Action::BackUp => Some(await_backup(context, &name, reply.last_backup).await?),
         _ => None,
@@ -142,6 +155,11 @@ pub async fn run(context: &Context, command: Command) -> Result {
 
     let line = format!("tier {name} {outcome}");
     context.output.summary(&json::TierChange { name, backup }, &line)
+}
+
+fn backup_error(tier: &TierStatus) -> Option<&str> {
+    let errors = [&*tier.error, &*tier.upkeep_error];
+    errors.into_iter().find(|error| !error.is_empty() && !error.starts_with(DATA_PROBLEM))
 }
 
 /// Returns the id of a backup that began after `earlier`.
@@ -164,7 +182,7 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
 
             if newer.is_some() {
                 Ok(true)
-            } else if let Some(cause) = cluster_status::tier_error(tier) {
+            } else if let Some(cause) = backup_error(tier) {
                 Err(failed(cause))
             } else if tier.awaits_adoption {
                 Err(failed("a copy of this cluster uses it: see `dfs tier adopt`"))

@@ -17,8 +17,8 @@ use dfs_admin::{Answer, Policy, Request};
 use dfs_env::Env;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{
-    BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketKeys, BucketLocation,
-    ForgetNewerRequest, ReleaseBackupRequest,
+    BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketConnection, BucketKeys,
+    BucketLocation, ForgetNewerRequest, ReleaseBackupRequest,
 };
 use std::fs;
 use std::io::{self, Write};
@@ -271,13 +271,13 @@ pub async fn restore(
 pub async fn restore_from_bucket(
     env: &Env,
     config: &Config,
-    (location, keys): (&BucketLocation, &BucketKeys),
+    (location, keys, connection): (&BucketLocation, &BucketKeys, &BucketConnection),
     (id, history): (Option<u64>, Option<&str>),
     discard_newer: bool,
 ) -> Result<String, StartError> {
     let unusable = |error: dfs_proto::FsError| failed(format!("{location}: {}", error.message));
-    let store =
-        BackupStore::new(dfs_bucket::Bucket::open(env, location, keys).map_err(unusable)?, &config.key);
+    let bucket = dfs_bucket::Bucket::open(env, location, keys, connection).map_err(unusable)?;
+    let store = BackupStore::new(bucket, &config.key);
     let backup = store.newest(id, history, env.clock.system_ms()).await.map_err(unusable)?;
     let description = backup.describe(env.clock.system_ms());
     let unreadable = |error: dfs_proto::FsError| unusable(error.during(&description));

@@ -1,13 +1,15 @@
 //! A tier's settings as operators give them: names, bucket URLs and keys.
 
 use crate::encryption::derive;
-use crate::v1::{BucketKeys, BucketLocation, TierCommand, TierRow, TierSettings, TiersRow};
+use crate::v1::{BucketConnection, BucketKeys, BucketLocation, TierCommand, TierRow, TierSettings, TiersRow};
 use prost::Message;
 use std::fmt;
 
 pub const TIERS_MAX: usize = 16;
 pub const BACKUPS_KEPT_MAX: u32 = 1000;
 const KEY_BYTES_MAX: usize = 4096;
+/// Every change of the tiers' row logs the certificates again.
+const CERTIFICATE_BYTES_MAX: usize = 32 << 10;
 
 /// Whether a text has 1 to `longest` ASCII letters, digits and `others`.
 fn is_word(text: &str, longest: usize, others: &str) -> bool {
@@ -124,6 +126,36 @@ impl BucketKeys {
 impl fmt::Debug for BucketKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BucketKeys")
+    }
+}
+
+impl BucketConnection {
+    /// The CA certificates, in DER. Empty: those of the system.
+    #[must_use]
+    pub fn certificates(&self) -> &[bytes::Bytes] {
+        self.authorities.as_ref().map_or(&[], |authorities| &authorities.certificates)
+    }
+
+    /// Applies a command's changes. None: only defaults are left, which need no new format.
+    #[must_use]
+    pub fn updated(self, changes: Self) -> Option<Self> {
+        let new = Self {
+            is_virtual_host: changes.is_virtual_host.or(self.is_virtual_host),
+            authorities: changes.authorities.or(self.authorities),
+        };
+        (new.is_virtual_host() || !new.certificates().is_empty()).then_some(new)
+    }
+
+    /// # Errors
+    /// Which part is invalid.
+    pub fn check(&self, location: &BucketLocation) -> Result<(), &'static str> {
+        if self.encoded_len() > CERTIFICATE_BYTES_MAX {
+            Err("a tier's CA certificates have at most 32 KiB: give only those that the endpoint needs")
+        } else if !self.certificates().is_empty() && location.endpoint.starts_with("http://") {
+            Err("a CA file needs an https endpoint; --system-ca removes it from a tier")
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The operator's commands for tiers: add or update, remove, back up, adopt.
 
+use super::health::{EXPIRY, VERSIONING};
 use super::upkeep_state::UpkeepStates;
 use super::{TierState, change, marker};
 use crate::chunks::manager::ChunkManager;
@@ -8,7 +9,7 @@ use crate::leader::LeaderResult;
 use crate::state::feature_level;
 use crate::state::forms::tiers;
 use bytes::Bytes;
-use dfs_bucket::Bucket;
+use dfs_bucket::{Bucket, Policies};
 use dfs_proto::storage::{FEATURE, TIERS_MAX, check_tier_name};
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::{BucketLocation, ChangeTierReply, ErrorCode, TierCommand, TierRow, TiersRow};
@@ -37,12 +38,17 @@ pub async fn run(
         .find(|tier| tier.name == name)
         .ok_or_else(|| FsError::new(ErrorCode::ErrorNotFound, format!("there is no tier {name}")));
 
+    let mut reply = ChangeTierReply {
+        last_backup: row.last_backup,
+        warnings: Vec::new(),
+        has_set_connection: command.connection.is_some(),
+    };
     let action = command.action();
     let id = match (action, known) {
         (Action::None, _) => {
             return Err(invalid("this master does not support the command: upgrade dfs-master").into());
         }
-        (Action::Add, _) => add(manager, command).await?,
+        (Action::Add, _) => add(manager, command, &mut reply.warnings).await?,
         (_, Err(unknown)) => return Err(unknown.into()),
         (Action::Remove, Ok(removed)) => {
             change(manager, |row| {
@@ -73,10 +79,10 @@ pub async fn run(
         upkeep.note_outdated(id);
     }
     upkeep.retry_now(id);
-    Ok(ChangeTierReply { last_backup: row.last_backup })
+    Ok(reply)
 }
 
-async fn add(manager: &ChunkManager, command: TierCommand) -> LeaderResult<u32> {
+async fn add(manager: &ChunkManager, command: TierCommand, warnings: &mut Vec<String>) -> LeaderResult<u32> {
     let name = command.name;
     let settings = command.settings.unwrap_or_default();
     let keys = command.keys.unwrap_or_default();
@@ -85,13 +91,33 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> LeaderResult<u32> 
     let master = &manager.leader.master;
     let location = settings.location();
     let row = tiers::read(&*manager.kv())?;
-    let is_new_endpoint = position(&row, &name, &location)?
-        .is_some_and(|at| row.tiers[at].settings().location().endpoint != location.endpoint);
-    let bucket = Bucket::open(&master.env, &location, &keys)?;
-    let tried = dfs_bucket::within(TRIAL_TIMEOUT, try_bucket(manager, &bucket, is_new_endpoint)).await;
-    tried.map_err(|error| {
-        FsError::new(ErrorCode::ErrorIo, format!("cannot use {location}: {}", error.message))
-    })?;
+    let known = position(&row, &name, &location)?.map(|at| &row.tiers[at]);
+
+    let old_connection = known.and_then(|tier| tier.connection.clone()).unwrap_or_default();
+    let stored_connection = old_connection.clone().updated(command.connection.unwrap_or_default());
+    if stored_connection.is_some() {
+        feature_level::require(master.level()?, FeatureLevel::V7, "a CA file or virtual-host addressing")?;
+    }
+    let connection = stored_connection.clone().unwrap_or_default();
+    connection.check(&location).map_err(invalid)?;
+
+    let is_virtual_host = connection.is_virtual_host();
+    let is_new_endpoint = known.is_some_and(|tier| {
+        tier.settings().location().endpoint != location.endpoint
+            || old_connection.is_virtual_host() != is_virtual_host
+    });
+    let unusable = |cause: &str| FsError::new(ErrorCode::ErrorIo, format!("cannot use {location}: {cause}"));
+    let bucket = Bucket::open(&master.env, &location, &keys, &connection)?;
+    let trial = try_bucket(manager, &bucket, is_new_endpoint, is_virtual_host);
+    dfs_bucket::within(TRIAL_TIMEOUT, trial).await.map_err(|error| unusable(&error.message))?;
+
+    // The keys of an existing tier must stay replaceable.
+    let Policies { keeps_versions, expires_objects } = bucket.policies();
+    if expires_objects && known.is_none() {
+        return Err(unusable(EXPIRY).into());
+    }
+    warnings.extend(expires_objects.then(|| EXPIRY.to_owned()));
+    warnings.extend(keeps_versions.then(|| VERSIONING.to_owned()));
 
     change(manager, |row| {
         let at = position(row, &name, &location)?.unwrap_or(row.tiers.len());
@@ -107,6 +133,7 @@ async fn add(manager: &ChunkManager, command: TierCommand) -> LeaderResult<u32> 
 
         let tier = &mut row.tiers[at];
         tier.settings = Some(settings);
+        tier.connection = stored_connection;
         tier.wrapped_keys = WrappingKey::of_cluster(&master.key).wrap_key(
             tier.id,
             &keys.encode_to_vec(),
@@ -132,22 +159,35 @@ fn position(row: &TiersRow, name: &str, location: &BucketLocation) -> FsResult<O
 
 /// Tries every kind of request that a tier needs. `is_new_endpoint`: it must have the tier's
 /// objects.
-async fn try_bucket(manager: &ChunkManager, bucket: &Bucket, is_new_endpoint: bool) -> FsResult<()> {
+async fn try_bucket(
+    manager: &ChunkManager,
+    bucket: &Bucket,
+    is_new_endpoint: bool,
+    is_virtual_host: bool,
+) -> FsResult<()> {
+    let marker = marker(manager);
     if is_new_endpoint {
-        bucket
-            .get(&marker(manager))
-            .await
-            .map_err(|error| error.during("looking for this tier's objects at the new endpoint"))?;
+        let found = bucket.get(&marker).await;
+        found.map_err(|error| error.during("looking for this tier's objects at the new endpoint"))?;
     }
 
-    bucket
-        .put_verified(
-            &marker(manager),
-            Bytes::from_static(b"The objects here belong to a dfs cluster. Do not change or expire them.\n"),
-        )
-        .await?;
+    let text =
+        Bytes::from_static(b"The objects here belong to a dfs cluster. Do not change or expire them.\n");
+    bucket.put_verified(&marker, text.clone()).await?;
+    bucket.get_range(&marker, 1..2).await?;
+    bucket.probe(&marker).await?;
 
-    bucket.get_range(&marker(manager), 1..2).await?;
-    bucket.list(&marker(manager), &mut String::new()).await?;
-    bucket.delete(&format!("{}-trial", marker(manager))).await
+    // With the wrong addressing, a server takes the first part of a name for the bucket or the reverse. Only
+    // a listing shows that.
+    let misaddressed = || FsError::new(ErrorCode::ErrorIo, "its objects are not listed: check --addressing");
+    match bucket.list(&manager.leader.history, &mut "m".to_owned()).await {
+        Ok(None) if is_virtual_host => return Err(misaddressed()),
+        Err(error) if error.message.contains("NoSuchKey") => return Err(misaddressed()),
+        Err(error) => return Err(error.during("listing objects")),
+        Ok(_) => {}
+    }
+
+    let trial = format!("{marker}-trial");
+    bucket.put(&trial, &text).await?;
+    bucket.delete(&trial).await.map_err(|error| error.during("deleting an object"))
 }

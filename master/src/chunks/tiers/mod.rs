@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod claims;
+pub mod health;
 mod plan;
 pub mod sweep;
 pub mod upkeep_state;
@@ -25,8 +26,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use upkeep_state::UpkeepStates;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-
 const SUCCESSFUL: Total = Total("successful_probes");
 
 /// The leader's connection to one tier.
@@ -36,6 +35,7 @@ struct TierState {
     bucket: Option<(Bytes, Bucket)>,
     /// Why the last probe failed; empty if it did not.
     error: String,
+    has_logged_versioning: bool,
 }
 
 #[derive(Default)]
@@ -84,8 +84,9 @@ pub fn bucket(manager: &ChunkManager, tier: &TierRow) -> FsResult<Bucket> {
         return Ok(bucket);
     }
 
-    let bucket =
-        Bucket::open(&manager.leader.master.env, &tier.settings().location(), &unwrap_keys(manager, tier)?)?;
+    let keys = unwrap_keys(manager, tier)?;
+    let connection = tier.connection.clone().unwrap_or_default();
+    let bucket = Bucket::open(&manager.leader.master.env, &tier.settings().location(), &keys, &connection)?;
     manager.tiers.with(tier.id, |state| state.bucket = Some((tier.wrapped_keys.clone(), bucket.clone())));
     Ok(bucket)
 }
@@ -98,6 +99,7 @@ pub fn announce(manager: &ChunkManager, sent: &mut u64) -> Option<TierAccessList
         id: tier.id,
         settings: tier.settings.clone(),
         keys: unwrap_keys(manager, tier).ok(),
+        connection: tier.connection.clone(),
         history: manager.leader.history.clone(),
     };
     Some(TierAccessList { tiers: row.tiers.iter().map(access).collect() })
@@ -138,7 +140,7 @@ pub async fn change_one<T>(
 
 /// The object that shows that an endpoint has this cluster's data.
 fn marker(manager: &ChunkManager) -> String {
-    format!("{}/marker", manager.leader.history)
+    dfs_bucket::marker(&manager.leader.history)
 }
 
 /// The job that checks whether each bucket can be read.
@@ -163,9 +165,9 @@ impl PeriodicJob for TierProbe {
 
 async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
     let marker = marker(manager);
-    let read = async { bucket(manager, tier)?.get(&marker).await };
-    let error = match dfs_bucket::within(PROBE_TIMEOUT, read).await {
-        Ok(_) => String::new(),
+    let read = async { bucket(manager, tier)?.probe(&marker).await };
+    let error = match read.await {
+        Ok(()) => String::new(),
         Err(error) if error.code == ErrorCode::ErrorNotFound => {
             format!("the object {marker} is missing: run `dfs tier add` again, then `dfs fsck`")
         }
@@ -176,6 +178,7 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
     let was_reachable = previous.is_empty();
     if error.is_empty() {
         SUCCESSFUL.add(1);
+        log_versioning_once(manager, tier);
         if !was_reachable {
             tracing::info!(tier = tier.name, "a tier is reachable again");
         }
@@ -186,4 +189,15 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
         }
     }
     Ok(())
+}
+
+/// Versioning may have been enabled since the tier was added.
+fn log_versioning_once(manager: &ChunkManager, tier: &TierRow) {
+    let keeps_versions = bucket(manager, tier).is_ok_and(|bucket| bucket.policies().keeps_versions);
+    let was_logged = manager
+        .tiers
+        .with(tier.id, |state| std::mem::replace(&mut state.has_logged_versioning, keeps_versions));
+    if keeps_versions && !was_logged {
+        tracing::warn!(tier = tier.name, "{}", health::VERSIONING);
+    }
 }
