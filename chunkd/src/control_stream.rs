@@ -447,6 +447,7 @@ impl ControlStream {
             free_bytes: totals.free_bytes,
             chunks: self.store.count(),
             dirs: self.store.0.dirs.report(),
+            tiers: self.copier.forms.tiers.take_reports(),
             load: Some(meter.read(&self.store)),
             now_ms: self.env.clock.system_ms(),
         };

@@ -4,9 +4,12 @@
 //! see.
 
 pub mod codec;
+mod download_queue;
 mod fragments;
 mod peers;
 mod rebuild;
+mod tier;
+mod tier_health;
 mod tiers;
 
 use crate::store::Store;
@@ -57,10 +60,10 @@ impl Forms {
         Ok(checksummed(units.start, self.read_fragments(locator, units).await?))
     }
 
-    /// The same from the tier.
+    /// The same from the tier. `ErrorBusy`: the data is on its way, so repeat the read.
     pub async fn read_tier(&self, locator: &Locator, offset: u64, length: usize) -> FsResult<Piece> {
         let units = whole_units(locator, offset, length)?;
-        Ok(checksummed(units.start, self.tiers.read(locator, units).await?))
+        Ok(checksummed(units.start, self.tiers.try_read(locator, units).await?))
     }
 }
 

@@ -290,7 +290,26 @@ impl Copier {
             .during(format!("chunk {chunk}: no source has {length} bytes at {offset}")))
     }
 
+    /// Waits for as long as the peer is downloading the data from a bucket.
     async fn read_from_peer(
+        &self,
+        address: &str,
+        source: &v1::GatherSource,
+        readers: &mut BTreeMap<(u64, String), ReadStream>,
+        offset: u64,
+        length: usize,
+    ) -> FsResult<Bytes> {
+        loop {
+            match self.ask_peer(address, source, readers, offset, length).await {
+                Err(error) if error.code == ErrorCode::ErrorBusy => {
+                    tokio::time::sleep(dfs_bucket::BUSY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask_peer(
         &self,
         address: &str,
         source: &v1::GatherSource,

@@ -6,7 +6,6 @@ use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
 use dfs_chunkfile::Piece;
 use dfs_env::chunk_stream::{FrameSender, Incoming};
-use dfs_proto::FsError;
 use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
@@ -17,14 +16,9 @@ use futures::StreamExt;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, TryAcquireError, mpsc};
 use tokio::time::Instant;
-
-/// How long a read waits for a bucket. It is below the client's time-out, so that the client does not take
-/// this daemon for hung.
-const TIER_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Clone)]
 pub(super) enum Replies {
@@ -40,10 +34,8 @@ struct Reservation {
 }
 
 impl Reservation {
-    fn move_to_tier(&mut self) -> FsResult<()> {
-        let slot = Arc::clone(&self.tier_slots).try_acquire_owned();
-        self.slot = slot
-            .map_err(|_| FsError::new(ErrorCode::ErrorUnavailable, "too many reads wait for the bucket"))?;
+    fn move_to_tier(&mut self) -> Result<(), TryAcquireError> {
+        self.slot = Arc::clone(&self.tier_slots).try_acquire_owned()?;
         self.memory = None;
         Ok(())
     }
@@ -85,7 +77,9 @@ pub(super) async fn serve(
             let mut held =
                 Reservation { slot, memory: Some(share.reserve(request.length as usize).await), tier_slots };
             let reply = context.read(&gate, request, &mut held).await.unwrap_or_else(|error| {
-                Span::current().fail(error.code);
+                if error.code != ErrorCode::ErrorBusy {
+                    Span::current().fail(error.code);
+                }
                 if error.code == ErrorCode::ErrorCorrupt {
                     tracing::error!(%error, "damaged bytes were found on a read");
                 }
@@ -121,8 +115,10 @@ impl Context {
         if local.is_ok() || locator.form().tier == 0 {
             return local;
         }
-        held.move_to_tier()?;
-        dfs_bucket::within(TIER_WAIT, self.forms.read_tier(locator, offset, length)).await
+
+        let tier = self.forms.tiers.get(locator.form().tier)?;
+        held.move_to_tier().map_err(|_| tier.overloaded())?;
+        self.forms.read_tier(locator, offset, length).await
     }
 
     async fn read(

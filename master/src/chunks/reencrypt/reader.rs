@@ -56,10 +56,10 @@ impl<'t> Reader<'t> {
         let manager = self.manager;
         let id = ChunkId(chunk.chunk);
         let Some(envelope) = slice.envelope else {
-            return within(REQUEST_TIMEOUT, self.fetch(node, chunk, slice.extent_range())).await;
+            return self.fetch(node, chunk, slice.extent_range()).await;
         };
         let (units, skip) = envelope.covering(slice.chunk_offset, slice.length);
-        let stored = within(REQUEST_TIMEOUT, self.fetch(node, chunk, units.stored_range())).await?;
+        let stored = self.fetch(node, chunk, units.stored_range()).await?;
         let key = manager.leader.master.keys.data_key(&*manager.kv(), chunk.data_key)?;
         let plaintext = key
             .decrypt(&units, &stored)
@@ -68,7 +68,19 @@ impl<'t> Reader<'t> {
         part.ok_or_else(|| FsError::new(ErrorCode::ErrorCorrupt, "a slice lies outside of its envelope"))
     }
 
+    /// Waits for as long as the daemon is downloading the data from a bucket.
     async fn fetch(&mut self, node: NodeId, chunk: &ChunkState, range: Range<u64>) -> FsResult<Bytes> {
+        loop {
+            match within(REQUEST_TIMEOUT, self.ask(node, chunk, range.clone())).await {
+                Err(error) if error.code == ErrorCode::ErrorBusy => {
+                    tokio::time::sleep(dfs_bucket::BUSY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask(&mut self, node: NodeId, chunk: &ChunkState, range: Range<u64>) -> FsResult<Bytes> {
         // A stream is put back only after its response, so that a late response is never taken for the next
         // one.
         let (requests, mut replies) = match self.streams.remove(&node) {

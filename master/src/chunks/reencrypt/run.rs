@@ -70,7 +70,10 @@ impl Reencryptor {
         let _turn = self.turn.acquire().await;
         let spec = ChunkSpec { length: layout.length, ..*spec };
         let new_chunk = rewrite::reserve(manager, &spec, manager.current_key()).await?;
+
+        let reads_bucket = spec.sources.iter().any(|source| source.form().tier_only);
         let wait = repair::transfer_timeout(spec.length, manager.leader.master.settings.compaction_bandwidth)
+            + dfs_bucket::transfer_allowance(if reads_bucket { spec.length } else { 0 })
             + Duration::from_millis(GATHER_PIECE_MS * spec.pieces.len() as u64);
         let Err(error) = within(wait, copy(manager, &new_chunk, layout)).await else { return Ok(new_chunk) };
         tracing::warn!(chunk = %new_chunk.id, %error, "a re-encryption did not create its chunk");

@@ -289,7 +289,10 @@ pub async fn copy(
 
     // A decode reads as much as the whole chunk has.
     let whole = chunk.is_fragment().then(|| replicas::read(manager, ChunkId(chunk.fragment_of))).flatten();
-    let wait = transfer_timeout(whole.map_or(chunk.committed, |whole| whole.committed), limit);
+    let whole = whole.as_ref().unwrap_or(chunk);
+    let may_read_bucket = whole.form().tier != 0 && sources.is_empty();
+    let wait = transfer_timeout(whole.committed, limit)
+        + dfs_bucket::transfer_allowance(if may_read_bucket { whole.committed } else { 0 });
     match order_within(manager, to, &op, wait).await {
         Ok(_) => {
             tracing::info!(
