@@ -22,6 +22,7 @@ use crate::chunks::scanner::ChunkScanner;
 use crate::chunks::task_queue::QueueKind;
 use crate::chunks::tiers::TierProbe;
 use crate::chunks::tiers::claims::TierClaims;
+use crate::chunks::tiers::scrub::TierScrub;
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::worker::QueueWorker;
 use crate::leader::context::MasterContext;
@@ -175,6 +176,7 @@ impl Term for Subsystems {
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });
+        jobs.spawn(TierScrub::new(chunks()));
         jobs.spawn(TierProbe(chunks()));
         jobs.spawn(TierClaims { manager: chunks(), states: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierUpkeep { manager: chunks(), states: Arc::clone(&self.tier_upkeep) });

@@ -8,6 +8,7 @@ use crate::{Result, format};
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
+use dfs_proto::storage::TRANSFERRING;
 use futures::StreamExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -108,8 +109,9 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
             state += &format!(": {}", pending.delay);
         }
 
-        if pending.pending_bytes < least_pending_bytes {
-            least_pending_bytes = pending.pending_bytes;
+        // On a slow link, one chunk may take longer than the limit.
+        if pending.pending_bytes < least_pending_bytes || pending.delay == TRANSFERRING {
+            least_pending_bytes = least_pending_bytes.min(pending.pending_bytes);
             progress_at = Instant::now();
         } else if progress_at.elapsed().as_secs() >= stall_limit_s {
             return Err(CliError::Failed(format!(

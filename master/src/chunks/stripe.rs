@@ -5,6 +5,7 @@ use super::manager::ChunkManager;
 use super::placement::{Health, Holder};
 use super::repair::plan::ReplicaFault;
 use super::replicas;
+use super::tiers::health;
 use bytes::Bytes;
 use dfs_proto::v1::{ChunkState, Form, Locator};
 use dfs_proto::{ChunkId, NodeId};
@@ -130,7 +131,7 @@ impl Stripe {
         }
         let mut nodes: Vec<NodeId> = holders.iter().map(|holder| holder.node).collect();
         if self.chunk.form().tier != 0 && holders.iter().all(|holder| holder.health >= Health::Suspect) {
-            nodes.extend(manager.nodes.rendezvous(self.chunk.chunk, TIER_READERS));
+            nodes.extend(health::readers(manager, self.chunk.form().tier, self.chunk.chunk, TIER_READERS));
         }
         nodes
     }

@@ -5,10 +5,11 @@ use super::lost_files::Lost;
 use super::{AT_ONCE, PAGE, Replies, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
-use crate::chunks::{host_loss, reencrypt, replicas, tiers};
+use crate::chunks::tiers::health;
+use crate::chunks::tiers::scrub::{self, Blocks};
+use crate::chunks::{host_loss, reencrypt, replicas};
 use crate::leader::LeaderResult;
 use crate::state;
-use dfs_bucket::chunk_objects::ChunkObjects;
 use dfs_proto::v1::{ChunkState, ErrorCode, FsckReply};
 use dfs_proto::{ChunkId, FsError, FsResult};
 use futures::StreamExt;
@@ -40,6 +41,15 @@ pub async fn check(
         }
     }
 
+    // The leader has read the objects, but clients read them through the daemons.
+    let row = state::forms::tiers::read(&*manager.kv())?;
+    for tier in &row.tiers {
+        let has_data = state::forms::tiers::next_live(&*manager.kv(), tier.id, 0)?.is_some();
+        if let Some(failure) = health::daemon_failure(manager, tier.id).filter(|_| has_data) {
+            report(replies, reply, &[format!("tier {}: {}", tier.name, failure.text)]).await?;
+        }
+    }
+
     report(replies, reply, &dependence.warnings()).await
 }
 
@@ -60,9 +70,7 @@ async fn check_chunk(
     let Some(stripe) = current() else { return (None, None) };
 
     let is_local = stripe.is_readable_from(|holder| manager.nodes.is_attached(holder.node));
-    let is_damaged = objects
-        .as_ref()
-        .is_err_and(|error| matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorCorrupt));
+    let is_damaged = objects.as_ref().is_err_and(dfs_bucket::is_damage);
 
     let mut problem = objects.as_ref().err().map(|error| {
         format!(
@@ -79,9 +87,7 @@ async fn check_chunk(
     }
 
     if is_damaged {
-        let mut queue = manager.conversions.queue();
-        queue.damaged.insert(id);
-        queue.reexamine(id);
+        scrub::upload_again(manager, id);
     }
 
     let server = stripe.servers(manager).into_iter().find(|node| manager.nodes.is_attached(*node));
@@ -103,21 +109,6 @@ async fn check_objects(manager: &ChunkManager, chunk: &ChunkState, deep: bool) -
         return Err(FsError::new(ErrorCode::ErrorUnavailable, format!("tier {} is unreachable", tier.name)));
     }
 
-    let objects = ChunkObjects {
-        history: manager.leader.history.clone(),
-        owner: chunk.owner,
-        chunk: chunk.chunk,
-        length: chunk.committed,
-    };
-
-    let bucket = tiers::bucket(manager, tier)?;
-    for offset in objects.blocks() {
-        let end = objects.stored_range(offset).end;
-        if deep {
-            objects.read(&bucket, offset).await?;
-        } else if objects.ends_object(offset) {
-            bucket.get_range(&objects.name(offset), end - 1..end).await?;
-        }
-    }
+    scrub::check(manager, tier, chunk, if deep { Blocks::All } else { Blocks::None }).await?;
     Ok(true)
 }

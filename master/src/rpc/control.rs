@@ -375,6 +375,7 @@ impl NodeLink {
 
         if let Some(heartbeat) = &frame.heartbeat {
             self.manager.leader.master.clock.record(&self.server, heartbeat.now_ms);
+            self.manager.tiers.readability().record_reports(self.node, &heartbeat.tiers, self.manager.now());
         }
 
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);

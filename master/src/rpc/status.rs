@@ -41,6 +41,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let scan_summary = term.chunks.scanner.summary().clone();
     let storage = super::storage::status(term, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;
+    let unavailable_in_tiers = term.chunks.tiers.readability().unavailable_chunks();
     let flawed = term.chunks.repairs.faults_by_node();
 
     let mut nodes = term.chunks.nodes.status();
@@ -114,7 +115,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         backups,
         min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
         lost_chunks: scan_summary.lost,
-        unavailable_chunks: scan_summary.unavailable,
+        unavailable_chunks: scan_summary.unavailable + unavailable_in_tiers,
         open_alerts,
         storage: Some(storage),
         challenge: term.leader.challenge,

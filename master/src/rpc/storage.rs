@@ -1,7 +1,7 @@
 //! Erasure coding and tiers in the Admin service: commands, status, warnings and metrics.
 
-use crate::chunks::tiers::admin;
 use crate::chunks::tiers::claims::plan::Wait;
+use crate::chunks::tiers::{admin, health};
 use crate::leader::LeaderError;
 use crate::state::forms::tiers;
 use crate::subsystems::Subsystems;
@@ -45,7 +45,13 @@ pub fn status(term: &Subsystems, mut forms: Vec<FormUsage>) -> io::Result<Storag
         forms,
         coding,
         tiering,
-        tiers: row.tiers.iter().map(|tier| manager.tiers.status(tier, &term.tier_upkeep)).collect(),
+        tiers: row
+            .tiers
+            .iter()
+            .map(|tier| {
+                health::add_data_problems(manager, tier.id, manager.tiers.status(tier, &term.tier_upkeep))
+            })
+            .collect(),
     })
 }
 
@@ -134,7 +140,7 @@ pub fn scrape(scrape: &mut Scrape, status: &StorageStatus) {
         |value: fn(&TierStatus) -> u64| status.tiers.iter().map(move |tier| (&tier.name, value(tier)));
     scrape.gauges(
         "cluster_tier_up",
-        "Whether the leader can read, back up to and delete from a tier",
+        "Whether all servers can read a tier, no object is known to be at risk, and its upkeep works",
         "tier",
         tiers(|tier| (tier.error.is_empty() && tier.upkeep_error.is_empty()).into()),
     );

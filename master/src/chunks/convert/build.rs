@@ -30,9 +30,10 @@ pub async fn build(
     // A daemon that has the first source reads it locally. The choice is random, so that a retry can avoid a
     // faulty one.
     let (servers, _) = stripe::route(manager, &spec.sources[0]);
-    let worker = servers
-        .into_iter()
-        .min_by_key(|node| (manager.nodes.health(*node), manager.leader.master.env.random()));
+    let cut_off = manager.tiers.readability().failing_daemons(form.tier);
+    let worker = servers.into_iter().min_by_key(|node| {
+        (cut_off.contains(node), manager.nodes.health(*node), manager.leader.master.env.random())
+    });
     let worker = worker.ok_or(ConvertError::NoSource)?;
     let wait = Duration::from_millis(gather.wait_ms);
     let order = |op: Op| async move {

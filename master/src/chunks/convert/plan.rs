@@ -263,6 +263,11 @@ impl Queue {
         classes.flat_map(|(_, chunks)| chunks.values()).map(|waiting| waiting.bytes).sum()
     }
 
+    /// Whether a conversion from or to a tier is running.
+    pub fn is_tiering(&self) -> bool {
+        self.running.iter().any(|(pool, count)| pool.is_some() && *count > 0)
+    }
+
     /// The progress of the conversions that use a bucket, or of the others.
     pub fn status(&self, tiering: bool) -> ConversionStatus {
         let waiting = self

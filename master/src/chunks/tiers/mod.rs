@@ -4,6 +4,8 @@ pub mod admin;
 pub mod claims;
 pub mod health;
 mod plan;
+mod readability;
+pub mod scrub;
 pub mod sweep;
 pub mod upkeep_state;
 
@@ -19,12 +21,16 @@ use dfs_proto::v1::{
     system, tier_step,
 };
 use dfs_proto::{FsError, FsResult};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
+use readability::Readability;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use upkeep_state::UpkeepStates;
+
+/// How long a probe waits for a new connection before it also tries an open one.
+const NEW_CONNECTION_WAIT: Duration = Duration::from_secs(4);
 
 const SUCCESSFUL: Total = Total("successful_probes");
 
@@ -42,6 +48,8 @@ struct TierState {
 pub struct Tiers {
     /// A leaf lock.
     states: Mutex<BTreeMap<u32, TierState>>,
+    /// A leaf lock.
+    readability: Mutex<Readability>,
     /// Held from the read of the row until its replacement is applied.
     changing: tokio::sync::Mutex<()>,
 }
@@ -49,6 +57,10 @@ pub struct Tiers {
 impl Tiers {
     fn with<T>(&self, id: u32, change: impl FnOnce(&mut TierState) -> T) -> T {
         change(self.states.lock().entry(id).or_default())
+    }
+
+    pub fn readability(&self) -> MutexGuard<'_, Readability> {
+        self.readability.lock()
     }
 
     /// True until a probe fails.
@@ -165,7 +177,7 @@ impl PeriodicJob for TierProbe {
 
 async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
     let marker = marker(manager);
-    let read = async { bucket(manager, tier)?.probe(&marker).await };
+    let read = async { read_marker(&bucket(manager, tier)?, &marker).await };
     let error = match read.await {
         Ok(()) => String::new(),
         Err(error) if error.code == ErrorCode::ErrorNotFound => {
@@ -189,6 +201,19 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
         }
     }
     Ok(())
+}
+
+/// Transfers may fill the link so that a new connection times out, which is no outage.
+async fn read_marker(bucket: &Bucket, marker: &str) -> FsResult<()> {
+    let over_open_connection = async {
+        tokio::time::sleep(NEW_CONNECTION_WAIT).await;
+        bucket.get(marker).await
+    };
+    tokio::select! {
+        biased;
+        result = bucket.probe(marker) => result,
+        Ok(_) = over_open_connection => Ok(()),
+    }
 }
 
 /// Versioning may have been enabled since the tier was added.

@@ -35,6 +35,11 @@ pub fn read(kv: &dyn Kv) -> io::Result<TiersRow> {
     row(&Tx::new(kv))
 }
 
+/// The first chunk above `after` that is in a tier.
+pub fn next_live(kv: &dyn Kv, tier: u32, after: u64) -> io::Result<Option<u64>> {
+    Ok(Tx::new(kv).collect(&objects_from(tier, false, after + 1), 1, |key, _| number(key, 2))?.pop())
+}
+
 /// A page of the dropped chunks above `after` whose objects are not deleted yet.
 pub fn dropped(kv: &dyn Kv, tier: u32, after: u64, limit: usize) -> io::Result<Vec<(u64, ObjectRow)>> {
     Tx::new(kv).collect(&objects_from(tier, true, after + 1), limit, |key, value| {
