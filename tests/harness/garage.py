@@ -22,6 +22,7 @@ rpc_public_addr = "127.0.0.1:3901"
 rpc_secret = "{secret}"
 [s3_api]
 s3_region = "us-east-1"
+root_domain = ".s3.test"
 api_bind_addr = "127.0.0.1:3900"
 """
 

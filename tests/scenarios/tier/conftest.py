@@ -7,11 +7,17 @@ from harness.garage import Garage
 from harness.settings import write_key
 
 from .cold import configure_tier, write_cold_files
+from .proxy import Proxy
 
 
 @pytest.fixture
 def bucket(sandbox):
     return Garage(sandbox)
+
+
+@pytest.fixture
+def proxy(sandbox, bucket):
+    return Proxy(sandbox, bucket)
 
 
 @pytest.fixture
