@@ -135,7 +135,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::World,
         Self::Late,
         Self::Shared,

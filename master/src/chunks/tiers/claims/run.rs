@@ -187,7 +187,8 @@ fn site(manager: &ChunkManager) -> FsResult<Site> {
     let master = &manager.leader.master;
     let raft = master.node.status();
     let peers = raft.members.into_iter().filter(|member| member.id != raft.id);
-    let now_s = master.env.clock.system_ms() / 1000;
+    let age =
+        |then_ms| Duration::from_millis(master.clock.reading().now_since(then_ms).saturating_sub(then_ms));
     let restored_s = restored::restored_at_s(&master.cluster()?);
     Ok(Site {
         leader: master.address.clone(),
@@ -195,7 +196,7 @@ fn site(manager: &ChunkManager) -> FsResult<Site> {
         masters: peers.map(|member| member.address).collect(),
         daemons,
         writes_claims: master.level()? >= FeatureLevel::V7,
-        since_restore: restored_s.map(|then| Duration::from_secs(now_s.saturating_sub(then))),
+        since_restore: restored_s.map(|seconds| age(seconds * 1000)),
     })
 }
 
