@@ -25,6 +25,9 @@ pub enum IdentityError {
     Revoked(String),
     #[error("the credential of {0} has expired")]
     Expired(String),
+    /// Not final: a master that has just started may have a wrong time.
+    #[error("the credential of {0} has expired by the clock of this master, which does not lead")]
+    SeemsExpired(String),
     #[error("this master does not lead, and does not know {0} yet")]
     NotYetKnown(String),
     #[error("the credential of {0} is unknown: was the cluster restored from an older backup?")]
@@ -60,7 +63,7 @@ impl IdentityError {
     const fn code(&self) -> Code {
         match self {
             Self::Revoked(_) | Self::Expired(_) | Self::WrongRole { .. } => Code::PermissionDenied,
-            Self::NotYetKnown(_) => Code::Unavailable,
+            Self::NotYetKnown(_) | Self::SeemsExpired(_) => Code::Unavailable,
             Self::Unknown(_) => Code::Unauthenticated,
             Self::InvalidName(_) | Self::InvalidRule(_) => Code::InvalidArgument,
             Self::Exists(_) => Code::AlreadyExists,
@@ -88,6 +91,7 @@ pub fn recognise(
     let name = &subject.name;
     match row {
         Some(row) if row.revoked_ms != 0 => Err(IdentityError::Revoked(name.clone())),
+        Some(row) if !leads && !row.is_active(now_ms) => Err(IdentityError::SeemsExpired(name.clone())),
         Some(row) if !row.is_active(now_ms) => Err(IdentityError::Expired(name.clone())),
         Some(row) if row.role() == subject.role && row.name == *name => Ok(row),
         None if subject.self_registering => Ok(row_of(subject)),
@@ -226,6 +230,7 @@ mod tests {
         let subject = Subject { self_registering: true, ..subject() };
         assert_eq!(recognise(None, &subject, true, NOW), Ok(active()));
         assert_eq!(recognise(Some(expired()), &subject, true, NOW - 1), Ok(expired()));
+        assert_eq!(recognise(Some(expired()), &subject, false, NOW).unwrap_err().code(), Code::Unavailable);
 
         for (row, error) in [
             (revoked(), IdentityError::Revoked("ann".into())),
