@@ -5,7 +5,7 @@ use super::run::{logs_steps, servers, step, take_vote, update_state};
 use crate::leader::context::MasterContext;
 use crate::leader::{LeaderResult, upgrade};
 use crate::time::vote::{Server, Support, count_machines};
-use crate::time::{EARLIEST_MS, TOLERANCE_MS};
+use crate::time::{EARLIEST_MS, Reading, TOLERANCE_MS};
 use dfs_env::Clock;
 use dfs_proto::v1::Timestamp;
 use futures::future::join_all;
@@ -28,6 +28,13 @@ pub fn hold(master: &MasterContext) -> LeaderResult<bool> {
     // The earlier of the two: at a time in the future, the daemons' certificates could look expired.
     let holds_logged_time = is_doubtful && (logged_ms < machine_ms || machine_ms < EARLIEST_MS);
     master.clock.set(if holds_logged_time { logged_ms } else { machine_ms });
+
+    // An earlier process may have followed a wrong clock, and its skip is lost. With no other machine to
+    // tell, all earlier time waits for its confirmation.
+    let may_lack_skips = !logs_steps(master)? && master.clock.reading().steps.skips.is_empty();
+    if may_lack_skips && count_machines(&servers(master)?) <= 1 {
+        master.clock.set_steps(Reading::default().stepped_to(master.clock.system_ms(), true).steps);
+    }
     Ok(is_doubtful)
 }
 

@@ -105,6 +105,15 @@ def test_a_future_time_of_level_6_spares_locks_and_ends_with_the_upgrade(sandbox
     site.fsck()
 
 
+def test_level_6_expires_nothing_at_a_second_start_with_a_wrong_clock(sandbox):
+    site = Site(sandbox, ["master-1", "chunkd-1"], initial_level=6).up()
+    site.make_history()
+    site.reboot(60)
+    site.dfs("mkdir", "/during")
+    site.reboot(60)
+    site.check_history()
+
+
 def test_a_lock_counts_from_the_cluster_time(sandbox):
     site = Site(sandbox, []).up()
     site.set_clock(-60)
