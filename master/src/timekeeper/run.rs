@@ -50,7 +50,16 @@ impl PeriodicJob for Timekeeper {
                 clock.set_pending(step_ms);
                 return Ok(());
             }
-            Action::Step => step(master, verdict, false).await?,
+            Action::Step => {
+                let is_far_back = verdict.time_ms + TOLERANCE_MS < clock.system_ms();
+                step(master, verdict, false).await?;
+                if is_far_back {
+                    update_state(master).await?;
+                    // The term begins again. Its memory has times of the future, such as the floor below
+                    // which it refuses signatures.
+                    return Err(master.leader().into());
+                }
+            }
             Action::Keep => align(master, verdict),
             Action::Confirm => {
                 align(master, verdict);

@@ -85,6 +85,7 @@ def test_a_single_machine_keeps_its_history_and_returns_from_the_future(sandbox)
 
     site.set_clock(0)
     site.wait_for("the mount has the real time", lambda: days_ahead(mount) == 0, interval=1)
+    site.wait_logged("master-1", "(?s)set it back.*no longer the leader.*leading")
     site.check_history()
     assert "/removed" in site.dfs("audit", "--since", "1h").stdout
     site.fsck()
