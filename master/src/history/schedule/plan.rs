@@ -13,9 +13,9 @@
 //! * anything while a mass-change alert is open. That is checked just before each deletion.
 
 use crate::history::{seconds_now_since, seconds_of};
-use crate::time::Reading;
+use crate::time::{Reading, TOLERANCE_MS};
 use dfs_proto::v1::tree_change::Op;
-use dfs_proto::v1::{CreateSnapshot, Period, Schedule, SnapshotRow};
+use dfs_proto::v1::{CreateSnapshot, Period, Schedule, SnapshotRow, Timestamp};
 use std::cmp::Reverse;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -78,11 +78,17 @@ pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, time: &Readin
     ops
 }
 
-/// Whether `keep` periods have begun since a snapshot. The age of one from the future is unknown, so only the
-/// number of its successors counts.
+/// Whether `keep` periods have begun since a snapshot. One from the future ages from the last rewind. Without
+/// a rewind its age is unknown, so only the number of its successors counts.
 fn has_aged(row: &SnapshotRow, period_s: u64, keep: u32, time: &Reading) -> bool {
-    let created = seconds_of(row.created);
-    let now = seconds_now_since(time, row.created);
+    let is_future = seconds_of(row.created) > (time.now_ms + TOLERANCE_MS) / 1000;
+    let start = match time.steps.rewinds.last() {
+        Some(rewind) if is_future => Some(Timestamp::from_millis(rewind.to_ms)),
+        _ => row.created,
+    };
+
+    let created = seconds_of(start);
+    let now = seconds_now_since(time, start);
     now < created || period_start(period_s, created) + u64::from(keep) * period_s <= now
 }
 
@@ -105,7 +111,7 @@ fn snapshot_name(prefix: &str, period_s: u64, now: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::v1::Timestamp;
+    use dfs_proto::v1::TimeRewind;
 
     const NEW_YEAR_2026: u64 = 1_767_225_600;
     const ONE_HOURLY: Schedule = Schedule { hourly: 1, daily: 0, weekly: 0, uid: 0 };
@@ -157,6 +163,10 @@ mod tests {
         let old = SnapshotRow { period: Period::Hourly.into(), created, ..SnapshotRow::default() };
         let mut time = Reading::at_second(NEW_YEAR_2026).stepped_to((NEW_YEAR_2026 + DAY) * 1000, false);
         assert!(matches!(changes(ONE_HOURLY, vec![old.clone()], &time)[..], [Op::CreateSnapshot(_)]));
+
+        let mut behind = Reading::at_second(NEW_YEAR_2026 - DAY);
+        behind.steps.rewinds.push(TimeRewind { to_ms: behind.now_ms, ..TimeRewind::default() });
+        assert!(matches!(changes(ONE_HOURLY, vec![old.clone()], &behind)[..], [Op::CreateSnapshot(_)]));
 
         time.now_ms += HOUR * 1000;
         assert!(matches!(changes(ONE_HOURLY, vec![old], &time)[..], [_, Op::DeleteSnapshot(_)]));
