@@ -67,7 +67,8 @@ pub fn warnings(status: &StorageStatus) -> Vec<String> {
         if *awaits_adoption {
             warnings.push(format!(
                 "tier {name} gets no backups since the restore: once the original cluster is gone for \
-                 good, run `dfs tier adopt {name}`"
+                 good, run `dfs tier adopt {name}`; until then this cluster counts as a drill, whose objects \
+                 the original keeps only while it runs"
             ));
         }
     }
@@ -80,6 +81,13 @@ pub fn claim_warnings(term: &Subsystems) -> io::Result<Vec<String>> {
     for TierRow { id, name, .. } in tiers::read(&*term.chunks.kv())?.tiers {
         if let Some(leader) = term.tier_upkeep.claimant(id).with(|watch| watch.running_copy(true)) {
             warnings.push(format!("tier {name} shares its objects with the running cluster led by {leader}"));
+        }
+
+        if let Some(leader) = term.tier_upkeep.claimant(id).with(|watch| watch.kept_leftover()) {
+            warnings.push(format!(
+                "tier {name} keeps what only the silent cluster led by {leader} has stored: to delete it, \
+                 run `dfs tier adopt {name} --others-are-gone`, and after a restore `dfs-master forget-newer`"
+            ));
         }
 
         match term.tier_upkeep.with(id, |state| state.wait.clone()) {

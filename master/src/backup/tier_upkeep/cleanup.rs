@@ -10,6 +10,7 @@ use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::leader::LeaderResult;
 use crate::state::forms::tiers;
 use dfs_bucket::Bucket;
+use dfs_bucket::chunk_objects::directory;
 use dfs_proto::FsResult;
 use dfs_proto::v1::TierBackup;
 
@@ -118,18 +119,36 @@ impl Cleanup<'_> {
         sweep::forget_owners(self.manager, &tier, &unused).await
     }
 
+    async fn have_objects(&self, owners: &[u64]) -> FsResult<bool> {
+        for owner in owners {
+            let chunks = directory(&self.manager.leader.history, *owner);
+            if self.bucket.list(&chunks, &mut String::new()).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(self.complete_backups().await?.iter().any(|backup| owners.contains(&backup.owner)))
+    }
+
     /// The claim goes last: it is the only record of whose the objects were.
     async fn delete_leftover(&self, gate: &mut DeletionGate<'_>) -> LeaderResult {
         let keeps_newer = self.keeps_newer()?;
         let next = || self.claimant.with(|watch| watch.next_leftover(keeps_newer));
         let Some(leftover) = next() else { return Ok(()) };
+        if !leftover.may_delete_objects && self.have_objects(&leftover.owners).await? {
+            self.claimant.with(|watch| watch.keep_leftover(leftover.claim));
+            return Ok(());
+        }
         if !leftover.owners.iter().all(|owner| gate.permits(*owner)) {
             return Ok(());
         }
 
-        self.store.sweep(|found| leftover.owners.contains(&found.owner) && gate.permits(found.owner)).await?;
-        for owner in &leftover.owners {
-            sweep::delete_leftover_objects(self.manager, self.tier, self.bucket, *owner, gate).await?;
+        if leftover.may_delete_objects {
+            self.store
+                .sweep(|found| leftover.owners.contains(&found.owner) && gate.permits(found.owner))
+                .await?;
+            for owner in &leftover.owners {
+                sweep::delete_leftover_objects(self.manager, self.tier, self.bucket, *owner, gate).await?;
+            }
         }
 
         if gate.waits.is_empty() && next().as_ref() == Some(&leftover) {

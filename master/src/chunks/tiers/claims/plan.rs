@@ -5,9 +5,9 @@
 //! their objects while it is in force.
 //!
 //! ```text
-//!  in force ──unchanged for its lease──▶ lapsed ──dismissed, or a mere copy's for 7 days──▶ deleted, with the
-//!      ▲                                    │                                               objects that only
-//!      └────────────rewritten───────────────┘                                               its cluster had
+//!  in force ──unchanged for its lease──▶ lapsed ──dismissed──▶ deleted, with what only its cluster had
+//!      ▲                                   │ └──7 days, and it has no objects of its own──▶ deleted
+//!      └────────────rewritten──────────────┘
 //! ```
 //!
 //! Only the reader measures time, with its monotonic clock, and only while the bucket has its own claim for
@@ -73,7 +73,7 @@ impl Daemons {
 /// Why an unused object is not deleted yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
-    /// It ends within seconds, and is not reported.
+    /// It ends within a minute, and is not reported.
     #[error("other clusters have not had the time to answer")]
     Answers,
     #[error("the claims in the bucket cannot be read")]
@@ -123,6 +123,8 @@ impl Step {
 pub struct Leftover {
     pub claim: u64,
     pub owners: Vec<u64>,
+    /// If not, the claim goes only if they have none.
+    pub may_delete_objects: bool,
 }
 
 /// Another leader's claim.
@@ -135,15 +137,16 @@ struct Other {
     /// An earlier leader of this cluster has written it, at this site.
     is_predecessor: bool,
     is_dismissed: bool,
+    /// Its cluster is gone, and has left objects that may not be deleted yet.
+    has_left_objects: bool,
 }
 
 impl Other {
     fn lease_left(&self) -> Duration {
-        let lease = if self.is_dismissed {
-            Duration::ZERO
-        } else if self.is_predecessor {
+        // A cluster behind a busy link may answer only after its dismissal.
+        let lease = if self.is_predecessor {
             PREDECESSOR_LEASE
-        } else if self.claim.is_established {
+        } else if self.claim.is_established && !self.is_dismissed {
             ESTABLISHED_LEASE
         } else {
             COPY_LEASE
@@ -169,7 +172,7 @@ impl Other {
     }
 
     fn wait(&self) -> Wait {
-        if self.is_predecessor {
+        if self.is_predecessor || self.is_dismissed {
             Wait::Answers
         } else if self.is_running() {
             Wait::Running { leader: self.leader() }
@@ -324,7 +327,7 @@ impl Watch {
         let is_visible = self.stored.is_some();
         let is_unwritable = self.is_unwritable(now);
         for other in self.others.values_mut() {
-            if is_visible || (is_unwritable && other.is_predecessor) {
+            if is_visible || (is_unwritable && (other.is_predecessor || other.is_dismissed)) {
                 other.silence += elapsed;
             }
         }
@@ -410,7 +413,7 @@ impl Watch {
             || stored.masters != self.site.masters
             || stored.inherited_owners != self.inherited_owners
             || stored.is_established != self.is_established();
-        let owes_answer = self.copies().any(|other| other.silence < COPY_LEASE && !other.is_dismissed);
+        let owes_answer = self.copies().any(|other| other.silence < COPY_LEASE);
         let is_measuring = !self.inherited_owners.is_empty()
             || self.copies().any(|other| other.silence < ESTABLISHED_LEASE + 2 * WRITE_VALID_FOR);
         let must_save = is_measuring && now >= self.written_at + WRITE_VALID_FOR;
@@ -451,6 +454,11 @@ impl Watch {
 
     fn is_unwritable(&self, now: Duration) -> bool {
         self.unwritten_since.is_some_and(|since| now >= since + UNWRITABLE_AFTER)
+    }
+
+    /// Whether the bucket can be read, but has long refused the claim.
+    pub fn seems_full(&self, now: Duration) -> bool {
+        self.is_unwritable(now) && self.read_at.is_some_and(|at| now <= at + READING_VALID_FOR)
     }
 
     /// Whether the last reading has the answer of every running cluster.
@@ -525,8 +533,8 @@ impl Watch {
         self.others.iter().filter(|(_, other)| is_superseded(other)).map(|(id, _)| *id).collect()
     }
 
-    /// One claim to delete with its objects. Time alone never does that to an established cluster, nor does
-    /// an operator while the data that is newer than a restored backup is kept.
+    /// One claim to delete. Any cluster may have been the production cluster, so time alone never deletes its
+    /// objects. Nor does an operator, while the data that is newer than a restored backup is kept.
     pub fn next_leftover(&self, keeps_newer: bool) -> Option<Leftover> {
         let leftover = |(id, gone): (&u64, &Other)| {
             let is_private = |owner: &u64| {
@@ -534,17 +542,25 @@ impl Watch {
                     && self.others.iter().all(|(other_id, other)| other_id == id || !other.lists(*owner))
             };
             let has_ended = gone.is_dismissed || gone.silence >= ESTABLISHED_LEASE;
-            if gone.is_predecessor || !has_ended {
+            let may_delete_objects = gone.is_dismissed && !keeps_newer;
+            let must_stay = gone.is_in_force() || (gone.has_left_objects && !may_delete_objects);
+            if gone.is_predecessor || !has_ended || must_stay {
                 return None;
             }
 
-            let owners: Vec<_> = gone.claim.owners.iter().copied().filter(is_private).collect();
-            let has_only_our_owners = gone.claim.owners.iter().all(|owner| self.owners.contains(owner));
-            let may_go =
-                has_only_our_owners || !gone.claim.is_established || (gone.is_dismissed && !keeps_newer);
-            may_go.then_some(Leftover { claim: *id, owners })
+            let owners = gone.claim.owners.iter().copied().filter(is_private).collect();
+            Some(Leftover { claim: *id, owners, may_delete_objects })
         };
         self.others.iter().find_map(leftover).filter(|_| self.is_established() && self.writes_claims())
+    }
+
+    pub fn keep_leftover(&mut self, claim: u64) {
+        self.others.entry(claim).and_modify(|other| other.has_left_objects = true);
+    }
+
+    /// The leader of a cluster that is gone, and whose own objects are kept.
+    pub fn kept_leftover(&self) -> Option<String> {
+        self.copies().find(|other| other.has_left_objects).map(Other::leader)
     }
 
     /// Whether a claim is recognised by this owner, which must then stay in the row.

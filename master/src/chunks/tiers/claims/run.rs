@@ -132,7 +132,7 @@ impl Claimant {
     /// Implements `dfs tier adopt`. It is refused if another cluster answers.
     pub async fn adopt(&self, manager: &ChunkManager, others_are_gone: bool) -> LeaderResult {
         if !others_are_gone && !self.row(manager)?.awaits_adoption {
-            return Ok(self.require_none_running(others_are_gone)?);
+            return Ok(());
         }
 
         let late =
@@ -140,28 +140,39 @@ impl Claimant {
         timeout(ADOPTION_TIMEOUT, self.await_answers(manager, others_are_gone)).await.map_err(late)??;
 
         let turn = self.turn.lock().await;
-        self.require_none_running(others_are_gone)?;
+        self.require_none_running()?;
         change_one(manager, self.tier, |tier, _| tier.awaits_adoption = false).await?;
         if others_are_gone {
             self.with(Watch::dismiss_others);
         }
         drop(turn);
-        self.poll(manager).await
+        self.poll_for_adoption(manager, others_are_gone).await.map(drop)
+    }
+
+    /// Returns whether all answers are in. A full bucket gives none, and only a dismissal frees its space.
+    async fn poll_for_adoption(&self, manager: &ChunkManager, others_are_gone: bool) -> LeaderResult<bool> {
+        let polled = self.poll(manager).await;
+        if others_are_gone && self.with(|watch| watch.seems_full(manager.now())) {
+            return Ok(true);
+        }
+
+        polled.map_err(|error| error.during("exchanging claims with other clusters"))?;
+        Ok(self.with(|watch| watch.has_answers()))
     }
 
     async fn await_answers(&self, manager: &ChunkManager, others_are_gone: bool) -> LeaderResult {
         loop {
-            self.poll(manager).await.map_err(|error| error.during("looking for other clusters"))?;
-            self.require_none_running(others_are_gone)?;
-            if self.with(|watch| watch.has_answers()) {
+            let has_answers = self.poll_for_adoption(manager, others_are_gone).await?;
+            self.require_none_running()?;
+            if has_answers {
                 return Ok(());
             }
             sleep(TICK).await;
         }
     }
 
-    fn require_none_running(&self, counts_drills: bool) -> FsResult<()> {
-        let Some(leader) = self.with(|watch| watch.running_copy(!counts_drills)) else { return Ok(()) };
+    fn require_none_running(&self) -> FsResult<()> {
+        let Some(leader) = self.with(|watch| watch.running_copy(false)) else { return Ok(()) };
         let text = format!(
             "the cluster led by {leader} still uses this tier: a drill needs no adoption; otherwise stop \
              that cluster, and repeat the command after half a minute"

@@ -126,6 +126,36 @@ fn a_full_bucket_is_still_swept() {
 }
 
 #[test]
+fn a_dismissal_frees_a_full_bucket() {
+    let (mut world, original) = World::start();
+    world.is_full = true;
+    let mut restored = original.restored_at("b");
+    world.run(70, [&mut restored]);
+    assert!(restored.watch.seems_full(world.now));
+
+    restored.row.awaits_adoption = false;
+    restored.watch.dismiss_others();
+    world.run(60, [&mut restored]);
+    assert_eq!(world.delete_shared(&mut restored), Ok(()));
+}
+
+#[test]
+fn a_late_answer_undoes_a_dismissal() {
+    let (mut world, mut original) = World::start();
+    let mut drill = original.restored_at("b");
+    world.run(15, [&mut drill]);
+    drill.row.awaits_adoption = false;
+    drill.watch.dismiss_others();
+    world.run(40, [&mut drill]);
+    assert_eq!(world.delete_shared(&mut drill), Err(Wait::Answers));
+    assert_eq!(drill.watch.next_leftover(false), None);
+
+    world.run(5, [&mut original]);
+    world.run(100, [&mut drill]);
+    assert!(matches!(world.delete_shared(&mut drill), Err(Wait::Silent { .. })));
+}
+
+#[test]
 fn a_drill_holds_only_the_shared_objects_and_only_while_it_runs() {
     let (mut world, mut original) = World::start();
     let mut drill = original.restored_at("b");
@@ -140,7 +170,15 @@ fn a_drill_holds_only_the_shared_objects_and_only_while_it_runs() {
 
     world.run(WEEK_S, [&mut original]);
     let owner = drill.row.owner;
-    assert_eq!(original.watch.next_leftover(true), Some(Leftover { claim: owner, owners: vec![owner] }));
+    let leftover =
+        |may_delete_objects| Some(Leftover { claim: owner, owners: vec![owner], may_delete_objects });
+    assert_eq!(original.watch.next_leftover(false), leftover(false));
+    original.watch.keep_leftover(owner);
+    assert_eq!(original.watch.next_leftover(false), None);
+
+    original.watch.dismiss_others();
+    assert_eq!(original.watch.next_leftover(true), None);
+    assert_eq!(original.watch.next_leftover(false), leftover(true));
 }
 
 #[test]
@@ -172,7 +210,7 @@ fn an_original_that_returns_after_an_adoption_neither_deletes_nor_loses_objects(
     world.run(15, [&mut restored]);
     restored.row.awaits_adoption = false;
     restored.watch.dismiss_others();
-    world.run(5, [&mut restored]);
+    world.run(60, [&mut restored]);
     assert_eq!(world.delete_shared(&mut restored), Ok(()));
 
     let mut returned = original.next_at("a");
@@ -181,12 +219,6 @@ fn an_original_that_returns_after_an_adoption_neither_deletes_nor_loses_objects(
         assert!(matches!(world.delete_shared(leader), Err(Wait::Running { .. })));
         assert!(!leader.row.awaits_adoption);
     }
-
-    world.run(WEEK_S + 100, [&mut restored]);
-    assert_eq!(restored.watch.next_leftover(false), None);
-    restored.watch.dismiss_others();
-    assert_eq!(restored.watch.next_leftover(true), None);
-    assert_eq!(restored.watch.next_leftover(false).unwrap().owners, [returned.row.owner]);
 }
 
 #[test]
