@@ -1,6 +1,7 @@
 """A new disk, a restore or a recovery makes no second cluster in the place of one that serves (I21)."""
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -154,3 +155,20 @@ def test_a_recovered_master_with_new_data_outlasts_the_return_of_the_others(sand
     cluster.start("master-2", "master-3", "chunkd-1")
     cluster.wait_shown("another group, with a master at")
     samples.verify()
+
+
+@pytest.mark.needs("faketime")
+def test_a_backup_from_the_future_is_restored_only_on_request(sandbox):
+    cluster = Cluster(sandbox, chunkds=0)
+    library = next(Path("/usr/lib").glob("**/libfaketimeMT.so.1"))
+    future = {"LD_PRELOAD": str(library), "FAKETIME": "+60d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    cluster.variables["master-1"] = future
+    cluster.up().dfs("mkdir", "/kept")
+    run(*cluster.command("master-1"), "backup", cluster.home / "backup", env=os.environ | future)
+    cluster.kill("master-1")
+    cluster.wipe("master-1")
+    cluster.variables.clear()
+
+    refused(2, "pass --trust-clock", *restore(cluster, "master-1"))
+    run(*restore(cluster, "master-1"), "--trust-clock")
+    cluster.up().dfs("stat", "/kept")
