@@ -39,6 +39,8 @@ pub struct Config {
     /// Whether peers need a credential, and how long a certificate is valid.
     pub authentication: Authentication,
     pub certificate_lifetime: Duration,
+    /// Whether an active identity may renew a certificate that has expired.
+    pub renew_expired: bool,
     /// The masters of a new cluster, this one included. Empty: this one alone.
     pub peers: BTreeMap<u64, String>,
     /// This master is added to an existing cluster with `dfs master add`, and never forms one.
@@ -119,6 +121,7 @@ struct File {
     #[serde(default)]
     authentication: Authentication,
     certificate_lifetime_s: Option<u64>,
+    renew_expired: Option<bool>,
     #[serde(default)]
     peers: Vec<Peer>,
     #[serde(default)]
@@ -256,6 +259,7 @@ impl Config {
             tls: false,
             authentication: Authentication::Off,
             certificate_lifetime: Duration::from_secs(CERTIFICATE_LIFETIME_S),
+            renew_expired: true,
             peers: BTreeMap::new(),
             join: false,
             bootstrap: true,
@@ -468,6 +472,7 @@ impl File {
             key_file: Some(self.cluster_key_file).filter(|path| path.is_file()),
             tls: self.tls,
             authentication: self.authentication,
+            renew_expired: self.renew_expired.unwrap_or(true),
             certificate_lifetime: Duration::from_secs(
                 self.certificate_lifetime_s.unwrap_or(CERTIFICATE_LIFETIME_S),
             ),

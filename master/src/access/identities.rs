@@ -26,6 +26,10 @@ pub fn recognise_expired(
     request: &v1::RenewExpiredRequest,
     leads: bool,
 ) -> Result<(Subject, Vec<u8>), Status> {
+    if master.authority.as_ref().is_some_and(|authority| !authority.renews_expired) {
+        return Err(Status::failed_precondition("this master has renew_expired = false"));
+    }
+
     let own = master.env.net.mutual_tls().ok_or_else(super::authentication_is_off)?.credential();
     let (subject, public_key) = expired::identify(request, &own)
         .ok_or_else(|| Status::unauthenticated("the certificate or its signature is invalid"))?;

@@ -20,6 +20,8 @@ use tokio::sync::{Mutex, watch};
 
 /// The authorities that a master trusts and signs with.
 pub struct MasterAuthority {
+    /// The setting `renew_expired`.
+    pub renews_expired: bool,
     key: ClusterKey,
     tls: MutualTls,
     current: watch::Sender<Arc<Authorities>>,
@@ -79,7 +81,18 @@ impl MasterAuthority {
             .with_settings(config.authentication, config.tls);
         let key = config.key.clone();
         let current = watch::Sender::new(Arc::new(authorities));
-        Ok((Self { key, tls: tls.clone(), current, file, spare, stored: Mutex::new(0) }, tls.into_env(env)))
+        Ok((
+            Self {
+                renews_expired: config.renew_expired,
+                key,
+                tls: tls.clone(),
+                current,
+                file,
+                spare,
+                stored: Mutex::new(0),
+            },
+            tls.into_env(env),
+        ))
     }
 
     pub fn current(&self) -> Arc<Authorities> {

@@ -41,6 +41,12 @@ def test_only_active_identities_return_after_their_certificates_have_expired(san
     cluster.kill("master-1", "chunkd-1")
     expired_at = time.time() + LIFETIME_SECONDS + 1
     wait_for("all certificates have expired", lambda: time.time() > expired_at)
+
+    cluster.variables["master-1"] = {"DFS_MASTER__RENEW_EXPIRED": "false"}
+    cluster.start("master-1")
+    cluster.refused(1, "has expired", "--credential", "laptop", "ls")
+    cluster.kill("master-1")
+    cluster.variables.clear()
     cluster.up()
 
     assert (cluster.mount_as("laptop") / "file").read_text() == "data"
