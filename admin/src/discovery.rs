@@ -49,7 +49,7 @@ pub async fn find_by_status(
         let next = std::iter::from_fn(|| queue.pop_front()).find(|address| !asked.contains(address));
         if let Some(address) = next {
             asked.push(address.clone());
-            probes.push(async move { (probe(env, &address, request, limit).await, address) });
+            probes.push(async move { (probe(env, known, &address, request, limit).await, address) });
         }
 
         let finished = tokio::select! {
@@ -71,8 +71,7 @@ pub async fn find_by_status(
             // Only the leader reports the cluster's id.
             Ok((channel, status)) if !status.cluster_id.is_empty() => {
                 if let Err(error) = known.check_leader(&address, &status.history) {
-                    let source = io::Error::other(format!("{address}: {error}"));
-                    search.record_failure(ProbeError::Connect { address, source });
+                    search.record_failure(skipped(&address, &error));
                     continue;
                 }
 
@@ -94,12 +93,20 @@ pub async fn find_by_status(
     }
 }
 
+fn skipped(address: &str, cause: &impl std::fmt::Display) -> ProbeError {
+    ProbeError::Connect {
+        address: address.to_owned(),
+        source: io::Error::other(format!("{address}: {cause}")),
+    }
+}
+
 fn voters(status: &StatusReply) -> Vec<String> {
     status.masters.iter().filter(|master| master.voter).map(|master| master.address.clone()).collect()
 }
 
 async fn probe(
     env: &Env,
+    known: &KnownMasters,
     address: &str,
     request: StatusRequest,
     limit: Duration,
@@ -108,6 +115,7 @@ async fn probe(
         let channel = connect_master(env, address, Tuning::default())
             .await
             .map_err(|source| ProbeError::Connect { address: address.to_owned(), source })?;
+        known.check_address(address).await.map_err(|error| skipped(address, &error))?;
         let response = admin(channel.clone())
             .status(request)
             .await

@@ -203,6 +203,10 @@ impl ControlStream {
             Err(_) => return End::Failed(FsError::new(ErrorCode::ErrorTimedOut, "no answer")),
         };
 
+        if let Err(error) = self.masters.check_address(address).await {
+            return End::Failed(FsError::new(ErrorCode::ErrorWrongCluster, error.to_string()));
+        }
+
         if let Some(refusal) = first.refusal {
             let error = FsError::from(refusal);
             if error.code != ErrorCode::ErrorWrongCluster {

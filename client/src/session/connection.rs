@@ -92,7 +92,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     // A session that is taken over knows its leader, and its mount is paused: it must not wait for a disk.
     let leader = shared.state().connection.leader.clone();
     let further = if leader.is_empty() { shared.known_masters.load().await } else { vec![leader] };
-    discovery.merge_masters(&further);
+    discovery.learn(&further);
 
     let mut closed = shared.closed.subscribe();
     let mut suspended = shared.suspended.subscribe();
@@ -229,6 +229,10 @@ async fn attempt(
     channel: Channel,
     discovery: &mut LeaderDiscovery,
 ) -> End {
+    if let Err(cause) = shared.known_masters.check_address(address).await {
+        return End::Failed(cause.to_string());
+    }
+
     let mut client = SessionClient::new(channel)
         .max_decoding_message_size(limits::MESSAGE_MAX)
         .max_encoding_message_size(limits::SESSION_MESSAGE_MAX);

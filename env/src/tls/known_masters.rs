@@ -1,17 +1,21 @@
 //! Known masters: the leader's last list of masters, kept across restarts beside the configured addresses.
 //!
-//! Two rules keep a stored list from leading a machine astray:
+//! Three rules keep a machine with its cluster:
 //!
 //! * Its file is named after the configured addresses. A drill or a clone names other masters, so it does not
 //!   find the original's list, even if that was copied along.
 //! * It records the cluster history. A leader of another history is followed only if the settings lead to it,
 //!   because a remembered address may have passed to another cluster.
+//! * A configured address that has left the group is *retired*. It is used only if no member answers, because
+//!   its machine may now run a restore drill, which has the same keys and history.
 
 use super::private_file::PrivateFile;
 use crate::Env;
 use dfs_proto::access::digest;
 use dfs_proto::address;
-use dfs_proto::limits::MASTER_ADDRESSES_MAX;
+use dfs_proto::limits::{CONNECT_MS, MASTER_ADDRESSES_MAX};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -43,11 +47,20 @@ pub fn disable() {
 #[non_exhaustive]
 pub struct OtherCluster;
 
+/// A master at a retired address.
+#[derive(Debug, thiserror::Error)]
+#[error("this master has left the cluster, whose master {member} still answers")]
+pub struct Retired {
+    member: String,
+}
+
 /// The contents of a file. Unknown keys are ignored, so that a later release can add some.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct List {
     history: String,
     masters: Vec<String>,
+    #[serde(default)]
+    retired: Vec<String>,
 }
 
 impl List {
@@ -102,6 +115,8 @@ struct State {
     stored: Vec<List>,
     /// The addresses that configured masters have named, directly or through others.
     referred: Vec<String>,
+    /// The addresses that members have named since the last list. A retired master may have been added again.
+    named_by_members: Vec<String>,
     retry_at: Option<Instant>,
     writer: Option<JoinHandle<()>>,
 }
@@ -111,6 +126,11 @@ impl State {
     fn lists(&self) -> impl Iterator<Item = &List> {
         self.learned.iter().chain(&self.stored)
     }
+
+    fn is_retired(&self, address: &str) -> bool {
+        let has_left = self.lists().next().is_some_and(|list| has(&list.retired, address));
+        has_left && !has(&self.named_by_members, address)
+    }
 }
 
 /// The masters that a process can ask. Clones share what they learn.
@@ -118,8 +138,8 @@ impl State {
 pub struct KnownMasters {
     env: Env,
     configured: Vec<String>,
-    /// The configured addresses may come from the credential, where a renewal replaces them.
-    follows_credential: bool,
+    /// The masters that the credential named at the start.
+    in_credential: Vec<String>,
     /// Each gets a copy. `fallback` gets one only if none of them can.
     places: Vec<Place>,
     fallback: Option<Place>,
@@ -141,7 +161,7 @@ impl KnownMasters {
         Self {
             env: env.clone(),
             configured: configured.to_vec(),
-            follows_credential: tls.is_some_and(|tls| tls.credential().issued.masters == configured),
+            in_credential: tls.map(|tls| tls.credential().issued.masters).unwrap_or_default(),
             places: credential_file.and_then(Place::beside).into_iter().collect(),
             fallback: Place::of_user().filter(|_| tls.is_none() || credential_file.is_some()),
             is_read_only: false,
@@ -168,12 +188,13 @@ impl KnownMasters {
         self.env.threads && !IS_DISABLED.load(Ordering::Relaxed)
     }
 
-    /// The configured addresses, then the remembered ones.
+    /// The configured addresses, then the remembered ones, then the retired ones.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         let mut all = self.configured.clone();
         let state = self.state.lock();
         extend_bounded(&mut all, state.lists().flat_map(|list| &list.masters));
+        all.sort_by_key(|address| state.is_retired(address));
         all
     }
 
@@ -205,9 +226,51 @@ impl KnownMasters {
     /// Notes that the master at `address` has named others.
     pub fn note_referral<'a>(&self, address: &str, named: impl IntoIterator<Item = &'a String>) {
         let mut state = self.state.lock();
+        let named: Vec<&String> = named.into_iter().collect();
         if self.follows_from_settings(&state, address) {
-            extend_bounded(&mut state.referred, named);
+            extend_bounded(&mut state.referred, named.iter().copied());
         }
+        if state.lists().any(|list| has(&list.masters, address)) {
+            extend_bounded(&mut state.named_by_members, named);
+        }
+    }
+
+    /// Checks an address that has answered, before anything that it says is believed.
+    ///
+    /// # Errors
+    /// It is retired, and a member accepts a connection.
+    pub async fn check_address(&self, address: &str) -> Result<(), Retired> {
+        let is_retired = self.state.lock().is_retired(address);
+        if !is_retired {
+            return Ok(());
+        }
+
+        let mut dials = FuturesUnordered::new();
+        for member in self.members() {
+            dials.push(async move {
+                let dialled =
+                    timeout(Duration::from_millis(CONNECT_MS), self.env.net.dial_master(&member)).await;
+                if matches!(dialled, Ok(Ok(_))) { Err(Retired { member }) } else { Ok(()) }
+            });
+        }
+        while let Some(result) = dials.next().await {
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Replaces all lists by the leader's, and retires the configured addresses that have left the group.
+    fn learn(&self, state: &mut State, history: &str, masters: &[String]) {
+        let was_member = |address: &str| {
+            let lists_it = |list: &List| has(&list.masters, address) || has(&list.retired, address);
+            state.lists().any(lists_it) || has(&self.in_credential, address)
+        };
+        let retired = self.configured.iter().filter(|address| was_member(address) && !has(masters, address));
+        let retired = retired.cloned().collect();
+
+        state.learned = Some(List { history: history.to_owned(), masters: masters.to_vec(), retired });
+        state.stored.clear();
+        state.named_by_members.clear();
     }
 
     fn follows_from_settings(&self, state: &State, address: &str) -> bool {
@@ -236,12 +299,11 @@ impl KnownMasters {
             return;
         }
 
-        let list = Some(List { history: history.to_owned(), masters: masters.to_vec() });
         let mut state = self.state.lock();
-        state.stored.clear();
+        let previous = state.learned.clone();
+        self.learn(&mut state, history, masters);
         let retry_is_due = state.retry_at.take_if(|at| *at <= Instant::now()).is_some();
-        let must_store = state.learned != list || retry_is_due;
-        state.learned = list;
+        let must_store = state.learned != previous || retry_is_due;
 
         if must_store && !self.is_read_only {
             let known = self.clone();
@@ -267,13 +329,23 @@ impl KnownMasters {
 
     fn store(&self) -> io::Result<()> {
         let _writing = self.writing.lock();
-        let Some(list) = self.state.lock().learned.clone() else { return Ok(()) };
+        let Some(list) = self.merge_stored() else { return Ok(()) };
 
         self.store_for(&self.configured, &list)?;
-        match self.env.net.mutual_tls().filter(|_| self.follows_credential) {
+        // Addresses that come from the credential change with its renewal.
+        match self.env.net.mutual_tls().filter(|_| self.in_credential == self.configured) {
             Some(tls) => self.store_for(&tls.credential().issued.masters, &list),
             None => Ok(()),
         }
+    }
+
+    /// The list to store. Another process may have recorded retirements that this one has not seen.
+    fn merge_stored(&self) -> Option<List> {
+        drop(self.load_blocking());
+        let mut state = self.state.lock();
+        let learned = state.learned.clone()?;
+        self.learn(&mut state, &learned.history, &learned.masters);
+        state.learned.clone()
     }
 
     fn store_for(&self, configured: &[String], list: &List) -> io::Result<()> {
@@ -303,6 +375,10 @@ impl KnownMasters {
         let hash = digest(Vec::from_iter(words).join(" ").as_bytes());
         format!("{FILE_PREFIX}{}", hex::encode(&hash[..8]))
     }
+}
+
+fn has(all: &[String], address: &str) -> bool {
+    all.iter().any(|known| known == address)
 }
 
 fn extend_bounded<'a>(all: &mut Vec<String>, more: impl IntoIterator<Item = &'a String>) {
@@ -344,7 +420,7 @@ mod tests {
 
         learn(dir, "a b", "b c").await;
         learn(dir, "a b", "d e").await;
-        assert_eq!(start(dir, "b a").await.addresses(), split("b a d e"));
+        assert_eq!(start(dir, "b a").await.addresses(), split("a d e b"));
         for other in ["a", "d", "drill"] {
             assert_eq!(start(dir, other).await.addresses(), split(other));
         }
@@ -376,7 +452,7 @@ mod tests {
         ) {
             let home = tempfile::tempdir().unwrap();
             let path = home.path().join("list");
-            let list = List { history, masters };
+            let list = List { history, retired: masters[1..].to_vec(), masters };
             Place::inside(home.path().to_owned()).write("list", &list).unwrap();
             prop_assert_eq!(List::read(&path), Some(list));
 

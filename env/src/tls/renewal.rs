@@ -72,6 +72,13 @@ pub async fn find_leader<F: Future<Output = io::Result<RenewReply>>>(
 
         let Ok(finished) = tokio::time::timeout(HEDGE_DELAY, probes.next()).await else { continue };
         let Some((address, result)) = finished else { return Err(io::Error::new(kind, cause)) };
+        if result.is_ok()
+            && let Err(error) = known.check_address(&address).await
+        {
+            cause = format!("{address}: {error}");
+            continue;
+        }
+
         match result {
             Ok(reply) if reply.leads => {
                 if let Err(error) = known.check_leader(&address, &reply.history) {

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,21 @@ def test_a_remembered_address_of_another_cluster_is_skipped(replaced):
 
     for command in ("ls", "status"):
         replaced.refused(1, "belongs to another cluster", "--timeout", 3, command)
+
+
+def test_a_replaced_machine_attracts_no_client_while_the_cluster_answers(replaced):
+    replaced.wait_for("the new master leads", lambda: replaced.succeeds("stat", "/file"))
+    replaced.wipe("master-1")
+    replaced.start("master-1")
+    replaced.wait_for("the other cluster serves", lambda: replaced.succeeds("--masters", FIRST, "ls"))
+    replaced.dfs("stat", "/file")
+
+    # It accepts connections, but does not lead.
+    replaced.processes["master-2"].send_signal(signal.SIGSTOP)
+    replaced.refused(1, "has left the cluster", "--timeout", 2, "status")
+
+    replaced.kill("master-2")
+    replaced.refused(1, "No such file", "stat", "/file")
 
 
 def test_a_secure_cluster_is_found_from_its_own_settings_and_not_from_a_drills(sandbox):
