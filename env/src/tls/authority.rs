@@ -17,7 +17,7 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
 /// The file in a master's data directory that holds its copy of the seeds.
 pub const SEEDS_FILE: &str = "AUTHORITIES";
-/// The directory beside the cluster key that holds a spare copy of that file, named after the cluster's id.
+/// The directory beside the cluster key that holds a spare copy of that file.
 pub const SPARE_SEEDS_DIR: &str = "authorities";
 /// The year 9999, the last that X.509 can express.
 const FOREVER_MS: u64 = 253_400_000_000_000;

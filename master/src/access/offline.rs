@@ -2,16 +2,16 @@
 //! credentials.
 
 use crate::chunks::nodes::millis;
-use crate::leader::authority::{MasterAuthority, spare_file};
+use crate::leader::authority::MasterAuthority;
 use crate::{Config, StartError};
 use dfs_env::Env;
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_proto::access::Authentication;
 use dfs_proto::v1::Role;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-fn open(env: Env, config: &Config, spare: Option<PathBuf>) -> Result<(MasterAuthority, Env), StartError> {
-    MasterAuthority::open(env, config, spare).map_err(|error| StartError::Usage(error.to_string()))
+fn open(env: Env, config: &Config) -> Result<(MasterAuthority, Env), StartError> {
+    MasterAuthority::open(env, config).map_err(|error| StartError::Usage(error.to_string()))
 }
 
 pub(crate) fn open_authority(
@@ -21,7 +21,7 @@ pub(crate) fn open_authority(
     if config.authentication == Authentication::Off {
         return Ok((None, env));
     }
-    open(env, config, spare_file(config)).map(|(authority, env)| (Some(authority), env))
+    open(env, config).map(|(authority, env)| (Some(authority), env))
 }
 
 /// The environment of a maintenance command, which authenticates as a master.
@@ -43,9 +43,7 @@ pub fn credential(
     role: Role,
     out: &Path,
 ) -> Result<String, StartError> {
-    // Settings without a data directory are no master's, and get only what the cluster key gives.
-    let spare = spare_file(config).filter(|_| config.data.is_dir());
-    let (authority, network) = open(env.clone(), config, spare)?;
+    let (authority, network) = open(env.clone(), config)?;
     let authorities = authority.current();
     let masters = super::known_masters::of(&network, config).load_blocking();
 

@@ -11,6 +11,7 @@ use dfs_env::Env;
 use dfs_env::tls::authority::{Authorities, SEEDS_FILE, SPARE_SEEDS_DIR, decode_seeds, encode_seeds};
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_env::tls::{Credential, MutualTls};
+use dfs_proto::access::digest;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, Role};
 use std::io;
@@ -57,9 +58,13 @@ async fn store(env: &Env, file: &Path, row: &v1::Authorities) -> io::Result<()> 
 }
 
 /// Where the spare copy is, if its directory exists.
-pub fn spare_file(config: &Config) -> Option<PathBuf> {
+fn spare_file(config: &Config) -> Option<PathBuf> {
     let dir = config.key_file.as_ref()?.with_file_name(SPARE_SEEDS_DIR);
-    dir.is_dir().then(|| dir.join(config.key.cluster_id()))
+    // A drill on this machine has the same key, and must not pass its authorities to this master.
+    let data: PathBuf = config.data.components().collect();
+    let hash = digest(data.as_os_str().as_encoded_bytes());
+    let name = format!("{}-{:016x}", config.key.cluster_id(), u64::from_be_bytes(*hash.first_chunk()?));
+    dir.is_dir().then(|| dir.join(name))
 }
 
 /// It needs no expiry: its key exists only in this process.
@@ -69,8 +74,9 @@ fn own_credential(env: &Env, authorities: &Authorities) -> io::Result<Credential
 
 impl MasterAuthority {
     /// Reads the files that exist. Also returns the environment with mutual TLS.
-    pub fn open(env: Env, config: &Config, spare: Option<PathBuf>) -> io::Result<(Self, Env)> {
+    pub fn open(env: Env, config: &Config) -> io::Result<(Self, Env)> {
         let file = config.data.join(SEEDS_FILE);
+        let spare = spare_file(config);
         let own = read(&env, &file)?;
         // A damaged spare copy is written again.
         let spare_row = spare.as_ref().and_then(|spare| read(&env, spare).ok());

@@ -73,6 +73,12 @@ def test_a_master_with_a_new_disk_has_the_new_authority_or_names_the_file(cluste
     cluster.wait_replicated()
     assert (cluster.data(name) / "AUTHORITIES").exists()
 
+    # A drill with another data directory does not share the spare copy.
+    os.mkdir("drill")
+    issue = ["credential", "drill", "--config", cluster.config(name), "--out", "drill/admin"]
+    cluster.run("dfs-master", *issue, env=cluster.environment | {"DFS_MASTER__DATA": "drill"})
+    cluster.refused(1, "is foreign", "--credential", "drill/admin", "ls")
+
     cluster.kill(name)
     cluster.wipe(name)
     shutil.rmtree(f"etc/{name}/authorities")
