@@ -7,8 +7,7 @@ use crate::{Result, arguments, format, json};
 use dfs_client::v1::{self, JoinRequest, Role};
 use dfs_env::tls::authority::Authorities;
 use dfs_env::tls::credential::PrivateKey;
-use dfs_env::tls::renewal::Renewer;
-use dfs_env::tls::{Credential, MutualTls};
+use dfs_env::tls::{Credential, MutualTls, renewal};
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::access::{CERTIFICATE_LIFETIME_S, is_name_character};
 use dfs_proto::token::ClusterKey;
@@ -171,14 +170,16 @@ pub async fn join(context: &Context, args: Join) -> Result {
         refuse_working_credential(context, files, &tokens[0].masters).await?;
     }
 
-    // Nothing is written until every role is admitted, so that a failed join can be repeated.
+    // Nothing is written until every role is admitted, so that a failed join does not block the next.
     let mut replies = Vec::new();
     let mut credentials = Vec::new();
     for (token, files) in tokens.iter().zip(&all) {
-        let (reply, credential) = redeem(context, token, files).await?;
-        all.iter().try_for_each(|files| files.check_cluster(&credential.issued.cluster_id))?;
+        let redeemed = redeem(context, token, files).await;
+        let (reply, credential) = redeemed.map_err(|error| with_spent(error, &credentials))?;
+        let checked = all.iter().try_for_each(|files| files.check_cluster(&credential.issued.cluster_id));
         replies.push(reply);
         credentials.push(credential);
+        checked.map_err(|error| with_spent(error, &credentials))?;
     }
 
     let mut advice = String::new();
@@ -212,13 +213,34 @@ async fn refuse_working_credential(context: &Context, files: &MachineFiles, mast
     };
 
     let tls = MutualTls::new(&context.env, credential, None).about(files.credential().display())?;
-    if let Some(mut renewer) = Renewer::new(&tls.into_env(context.env.clone()), masters)
-        && renewer.renew().await.is_ok()
-    {
-        let cause = "the file exists, and is not overwritten: its credential is still valid";
-        return Err(CliError::failed(files.settings().display(), cause));
+    let network = tls.into_env(context.env.clone());
+    let mut cause = String::new();
+    for master in masters {
+        match renewal::ask(&network, master, false).await {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+            Err(error) => cause = format!("its credential cannot be checked: {error}"),
+            Ok(_) => {
+                cause = "its credential is still valid".to_owned();
+                break;
+            }
+        }
     }
-    Ok(())
+    Err(CliError::failed(
+        files.settings().display(),
+        format!("the file exists, and is not overwritten: {cause}"),
+    ))
+}
+
+/// Adds to the error of a join what it has spent already.
+fn with_spent(error: CliError, spent: &[Credential]) -> CliError {
+    let names: Vec<_> = spent.iter().map(|credential| credential.subject.name.as_str()).collect();
+    match error {
+        CliError::Failed(line) if !names.is_empty() => CliError::Failed(format!(
+            "{line}; this took one use of the token: run `dfs access revoke` for {}",
+            names.join(", ")
+        )),
+        error => error,
+    }
 }
 
 async fn redeem(
@@ -312,6 +334,9 @@ fn describe(all: &[MachineFiles], report: &json::Setup) -> String {
                 "Open TCP port {port} to all servers and clients. They will connect to {}.\n",
                 files.advertise
             );
+        }
+        if files.existing == Existing::Settings {
+            text += "Revoke this machine's earlier identity, if `dfs access ls` shows it as active.\n";
         }
         if files.existing != Existing::Nothing {
             text += &format!("A running program uses {} after its restart.\n", files.credential().display());

@@ -24,6 +24,7 @@ pub fn prepare(options: &Options, roles: &[Role], joins: bool) -> Result<Vec<Mac
         if joins {
             files.existing = files.find_existing();
         }
+        files.check_kept_settings(options)?;
         files.check(joins)?;
     }
     Ok(all)

@@ -15,17 +15,17 @@ pub struct Options {
     /// The address at which other machines reach this server (default: the host name; port 7100 for a master,
     /// 7200 for a chunk daemon). With both roles, the chunk daemon's port is 100 above the master's
     #[arg(long, value_name = "HOST[:PORT]")]
-    advertise: Option<String>,
+    pub(super) advertise: Option<String>,
     /// The address to listen on (default: all addresses, unless the advertised one is loopback)
     #[arg(long, value_name = "HOST[:PORT]")]
-    listen: Option<String>,
+    pub(super) listen: Option<String>,
     /// Where to write settings, keys and credentials
     #[arg(long, value_name = "DIR", default_value = SETTINGS_DIR)]
     dir: PathBuf,
     /// The server's data directory; for a chunk daemon, one for each disk (default: /var/lib/dfs/master or
     /// /var/lib/dfs/chunkd). With both roles: DIR/chunkd in each, and DIR/master in the first
     #[arg(long, value_name = "DIR")]
-    data: Vec<PathBuf>,
+    pub(super) data: Vec<PathBuf>,
     /// With both server roles: the master's data directory
     #[arg(long, value_name = "DIR")]
     master_data: Option<PathBuf>,

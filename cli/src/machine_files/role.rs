@@ -115,6 +115,28 @@ impl MachineFiles {
         }
     }
 
+    /// Refuses options that would have no effect, because a daemon keeps its settings.
+    pub(super) fn check_kept_settings(&self, options: &Options) -> Result {
+        if self.existing != Existing::Settings || self.role != Role::Chunkd {
+            return Ok(());
+        }
+
+        let path = self.settings();
+        let settings = fs::read_to_string(&path).about(path.display())?;
+        for (key, is_given, value) in [
+            ("advertise", options.advertise.is_some(), quoted(&self.advertise)),
+            ("listen", options.listen.is_some(), quoted(&self.listen)),
+            ("data", !options.data.is_empty(), list(&self.data)),
+        ] {
+            if is_given && !settings.contains(&format!("{key} = {value}")) {
+                let cause =
+                    format!("the file exists, and differs from --{key}: edit it, and leave the option out");
+                return Err(CliError::failed(path.display(), cause));
+            }
+        }
+        Ok(())
+    }
+
     /// The credential that the existing settings name, if it can be read.
     pub fn existing_credential(&self) -> Option<Credential> {
         let file = match self.existing {

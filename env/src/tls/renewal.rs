@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tonic::Code;
 
 /// How long one master may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,14 +36,19 @@ pub struct Renewer {
 /// Sends one renewal request.
 ///
 /// # Errors
-/// A line that names the address and the cause.
+/// A line that names the address and the cause. `PermissionDenied`: the credential is not accepted.
 pub async fn ask(env: &Env, address: &str, stored: bool) -> io::Result<RenewReply> {
     let failed = |cause: &str| io::Error::other(format!("{address}: {cause}"));
     let mut master = IdentitiesClient::new(rpc::connect_master(env, address, Tuning::default()).await?);
     let reply = tokio::time::timeout(RESPONSE_TIMEOUT, master.renew(RenewRequest { stored }))
         .await
         .map_err(|_| failed("no answer"))?;
-    Ok(reply.map_err(|status| failed(&rpc::root_cause(&status)))?.into_inner())
+
+    reply.map(tonic::Response::into_inner).map_err(|status| {
+        let error = failed(&rpc::root_cause(&status));
+        let is_refusal = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
+        if is_refusal { io::Error::new(io::ErrorKind::PermissionDenied, error) } else { error }
+    })
 }
 
 /// Sends `probe` to the masters in turn, beginning with `first`, and also to those that they name. Returns

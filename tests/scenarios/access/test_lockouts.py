@@ -91,6 +91,7 @@ def test_a_daemon_that_missed_a_new_authority_joins_again_with_its_chunks(cluste
     join = ["cluster", "join", "--dir", "etc/chunkd-1", "--data", "data/chunkd-1", "--advertise"]
     join.append(cluster.address["chunkd-1"])
     cluster.refused(1, "still valid", *join, cluster.token("chunkd"))
+    cluster.refused(1, "differs from --data", *join, cluster.token("chunkd"), "--data", "another")
 
     for keeps_settings in (True, False):
         cluster.stop("chunkd-1")
@@ -105,10 +106,23 @@ def test_a_daemon_that_missed_a_new_authority_joins_again_with_its_chunks(cluste
         assert cluster.dfs("cat", "/file").stdout == "data"
 
 
+def test_a_second_join_neither_renews_nor_replaces_a_credential_that_may_be_valid(cluster):
+    join = ["cluster", "join", "--dir", "client"]
+    cluster.dfs(*join, cluster.token("client"))
+    cluster.dfs("access", "rotate-ca")
+    token = cluster.token("client")
+    cluster.refused(1, "still valid", *join, token)
+    cluster.refused(1, "have not renewed", "access", "retire-ca")
+
+    cluster.kill("master-1")
+    cluster.refused(1, "cannot be checked", *join, token)
+
+
 def test_a_join_does_not_move_a_machine_to_another_cluster(cluster):
     cluster.dfs("cluster", "init", "--role", "master,client", "--dir", "other", "--data", "other/data")
     before = Path("other/client.credential").read_text()
-    cluster.refused(1, "it belongs to cluster", "cluster", "join", cluster.token("client"), "--dir", "other")
+    join = ["cluster", "join", cluster.token("client"), "--dir", "other"]
+    assert "took one use" in cluster.refused(1, "it belongs to cluster", *join)
     assert Path("other/client.credential").read_text() == before
 
 
