@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a master that was just started may take to listen.
+const STARTUP_TIME: Duration = Duration::from_secs(1);
 const DEFAULT_KEY_FILE: &str = "/etc/dfs/cluster.key";
 
 #[derive(clap::Args, Debug, Default)]
@@ -65,10 +67,14 @@ impl Context {
     pub async fn status_with(&self, request: StatusRequest) -> Result<StatusReply> {
         let admin = self.admin()?;
         let deadline = Instant::now() + self.config()?.connect_timeout;
+        let listening_by = Instant::now() + STARTUP_TIME;
 
         loop {
             match admin.status(request).await {
                 Err(search) if search.is_electing && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(search) if !search.is_refused() && Instant::now() < listening_by => {
+                    sleep(POLL_INTERVAL).await;
+                }
                 result => return Ok(result?),
             }
         }

@@ -1,8 +1,9 @@
 """The install page's commands on three machines, and the replacement of each under a writer."""
 
 import json
+import time
 
-from harness.basics import wait_for
+from harness.basics import refused, wait_for
 
 from .machines import Machine, Network
 
@@ -112,3 +113,9 @@ def test_a_master_becomes_a_client_later_and_root_still_administers(sandbox):
 
     # Retiring the old authority needs the renewal of both credentials.
     machine("dfs access rotate-ca; dfs access retire-ca; dfs ls /")
+
+
+def test_status_gives_a_master_time_to_listen(sandbox):
+    began = time.monotonic()
+    refused(1, "Connection refused", "dfs", "--masters", "127.0.0.1", "status")
+    assert time.monotonic() - began >= 1
