@@ -8,7 +8,6 @@ use crate::{Result, format};
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
-use dfs_proto::storage::TRANSFERRING;
 use futures::StreamExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -73,6 +72,11 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
     Ok(files)
 }
 
+/// On a slow link to a bucket, one chunk may take longer than a wait's limit.
+async fn is_tiering_advancing(context: &Context) -> bool {
+    context.overview(Default::default()).await.is_ok_and(|overview| overview.is_tiering_advancing)
+}
+
 /// Waits until each file has had the form that it is due for.
 pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -> Result {
     let activity = context.output.activity("converting");
@@ -109,11 +113,13 @@ pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -
             state += &format!(": {}", pending.delay);
         }
 
-        // On a slow link, one chunk may take longer than the limit.
-        if pending.pending_bytes < least_pending_bytes || pending.delay == TRANSFERRING {
-            least_pending_bytes = least_pending_bytes.min(pending.pending_bytes);
+        let is_overdue = progress_at.elapsed().as_secs() >= stall_limit_s;
+        if pending.pending_bytes < least_pending_bytes {
+            least_pending_bytes = pending.pending_bytes;
             progress_at = Instant::now();
-        } else if progress_at.elapsed().as_secs() >= stall_limit_s {
+        } else if is_overdue && pending.delay.is_empty() && is_tiering_advancing(context).await {
+            progress_at = Instant::now();
+        } else if is_overdue {
             return Err(CliError::Failed(format!(
                 "no progress for {}, and {state}; the cluster keeps trying",
                 format::duration(stall_limit_s)

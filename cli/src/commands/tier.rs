@@ -6,7 +6,7 @@ use crate::error::{CliError, print_error};
 use crate::output::table;
 use crate::{Result, arguments, cluster_status, format, json};
 use dfs_env::bucket::BucketOptions;
-use dfs_proto::storage::{DATA_PROBLEM, check_tier_name};
+use dfs_proto::storage::check_tier_name;
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::{
@@ -157,11 +157,6 @@ pub async fn run(context: &Context, command: Command) -> Result {
     context.output.summary(&json::TierChange { name, backup }, &line)
 }
 
-fn backup_error(tier: &TierStatus) -> Option<&str> {
-    let errors = [&*tier.error, &*tier.upkeep_error];
-    errors.into_iter().find(|error| !error.is_empty() && !error.starts_with(DATA_PROBLEM))
-}
-
 /// Returns the id of a backup that began after `earlier`.
 async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64> {
     let wait = context.timeout_s.unwrap_or(BACKUP_WAIT_S);
@@ -182,7 +177,7 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
 
             if newer.is_some() {
                 Ok(true)
-            } else if let Some(cause) = backup_error(tier) {
+            } else if let Some(cause) = cluster_status::tier_error(tier) {
                 Err(failed(cause))
             } else if tier.awaits_adoption {
                 Err(failed("a copy of this cluster uses it: see `dfs tier adopt`"))

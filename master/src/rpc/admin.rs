@@ -91,8 +91,10 @@ impl v1::admin_server::Admin for AdminService {
 
         gate::caller(&self.master)?;
         let request = v1::OverviewRequest { sessions: request.get_ref().sessions };
-        let overview = overview::collect(&term, request)?;
-        Ok(Response::new(overview.status.unwrap_or_default()))
+        let mut status = overview::collect(&term, request)?.status.unwrap_or_default();
+        status.storage.get_or_insert_default().tiers =
+            super::storage::tiers_for_backups(&term).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(status))
     }
 
     async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {

@@ -55,6 +55,13 @@ pub fn status(term: &Subsystems, mut forms: Vec<FormUsage>) -> io::Result<Storag
     })
 }
 
+/// The tiers with the leader's own errors only: callers of the Status RPC take each for a failed backup. They
+/// get the problems of file data as warnings.
+pub fn tiers_for_backups(term: &Subsystems) -> io::Result<Vec<TierStatus>> {
+    let row = tiers::read(&*term.chunks.kv())?;
+    Ok(row.tiers.iter().map(|tier| term.chunks.tiers.status(tier, &term.tier_upkeep)).collect())
+}
+
 pub fn warnings(status: &StorageStatus) -> Vec<String> {
     let jobs = status.coding.iter().chain(&status.tiering).filter(|job| !job.error.is_empty());
     let mut warnings: Vec<_> = jobs.map(|job| format!("conversions are delayed: {}", job.error)).collect();

@@ -3,7 +3,6 @@
 use super::plan::Class;
 use crate::chunks::compact::plan::is_sparse;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::tiers::health::is_transferring;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::state::forms::policy::Policies;
@@ -138,10 +137,4 @@ pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo,
     let unreachable = report.tiers.iter().find(|tier| !manager.tiers.is_reachable(tier.id));
     report.delay =
         unreachable.map_or_else(|| queue.delay.clone(), |tier| format!("tier {} is unreachable", tier.name));
-
-    let is_tiering = report.delay.is_empty() && report.pending_bytes > 0 && queue.is_tiering();
-    drop(queue);
-    if is_tiering && report.tiers.iter().any(|tier| is_transferring(manager, tier.id)) {
-        dfs_proto::storage::TRANSFERRING.clone_into(&mut report.delay);
-    }
 }

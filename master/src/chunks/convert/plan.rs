@@ -263,9 +263,9 @@ impl Queue {
         classes.flat_map(|(_, chunks)| chunks.values()).map(|waiting| waiting.bytes).sum()
     }
 
-    /// Whether a conversion from or to a tier is running.
-    pub fn is_tiering(&self) -> bool {
-        self.running.iter().any(|(pool, count)| pool.is_some() && *count > 0)
+    /// The tiers with a running conversion.
+    pub fn busy_tiers(&self) -> Vec<u32> {
+        self.running.iter().filter_map(|(pool, count)| pool.filter(|_| *count > 0)).collect()
     }
 
     /// The progress of the conversions that use a bucket, or of the others.

@@ -3,7 +3,6 @@
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
 use dfs_proto::NodeId;
-use dfs_proto::storage::DATA_PROBLEM;
 use dfs_proto::v1::{TierReport, TierStatus};
 
 pub(super) const EXPIRY: &str =
@@ -19,9 +18,13 @@ fn current_reports(manager: &ChunkManager, tier: u32) -> Vec<(NodeId, TierReport
     reports
 }
 
-/// Whether a daemon is moving data from or to the bucket.
-pub fn is_transferring(manager: &ChunkManager, tier: u32) -> bool {
-    current_reports(manager, tier).iter().any(|(_, report)| report.is_transferring)
+/// Whether a tier has a running conversion, and a daemon that is moving data from or to its bucket.
+pub fn is_tiering_advancing(manager: &ChunkManager) -> bool {
+    let tiers = manager.conversions.queue().busy_tiers();
+    tiers
+        .into_iter()
+        .flat_map(|tier| current_reports(manager, tier))
+        .any(|(_, report)| report.is_transferring)
 }
 
 /// The daemons that cannot read a tier.
@@ -59,7 +62,7 @@ pub fn add_data_problems(manager: &ChunkManager, tier: u32, mut status: TierStat
         [daemons.map(|failure| failure.text), objects, expiry].into_iter().flatten().collect();
     if status.error.is_empty() && !problems.is_empty() {
         let field = if is_unreadable { &mut status.error } else { &mut status.upkeep_error };
-        let separator = if field.is_empty() { DATA_PROBLEM } else { "; " };
+        let separator = if field.is_empty() { "" } else { "; " };
         *field = format!("{field}{separator}{}", problems.join("; "));
     }
     status
