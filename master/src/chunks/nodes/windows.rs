@@ -53,7 +53,7 @@ impl Node {
 }
 
 impl Nodes {
-    /// Replaces a daemon's window. `instance`: the stopping process that asks, which cannot replace an
+    /// Replaces a daemon's window. `instance`: the stopping process that asks, which cannot shorten an
     /// admin's.
     pub fn set_window(&self, node: NodeId, seconds: u64, instance: Option<u64>) {
         let now = self.clock.boot();
@@ -61,8 +61,10 @@ impl Nodes {
         let mut table = self.table();
         let Some(node) = table.nodes.get_mut(&node) else { return };
 
-        let is_admins = |window: Window| window.stored.instance.is_none() && now < window.ends;
-        if instance.is_none() || !node.maintenance.is_some_and(is_admins) {
+        let is_covered = |window: Window| {
+            window.stored.instance.is_none() && window.ends.saturating_sub(now).as_secs() >= seconds
+        };
+        if instance.is_none() || !node.maintenance.is_some_and(is_covered) {
             let stored = MaintenanceWindow { began_ms, seconds: seconds.min(MAINTENANCE_MAX_S), instance };
             node.maintenance = Some(Window { is_inherited: false, ..Window::of(stored, began_ms, now) });
         }
@@ -149,9 +151,9 @@ mod tests {
     fn an_admins_window_outlasts_restarts_but_not_a_drain() {
         let nodes = registry();
         nodes.set_window(NODE, 600, None);
-        nodes.set_window(NODE, 6000, Some(7));
+        nodes.set_window(NODE, 60, Some(7));
         attach(&nodes, 8);
-        assert!(nodes.windows()[&NODE].as_secs() <= 600);
+        assert!(nodes.windows()[&NODE].as_secs() > 60);
 
         nodes.set_draining(NODE, true);
         assert_eq!(nodes.close_windows(), [NODE]);
@@ -166,5 +168,13 @@ mod tests {
         inherited.align(41_000, Duration::from_secs(1));
         own.align(41_000, Duration::from_secs(1));
         assert_eq!((inherited.ends.as_secs(), own.ends.as_secs(), own.stored.began_ms), (20, 60, 40_000));
+    }
+
+    #[test]
+    fn a_stop_near_the_end_of_an_admins_window_gets_its_full_time() {
+        let nodes = registry();
+        nodes.set_window(NODE, 5, None);
+        nodes.set_window(NODE, 600, Some(7));
+        assert!(nodes.windows()[&NODE].as_secs() > 5);
     }
 }
