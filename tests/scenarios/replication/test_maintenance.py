@@ -155,3 +155,11 @@ def test_ok_to_stop_keeps_a_majority_of_masters(sandbox):
     cluster.kill(one)
     cluster.refused(1, f"{cluster.address[one]} is down", "node", "ok-to-stop", cluster.address[other])
     cluster.dfs("node", "ok-to-stop", one)
+
+
+def test_a_full_daemon_does_not_count_for_the_write_quorum(sandbox):
+    cluster = Cluster(sandbox)
+    cluster.configure("chunkd-3", {"capacity": "4KiB"})
+    cluster.up()
+    cluster.refused(1, "1 with space would be left", "node", "ok-to-stop", "chunkd-1")
+    cluster.dfs("node", "ok-to-stop", "chunkd-3")

@@ -45,6 +45,7 @@ def test_daemons_without_the_ca_certificate(cluster, bucket):
     (cluster.home / "chunkd-1.pem").write_text("")
     cluster.restart("chunkd-1")
     wait_reported(cluster, "degraded", "failing", "1 of 2 chunk daemons cannot read the bucket")
+    cluster.refused(1, "no other chunk daemon can read tier cold", "node", "ok-to-stop", "chunkd-2")
     upload(cluster, bucket, "second")
     cluster.compare()
     assert not cluster.metric("chunkd-1", "dfs_chunkd_tier_read_errors_total")

@@ -2,12 +2,13 @@
 //! be minutes old, and relies only on daemons that are heard from after the question.
 
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::min_free_space;
 use crate::chunks::stripe::{self, Member, Stripe};
 use crate::chunks::write_quorum;
 use crate::state;
 use dfs_proto::limits::NODE_SUSPECT_MS;
 use dfs_proto::v1::{CheckStopReply, ChunkState, NodeStatus};
-use dfs_proto::{ChunkId, NodeId};
+use dfs_proto::{ByteLen, ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
@@ -43,6 +44,10 @@ struct Stop<'a> {
     stopping: &'a BTreeSet<NodeId>,
     /// The other daemons that are known to work.
     staying: BTreeSet<NodeId>,
+    /// The tiers that one of those can read.
+    readable_tiers: BTreeSet<u32>,
+    /// The chunks whose objects someone failed to read.
+    suspect_objects: BTreeSet<ChunkId>,
 }
 
 /// Adds what speaks against stopping these daemons.
@@ -53,9 +58,10 @@ pub async fn check(
 ) -> io::Result<()> {
     let daemons = manager.daemons();
     let staying = &await_heartbeats(manager, &daemons).await - stopping;
-    let stop = Stop { manager, stopping, staying };
+    let suspect_objects = BTreeSet::from_iter(manager.tiers.readability().suspects());
+    let mut stop = Stop { manager, stopping, staying, readable_tiers: BTreeSet::new(), suspect_objects };
 
-    let mut obstacles = Vec::new();
+    let mut obstacles = stop.survey_tiers()?;
     for (risk, count) in stop.count_risks().await? {
         match risk {
             Risk::Unreadable => obstacles.push(format!("{count} chunks would be unreadable")),
@@ -67,7 +73,7 @@ pub async fn check(
             )),
         }
     }
-    obstacles.extend(stop.quorum_obstacle(&daemons));
+    obstacles.extend(stop.quorum_obstacle());
 
     if !obstacles.is_empty() {
         let is_absent = |node| !stop.staying.contains(&node) && !stopping.contains(&node);
@@ -94,14 +100,37 @@ async fn await_heartbeats(manager: &ChunkManager, daemons: &[NodeStatus]) -> BTr
 }
 
 impl Stop<'_> {
-    fn quorum_obstacle(&self, daemons: &[NodeStatus]) -> Option<String> {
-        let writable = |among: &BTreeSet<NodeId>| {
-            daemons.iter().filter(|daemon| !daemon.draining && among.contains(&NodeId(daemon.node))).count()
-        };
+    /// Finds the readable tiers. Returns an obstacle for each that would lose its last reader.
+    fn survey_tiers(&mut self) -> io::Result<Vec<String>> {
+        let mut obstacles = Vec::new();
+        let tiers = state::forms::tiers::read(&*self.manager.kv())?.tiers;
+        for tier in tiers {
+            let failing = self.manager.tiers.readability().failing_daemons(tier.id);
+            let can_read = |node: &NodeId| !failing.contains(node);
+
+            if self.staying.iter().any(can_read) {
+                self.readable_tiers.extend(self.manager.tiers.is_reachable(tier.id).then_some(tier.id));
+            } else if self.stopping.iter().any(can_read) {
+                obstacles.push(format!("no other chunk daemon can read tier {}", tier.name));
+            }
+        }
+        Ok(obstacles)
+    }
+
+    fn quorum_obstacle(&self) -> Option<String> {
+        let least = min_free_space(ByteLen(self.manager.leader.chunk_size));
+        let mut targets = self.manager.nodes.candidates_for(least);
+        targets.retain(|target| !target.draining && target.free >= least);
+        let writable =
+            |among: &BTreeSet<NodeId>| targets.iter().filter(|target| among.contains(&target.node)).count();
+
         let needed = write_quorum::required(self.manager, 0, self.manager.leader.replicas);
         let left = writable(&self.staying);
-        (left < needed && writable(self.stopping) > 0)
-            .then(|| format!("a write needs {needed} chunk daemons (min_replicas), and {left} would be left"))
+        (left < needed && writable(self.stopping) > 0).then(|| {
+            format!(
+                "a write needs {needed} chunk daemons (min_replicas), and {left} with space would be left"
+            )
+        })
     }
 
     async fn count_risks(&self) -> io::Result<BTreeMap<Risk, u64>> {
@@ -147,7 +176,8 @@ impl Stop<'_> {
         });
 
         let local = stripe::copies(chunk.form(), &members, |member, holder| stays(member, holder.node));
-        let has_tier = chunk.form().tier != 0 && manager.tiers.is_reachable(chunk.form().tier);
+        let has_tier = self.readable_tiers.contains(&chunk.form().tier)
+            && !self.suspect_objects.contains(&ChunkId(chunk.chunk));
         Risk::of(local + usize::from(has_tier), is_whole)
     }
 }

@@ -26,7 +26,7 @@ pub struct Subject<'a> {
 impl<'a> Subject<'a> {
     /// A chunk that has only replicas.
     pub fn plain(member: &'a Member, candidates: &'a [Candidate]) -> Self {
-        Self::new(member, candidates, can_wait(Form::default(), std::slice::from_ref(member), false))
+        Self::new(member, candidates, can_wait(Form::default(), std::slice::from_ref(member)))
     }
 
     fn new(member: &'a Member, candidates: &'a [Candidate], can_wait: bool) -> Self {
@@ -56,7 +56,7 @@ impl<'a> Subject<'a> {
         let mut subject = Self {
             used: stripe.chunk.live > 0,
             elsewhere: has_tier.then_some(1),
-            ..Self::new(member, candidates, can_wait(stripe.chunk.form(), &stripe.members, has_tier))
+            ..Self::new(member, candidates, can_wait(stripe.chunk.form(), &stripe.members))
         };
 
         if member.state.is_fragment() {
@@ -123,11 +123,11 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Whether a chunk has a holder that is expected back, and tolerates a further loss until then.
-fn can_wait(form: Form, members: &[Member], has_tier: bool) -> bool {
+/// Whether a chunk has a holder that is expected back, and tolerates a further loss until then. A copy in a
+/// tier does not count: the daemons may be unable to read it.
+fn can_wait(form: Form, members: &[Member]) -> bool {
     members.iter().flat_map(|member| &member.holders).any(Holder::is_expected_back)
-        && stripe::copies(form, members, |_, holder| holder.health != Health::Dead) + usize::from(has_tier)
-            > 1
+        && stripe::copies(form, members, |_, holder| holder.health != Health::Dead) > 1
 }
 
 #[cfg(test)]
