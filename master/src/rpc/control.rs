@@ -147,6 +147,7 @@ async fn admit(
 
     if hello.stopping_for_s > 0 {
         maintenance::begin_for_stop(&manager, &hello).await?;
+        frame.stop_is_noted = true;
         return Ok((Ok(frame), Stage::Over));
     }
     if admission == Admission::AfterReport {
