@@ -103,7 +103,10 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
 
     backup::verify::remove_leftover(&env, &config.data);
 
+    // A simulated master has no machine.
+    let host = if env.threads { std::fs::read_to_string("/proc/sys/kernel/hostname").ok() } else { None };
     let settings = Settings {
+        host: host.unwrap_or_default().trim().to_owned(),
         common: common_settings::of(&config),
         replicas: config.replicas,
         chunk_size: config.chunk_size,

@@ -53,6 +53,8 @@ pub struct MasterContext {
 /// The part of the configuration that the leader needs.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// This machine's name; empty if unknown.
+    pub host: String,
     /// Those that must be equal on all masters, as text.
     pub common: BTreeMap<&'static str, String>,
     pub replicas: u32,

@@ -35,6 +35,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// What a master has reported of itself.
 #[derive(Clone, Debug)]
 struct Description {
+    /// Empty if unknown.
+    host: String,
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
     cluster_time_ms: Option<u64>,
@@ -87,6 +89,11 @@ impl Upgrades {
         self.survey().iter().filter_map(warning).collect()
     }
 
+    /// The name of a master's machine in the last survey; empty if unknown.
+    pub fn host_of(&self, id: u64) -> String {
+        self.survey().get(&id).and_then(|answer| Some(answer.as_ref().ok()?.host.clone())).unwrap_or_default()
+    }
+
     /// Adds the supported level and the clock offset from the last survey.
     pub fn annotate(&self, master: &mut MasterStatus) {
         if let Some(Ok(description)) = self.survey().get(&master.id) {
@@ -101,6 +108,7 @@ pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
     let setting =
         |(key, value): (&&str, &String)| v1::CommonSetting { key: (*key).to_owned(), value: value.clone() };
     let mut response = Response::new(DescribeReply {
+        host: master.settings.host.clone(),
         max_level: FeatureLevel::NEWEST.get(),
         common_settings: master.settings.common.iter().map(setting).collect(),
         now_ms: master.clock.machine_ms(),
@@ -139,12 +147,13 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { max_level, now_ms, cluster_time_ms, common_settings } =
+                let DescribeReply { host, max_level, now_ms, cluster_time_ms, common_settings } =
                     reply.into_inner();
                 let differing_settings = differing_settings(master, &common_settings);
                 master.clock.record(&Server::master(address), now_ms);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
                 Ok(Description {
+                    host,
                     max_level: FeatureLevel::of(max_level),
                     clock_offset_ms,
                     cluster_time_ms,
@@ -153,6 +162,7 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                 })
             }
             Err(status) if status.code() == Code::Unimplemented => Ok(Description {
+                host: String::new(),
                 max_level: FeatureLevel::V1,
                 clock_offset_ms: None,
                 cluster_time_ms: None,
@@ -169,6 +179,7 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
 async fn survey(master: &MasterContext) -> Survey {
     let status = master.node.status();
     let own = || Description {
+        host: master.settings.host.clone(),
         max_level: FeatureLevel::NEWEST,
         clock_offset_ms: Some(0),
         cluster_time_ms: None,

@@ -74,6 +74,7 @@ def test_a_reboot_of_the_leaders_machine_copies_nothing(sandbox):
     cluster.processes[leader].terminate()
     cluster.stop("chunkd-1")
     assert cluster.processes.pop(leader).wait(60) == 0
+    assert "asked the leader for maintenance" in cluster.log("chunkd-1")
     time.sleep(size(120, 0))
     wait_dead(cluster, "chunkd-1")
     wait_scanned(cluster)
@@ -131,6 +132,7 @@ def test_ok_to_stop_follows_the_data(sandbox):
     cluster.refused(1, "a write needs 2", "node", "ok-to-stop", *cluster.chunkds[:3])
     cluster.refused(1, "there is no", "node", "ok-to-stop", "missing")
     cluster.refused(1, "a majority needs 1 of 1", "node", "ok-to-stop", "127.0.0.1")
+    cluster.refused(1, "a majority needs 1 of 1", "node", "ok-to-stop", os.uname().nodename)
 
     first, second, _ = put(cluster, "/replicas")
     assert cluster.json("node", "ok-to-stop", first)["notes"] == []

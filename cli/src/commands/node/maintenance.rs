@@ -5,7 +5,7 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::{Result, arguments, format, json};
-use dfs_client::v1::{CheckStopReply, CheckStopRequest, SetMaintenanceRequest};
+use dfs_client::v1::{CheckStopReply, CheckStopRequest, OverviewRequest, SetMaintenanceRequest};
 use dfs_proto::limits::MAINTENANCE_MAX_S;
 use std::collections::BTreeSet;
 
@@ -97,13 +97,14 @@ pub async fn check_stop(context: &Context, args: StopArgs) -> Result {
 }
 
 async fn find_servers(context: &Context, given: &[String]) -> Result<CheckStopRequest> {
-    let status = context.status().await?;
+    let mut overview = context.overview(OverviewRequest::default()).await?;
+    let status = overview.status.take().unwrap_or_default();
     let mut nodes = BTreeSet::new();
     let mut masters = BTreeSet::new();
 
     for name in given {
         let its_daemons = names::daemons(&status.nodes, name);
-        let its_masters = names::masters(&status, name);
+        let its_masters = names::masters(&status, &overview.master_hosts, name);
         if its_daemons.is_empty() && its_masters.is_empty() {
             return Err(CliError::Failed(format!("there is no chunk daemon or master {name}")));
         }

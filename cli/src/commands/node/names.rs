@@ -41,9 +41,9 @@ pub fn one_daemon(nodes: &[NodeStatus], name: &str) -> Result<u64> {
     }
 }
 
-/// The masters with this id or address, or on this machine. A master has no host name of its own: it takes
-/// that of the daemons at its address, if they agree.
-pub fn masters(status: &StatusReply, name: &str) -> Vec<u64> {
+/// The masters with this id or address, or on this machine. `hosts`: the name that each reports. A master's
+/// machine also has the `host` of the daemons at its address, if they agree.
+pub fn masters(status: &StatusReply, hosts: &[String], name: &str) -> Vec<u64> {
     let id: Option<u64> = name.strip_prefix("master-").unwrap_or(name).parse().ok();
     let is_there = |master: &&MasterStatus| {
         let host = host_of(&master.address);
@@ -54,6 +54,8 @@ pub fn masters(status: &StatusReply, name: &str) -> Vec<u64> {
     };
 
     let mut found: Vec<_> = status.masters.iter().filter(is_there).map(|master| master.id).collect();
+    let named = status.masters.iter().zip(hosts).filter(|(_, host)| is_same_host(host, name));
+    found.extend(named.map(|(master, _)| master.id));
     if found.is_empty() {
         found.extend(id.filter(|id| status.masters.iter().any(|master| master.id == *id)));
     }
@@ -85,7 +87,7 @@ mod tests {
             ..StatusReply::default()
         };
 
-        let count = |name| (daemons(&status.nodes, name).len(), masters(&status, name).len());
+        let count = |name| (daemons(&status.nodes, name).len(), masters(&status, &[], name).len());
         assert_eq!(["BIG", "::1", "lo"].map(count), [(2, 1); 3]);
         assert_eq!(["a1", "[::1]:2", "x"].map(count), [(1, 0); 3]);
         assert_eq!(["1", "master-2", "lo:9"].map(count), [(0, 1); 3]);

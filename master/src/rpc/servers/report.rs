@@ -19,6 +19,8 @@ pub fn add_to(
     let own_key_files = term.leader.master.key_warnings.borrow().len();
     overview.faulty_key_files = (own_key_files + term.leader.upgrades.key_warnings().len()) as u64;
     status.warnings.extend(term.leader.upgrades.settings_warnings());
+    overview.master_hosts =
+        status.masters.iter().map(|master| term.leader.upgrades.host_of(master.id)).collect();
 
     let dependence = term.chunks.scanner.summary().dependence.clone();
     overview.host_dependent_chunks = dependence.chunks();
