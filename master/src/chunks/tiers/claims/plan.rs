@@ -205,7 +205,7 @@ pub struct Watch {
     site: Site,
     owners: Vec<u64>,
     awaits_adoption: bool,
-    /// In this term the daemons or an operator have vouched for these masters.
+    /// The daemons have vouched for these masters in this term, or an operator has recently.
     is_confirmed: bool,
     has_predecessor: bool,
 
@@ -286,6 +286,7 @@ impl Watch {
 
     pub fn observe_row(&mut self, tier: &TierRow) {
         self.owners = lineage(tier);
+        self.is_confirmed |= self.awaits_adoption && !tier.awaits_adoption;
         self.awaits_adoption = tier.awaits_adoption;
         if tier.awaits_adoption {
             self.replaced_owner = None;
@@ -363,6 +364,7 @@ impl Watch {
 
         self.has_predecessor =
             self.others.values().any(|other| other.is_predecessor && other.claim.is_established);
+        self.is_confirmed |= last.is_established && !last.inherited_owners.is_empty();
         self.inherited_owners = last.inherited_owners;
         self.inherited_for = Duration::from_secs(last.inherited_s);
         for saved in last.silences {
@@ -398,8 +400,7 @@ impl Watch {
     }
 
     fn is_established(&self) -> bool {
-        let has_adopted = !self.inherited_owners.is_empty();
-        !self.awaits_adoption && (self.is_confirmed || has_adopted)
+        !self.awaits_adoption && self.is_confirmed
     }
 
     fn copies(&self) -> impl Iterator<Item = &Other> {
@@ -526,9 +527,9 @@ impl Watch {
     pub fn superseded(&self) -> Vec<u64> {
         let Some(stored) = &self.stored else { return Vec::new() };
         let is_superseded = |other: &Other| {
-            other.is_predecessor
-                && !other.is_in_force()
-                && (stored.is_established || !other.claim.is_established)
+            let is_corrupt = other.claim.owners.is_empty();
+            let is_covered = stored.is_established || !other.claim.is_established || is_corrupt;
+            other.is_predecessor && !other.is_in_force() && is_covered
         };
         self.others.iter().filter(|(_, other)| is_superseded(other)).map(|(id, _)| *id).collect()
     }

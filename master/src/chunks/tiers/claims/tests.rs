@@ -253,6 +253,8 @@ fn masters_without_their_daemons_delete_nothing_and_back_up_only_at_home() {
 
     for _restart in 0..2 {
         original = original.next_at("b");
+        world.run(5, [&mut original]);
+        original.watch.observe_backups(&[TierBackup { owner: SHARED, taken_ms: 5, ..TierBackup::default() }]);
         world.run(100, [&mut original]);
         assert_eq!(original.watch.likely_original().as_deref(), Some("a"));
     }
