@@ -46,6 +46,8 @@ struct Arguments {
     command: Option<Command>,
 }
 
+const BUCKET_OPTIONS: [&str; 5] = ["region", "keys_file", "instance_credentials", "addressing", "ca_file"];
+
 /// Maintenance commands.
 #[derive(clap::Subcommand)]
 enum Command {
@@ -60,6 +62,9 @@ enum Command {
         keep: Option<Duration>,
     },
     /// Restore a backup into this master's empty data directory, as a group of one
+    // A forgotten FILE must not select an automatic backup. `endpoint` may come from the environment.
+    #[command(group(clap::ArgGroup::new("source").multiple(true).args(["file", "backup"])))]
+    #[command(group(clap::ArgGroup::new("s3").multiple(true).args(BUCKET_OPTIONS).requires("file")))]
     Restore {
         /// A file written by `dfs-master backup`, a checkpoint of a lost master, or a tier's
         /// s3://BUCKET/PREFIX (default: the newest automatic backup on the chunk daemons)
@@ -70,7 +75,7 @@ enum Command {
         from: Vec<String>,
         /// Delete what was written after the backup as soon as its chunk daemons attach; otherwise it is kept
         /// until `forget-newer`
-        #[arg(long)]
+        #[arg(long, requires = "source")]
         discard_newer: bool,
         /// The backup with this id, or in a bucket with this time in its name, instead of the newest
         #[arg(long, value_name = "ID")]

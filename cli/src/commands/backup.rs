@@ -7,10 +7,11 @@ use crate::output::table;
 use crate::{Result, format, json};
 use dfs_admin::VerifyBackup;
 use dfs_client::v1::{
-    BackupHold, BackupsStatus, OverviewRequest, ReleaseBackupRequest, TakeBackupRequest, Timestamp,
-    VerifyBackupReply,
+    BackupHold, BackupsStatus, OverviewRequest, ReleaseBackupRequest, StatusReply, TakeBackupRequest,
+    Timestamp, VerifyBackupReply,
 };
 use dfs_env::disk::OpenMode;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tonic::Streaming;
 
@@ -82,6 +83,14 @@ pub(super) fn summary(status: &BackupsStatus) -> String {
         line += &format!("; {} held until the space is needed", format::size(status.reclaimable_bytes));
     }
     line
+}
+
+/// Whether one machine has all masters and all copies of the newest backup, and no explicit one is held.
+pub(super) fn is_on_one_machine(status: &StatusReply, backups: &BackupsStatus) -> bool {
+    let Some(newest) = backups.backups.last() else { return false };
+    let addresses = status.masters.iter().map(|master| &master.address).chain(&newest.daemons);
+    let hosts: BTreeSet<_> = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0)).collect();
+    hosts.len() == 1 && !newest.daemons.is_empty() && status.backups.is_empty()
 }
 
 fn print_warning(status: &BackupsStatus) {

@@ -215,7 +215,7 @@ impl Report {
             cluster_status::own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()),
         );
 
-        self.check_backups(context).await;
+        self.check_backups(context, &status).await;
 
         let masters = status.masters.iter().map(|master| &master.address);
         self.check_ports("master", masters.filter(|address| !members.contains(address))).await;
@@ -235,11 +235,15 @@ impl Report {
         Ok(())
     }
 
-    async fn check_backups(&mut self, context: &Context) {
+    async fn check_backups(&mut self, context: &Context, status: &StatusReply) {
         match context.overview(Default::default()).await.map(|overview| overview.backups) {
             Ok(Some(backups)) => {
                 if !backups.warning.is_empty() {
                     self.warn("backups", &backups.warning, "follow docs/operations/backup.md");
+                }
+                if super::backup::is_on_one_machine(status, &backups) {
+                    let fix = "add a chunk daemon on another, or keep a file of `dfs-master backup` there";
+                    self.warn("backups", "the metadata and its automatic backups are on one machine", fix);
                 }
                 self.otherwise_ok("backups", &super::backup::summary(&backups));
             }

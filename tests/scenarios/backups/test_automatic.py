@@ -79,6 +79,9 @@ def test_any_daemon_leads_to_an_intact_copy_and_a_wrong_choice_can_be_corrected(
         path.write_bytes(path.read_bytes()[:-8] + bytes(8))
 
     lose_masters(cluster)
+    for needs_a_source in ("--discard-newer", "--region=here"):
+        refused(2, "required.*FILE", *cluster.command("master-1"), "restore", needs_a_source)
+
     options = ["--from", without_copy, "--backup"]
     refused(1, f"no such .* found backup {newer}", *cluster.command("master-1"), "restore", *options, 99)
     restore(cluster, *options, older)
@@ -129,6 +132,7 @@ def test_a_drain_moves_the_backup_and_its_loss_is_a_warning(sandbox):
     cluster.wait_for("a new backup", lambda: cluster.address[drained] not in backups(cluster)[-1]["copies"])
     assert cluster.status()["backups"] == []
     assert cluster.dfs("backup", "ls").stdout.count("automatic") == 2
+    assert "are on one machine" in cluster.dfs("doctor", check=False).stdout
 
     cluster.kill(*(name for name in cluster.chunkds if name != drained))
     cluster.wait_shown("no live chunk daemon has a copy")

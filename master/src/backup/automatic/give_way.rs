@@ -36,9 +36,11 @@ pub enum Step {
     Release(u64),
 }
 
-/// `waited`: how long the answer has been `Replace` while the space was exhausted.
-pub fn next_step(row: &AutomaticBackupsRow, space: Space, waited: Duration) -> Step {
-    let older = || row.complete().rev().skip(1);
+/// `usable`: the newest backup that could be restored. `waited`: how long the answer has been `Replace` while
+/// the space was exhausted.
+pub fn next_step(row: &AutomaticBackupsRow, usable: Option<u64>, space: Space, waited: Duration) -> Step {
+    let Some(newest) = row.newest() else { return Step::Keep };
+    let older = || row.complete().rev().skip(1).filter(|backup| Some(backup.id) != usable);
     let file_bytes: u64 = older().map(|backup| backup.bytes * backup.copies.len() as u64).sum();
     let gain = space.held_bytes + file_bytes;
 
@@ -52,9 +54,10 @@ pub fn next_step(row: &AutomaticBackupsRow, space: Space, waited: Duration) -> S
         return Step::Forget(older().map(|backup| backup.id).collect());
     }
 
-    match row.backups.iter().find(|backup| backup.is_held()) {
+    // An upload keeps its hold, or a slow export on a full cluster would never yield a usable backup.
+    match row.complete().find(|backup| backup.is_held()) {
         Some(backup) if space.is_exhausted && waited >= PATIENCE => Step::Release(backup.id),
-        Some(backup) => Step::Replace(backup.id),
+        Some(_) => Step::Replace(newest.id),
         None => Step::Keep,
     }
 }
@@ -80,21 +83,32 @@ mod tests {
     #[test]
     fn nothing_gives_way_without_need_or_without_gain() {
         for space in [space(20, 70, false), space(5, 4, false), space(0, 0, true)] {
-            assert_eq!(next_step(&row(3, 1), space, PATIENCE), Step::Keep);
+            assert_eq!(next_step(&row(3, 1), None, space, PATIENCE), Step::Keep);
         }
     }
 
     #[test]
     fn older_backups_go_first_for_their_holds_or_for_their_files() {
-        assert_eq!(next_step(&row(3, 1), space(5, 6, false), PATIENCE), Step::Forget(vec![2, 1]));
-        assert_eq!(next_step(&row(3, 1), space(50, 1, true), PATIENCE), Step::Forget(vec![2, 1]));
-        assert_eq!(next_step(&row(3, GIB), space(1, 0, false), PATIENCE), Step::Forget(vec![2, 1]));
+        assert_eq!(next_step(&row(3, 1), None, space(5, 6, false), PATIENCE), Step::Forget(vec![2, 1]));
+        assert_eq!(next_step(&row(3, 1), None, space(50, 1, true), PATIENCE), Step::Forget(vec![2, 1]));
+        assert_eq!(next_step(&row(3, GIB), None, space(1, 0, false), PATIENCE), Step::Forget(vec![2, 1]));
+    }
+
+    #[test]
+    fn the_last_usable_backup_and_an_upload_are_spared() {
+        assert_eq!(next_step(&row(3, 1), Some(2), space(5, 6, false), PATIENCE), Step::Forget(vec![1]));
+        assert_eq!(next_step(&row(2, 1), Some(1), space(5, 6, false), PATIENCE), Step::Replace(2));
+
+        let mut uploading = row(2, 1);
+        uploading.backups[0].held_since_s = None;
+        uploading.backups[1].bytes = 0;
+        assert_eq!(next_step(&uploading, None, space(0, 6, true), PATIENCE), Step::Keep);
     }
 
     #[test]
     fn the_newest_hold_ends_without_a_replacement_only_if_a_write_would_fail() {
-        assert_eq!(next_step(&row(1, 1), space(5, 6, false), PATIENCE), Step::Replace(1));
-        assert_eq!(next_step(&row(1, 1), space(0, 6, true), PATIENCE / 2), Step::Replace(1));
-        assert_eq!(next_step(&row(1, 1), space(0, 6, true), PATIENCE), Step::Release(1));
+        assert_eq!(next_step(&row(1, 1), None, space(5, 6, false), PATIENCE), Step::Replace(1));
+        assert_eq!(next_step(&row(1, 1), None, space(0, 6, true), PATIENCE / 2), Step::Replace(1));
+        assert_eq!(next_step(&row(1, 1), None, space(0, 6, true), PATIENCE), Step::Release(1));
     }
 }

@@ -68,12 +68,25 @@ pub enum Gap {
     NoCopy,
     #[error("the newest automatic backup no longer holds its file data")]
     NotHeld,
+    #[error("the newest automatic backup is only on the masters' machines")]
+    BesideMasters,
 }
 
-/// The number of hosts, and then of daemons.
-fn spread<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> (usize, usize) {
-    let hosts: Vec<_> = daemons.map(|daemon| &daemon.host).collect();
-    (hosts.iter().collect::<BTreeSet<_>>().len(), hosts.len())
+/// How well copies on some daemons survive. Greater is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Spread {
+    is_away_from_masters: bool,
+    hosts: usize,
+    copies: usize,
+}
+
+fn spread<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> Spread {
+    let staying: Vec<_> = daemons.filter(|daemon| !daemon.is_draining).collect();
+    Spread {
+        is_away_from_masters: staying.iter().any(|daemon| !daemon.is_beside_master),
+        hosts: staying.iter().map(|daemon| &daemon.host).collect::<BTreeSet<_>>().len(),
+        copies: staying.len(),
+    }
 }
 
 impl Situation {
@@ -88,6 +101,12 @@ impl Situation {
 
     pub fn holders<'a>(&'a self, backup: &'a AutomaticBackup) -> impl Iterator<Item = &'a Daemon> {
         self.daemons.iter().filter(|daemon| backup.copies.iter().any(|copy| copy.node == daemon.node))
+    }
+
+    /// The id of the newest backup that has its hold and a live copy.
+    pub fn newest_usable(&self) -> Option<u64> {
+        let usable = self.row.complete().rfind(|one| one.is_held() && self.holders(one).next().is_some());
+        usable.map(|backup| backup.id)
     }
 
     /// The daemons for a new backup: on different hosts, away from the masters, and in different racks.
@@ -115,7 +134,7 @@ impl Situation {
             return (waited >= self.every.min(FIRST_AFTER)).then_some(Reason::Schedule);
         };
 
-        let attained = spread(self.holders(newest).filter(|daemon| !daemon.is_draining));
+        let attained = spread(self.holders(newest));
         let possible = spread(self.targets().into_iter().filter(|daemon| !daemon.has_failed));
         let reasons = [
             (newest.id == to_replace, Reason::Space),
@@ -128,14 +147,20 @@ impl Situation {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    /// The complete backups to forget. The newest is never among them.
+    /// The complete backups to forget. It spares the newest, and the last recent one with safer copies.
     pub fn surplus(&self, kept: usize) -> Vec<u64> {
-        let has_new_key = self.row.newest().is_some_and(|newest| self.has_current_key(newest));
+        let Some(newest) = self.row.newest() else { return Vec::new() };
+        let safer = self.row.complete().rfind(|one| {
+            let is_recent = one.is_held() && self.age(one.taken_ms) < UNSCHEDULED_LIFE;
+            is_recent && spread(self.holders(one)) > spread(self.holders(newest))
+        });
+
+        let has_new_key = self.has_current_key(newest);
         let is_useless = |backup: &AutomaticBackup| {
             !backup.is_held() || backup.copies.is_empty() || (has_new_key && !self.has_current_key(backup))
         };
 
-        let older = self.row.complete().rev().enumerate().skip(1);
+        let older = self.row.complete().rev().enumerate().skip(1).filter(|(_, one)| Some(*one) != safer);
         older.filter(|(newer, one)| *newer >= kept || is_useless(one)).map(|(_, one)| one.id).collect()
     }
 
@@ -159,7 +184,7 @@ impl Situation {
         // The operator may have restored the wrong backup.
         let is_of_lost_history =
             self.lost_chunks.iter().any(|lost| (lost.from..lost.to).contains(&backup.chunk_bound));
-        let is_superseded = self.row.complete().next().is_some_and(|oldest| key < oldest.key());
+        let is_superseded = self.row.newest().is_some_and(|newest| key < newest.key());
         is_superseded && !is_of_lost_history
     }
 
@@ -174,7 +199,12 @@ impl Situation {
             None => (self.age(self.founded_ms) > FIRST_AFTER + TOLERANCE).then_some(Gap::NoneRecent),
             Some(newest) if self.age(newest.taken_ms) > limit => Some(Gap::NoneRecent),
             Some(newest) if self.holders(newest).next().is_none() => Some(Gap::NoCopy),
-            Some(newest) => (!newest.is_held()).then_some(Gap::NotHeld),
+            Some(newest) if !newest.is_held() => Some(Gap::NotHeld),
+            Some(newest) => {
+                let could_be_away = spread(self.daemons.iter()).is_away_from_masters;
+                let is_beside = self.holders(newest).all(|daemon| daemon.is_beside_master);
+                (is_beside && could_be_away).then_some(Gap::BesideMasters)
+            }
         }
     }
 }
@@ -279,6 +309,22 @@ mod tests {
         assert!(rotated.surplus(3).is_empty());
         rotated.row.backups[2].header = vec![0xff; 48].into();
         assert_eq!(rotated.surplus(3), [6, 5]);
+    }
+
+    #[test]
+    fn a_backup_with_fewer_copies_does_not_displace_the_last_good_one() {
+        assert_eq!(after(|s| s.row.backups[2].copies.truncate(1)).surplus(1), [5]);
+        assert_eq!(after(|s| s.row.backups[2].copies.clear()).newest_usable(), Some(6));
+    }
+
+    #[test]
+    fn a_backup_beside_the_masters_is_replaced_once_a_daemon_is_elsewhere() {
+        let mut situation = after(|s| s.daemons[..3].iter_mut().for_each(|one| one.is_beside_master = true));
+        assert_eq!(situation.gap(None), Some(Gap::BesideMasters));
+        assert_eq!(situation.due(None, 0), Some(Reason::FewCopies));
+
+        situation.daemons.pop();
+        assert_eq!((situation.gap(None), situation.due(None, 0)), (None, None));
     }
 
     #[test]

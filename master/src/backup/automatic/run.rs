@@ -225,10 +225,11 @@ impl PeriodicJob for SpaceKeeper {
             held_bytes: held.bytes,
             is_exhausted: chunks.space.is_exhausted(now),
         };
-        let row = automatic_backups::read(&*chunks.kv())?;
+        let situation = status::situation(chunks)?;
         let waiting_since = self.waiting_since.take().unwrap_or(now);
+        let waited = now.saturating_sub(waiting_since);
 
-        match give_way::next_step(&row, space, now.saturating_sub(waiting_since)) {
+        match give_way::next_step(&situation.row, situation.newest_usable(), space, waited) {
             Step::Keep => return Ok(()),
             Step::Replace(id) => {
                 backups.automatic.to_replace.store(id, Ordering::Relaxed);
