@@ -48,6 +48,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
     context
         .with_remote(async |remote| {
+            if !pipe && !args.no_clobber {
+                let overwrites = |path: &&Vec<u8>| local_path(path, &target).exists();
+                let sources: Vec<_> =
+                    paths.iter().filter(overwrites).map(|path| OsStr::from_bytes(path)).collect();
+                remote.refuse_ambiguous(&sources).await?;
+            }
+
             let download = Download {
                 remote: remote.clone(),
                 env: context.env.clone(),
@@ -82,13 +89,18 @@ async fn get_path(remote: &Remote, download: &Download, path: &[u8], target: &Pa
         return download.stream(path, &attr, &mut tokio::io::stdout()).await;
     }
 
-    let local = match (target.is_dir(), base_name(path)) {
-        (true, Some(name)) => target.join(OsStr::from_bytes(&name)),
-        // "name/" is a directory, and only directories make it.
-        (false, _) if attr.kind() != Kind::Dir && target.as_os_str().as_bytes().ends_with(b"/") => {
-            return Err(CliError::failed(target.display(), "Not a directory"));
-        }
+    // "name/" is a directory, and only directories make it.
+    let names_missing_dir = target.as_os_str().as_bytes().ends_with(b"/") && !target.is_dir();
+    if names_missing_dir && attr.kind() != Kind::Dir {
+        return Err(CliError::failed(target.display(), "Not a directory"));
+    }
+    download.path(path, &attr, &local_path(path, target)).await
+}
+
+/// Where a source is written.
+fn local_path(source: &[u8], target: &Path) -> PathBuf {
+    match base_name(source) {
+        Some(name) if target.is_dir() => target.join(OsStr::from_bytes(&name)),
         _ => target.to_owned(),
-    };
-    download.path(path, &attr, &local).await
+    }
 }

@@ -144,6 +144,7 @@ def test_nothing_is_destroyed_through_an_ambiguous_path(cluster, top, dfs):
     for command in (
         "rm -r outer both",
         "rm -f both",
+        "get both",
         "mv both moved",
         "mv /both outer",
         "mv /source/both .",
