@@ -26,6 +26,9 @@ pub async fn watch(master: Arc<MasterContext>, cluster_key_file: Option<PathBuf>
             let warnings: Vec<_> = problems.into_iter().flatten().map(warning).collect();
 
             let previous = master.key_warnings.send_replace(warnings.clone());
+            if warnings.is_empty() && !previous.is_empty() {
+                tracing::info!("the key files are in order again: this master may be restarted");
+            }
             for warning in warnings.iter().filter(|warning| !previous.contains(warning)) {
                 tracing::warn!("{warning}");
             }
@@ -51,10 +54,13 @@ async fn wrapping_key_problem(master: &MasterContext) -> Option<String> {
     let source = &master.keys.config.source;
     let KeySource::File(path) = source else { return None };
     let needed = keyring::read(&*master.node.kv()).ok()?.map(|row| Fingerprint(row.wrapping_key));
+    // A master that catches up passes through keyrings whose keys are retired.
+    let is_state_outdated = master.node.is_joining();
 
     let cause = match read(master, path).await.map(|text| source.parse(&text)) {
         Err(error) => format!("cannot read {source}: {error}"),
         Ok(Err(invalid)) => invalid.to_string(),
+        Ok(Ok(_)) if is_state_outdated => return None,
         Ok(Ok(keys)) => {
             let missing = needed.filter(|needed| keys.iter().all(|key| key.fingerprint() != *needed))?;
             format!("wrapping key {missing} is no longer in {source}")

@@ -37,7 +37,8 @@ impl From<KeyError> for FsError {
 /// operator has already discarded the old key. So the key of a keyring in that part of the log suffices.
 /// [`begin_term`] checks again.
 pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError> {
-    if keys.unlock(&*node.kv()).is_ok() {
+    // A master that catches up passes through keyrings whose keys are retired.
+    if keys.unlock(&*node.kv()).is_ok() || node.is_joining() {
         return Ok(());
     }
 

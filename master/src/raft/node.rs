@@ -413,6 +413,11 @@ impl Node {
         }
     }
 
+    /// Whether this master is new or has lost data, and has not caught up yet.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.shared.joining.active()
+    }
+
     /// Whether another master has not responded for a while. Only the leader knows.
     #[must_use]
     pub fn is_silent(&self, id: u64) -> bool {

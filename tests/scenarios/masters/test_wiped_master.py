@@ -2,7 +2,8 @@
 
 import pytest
 
-from harness.basics import refused
+from harness.basics import poll, refused
+from harness.settings import write_key
 
 from .group import Group, check_wipe_beside_former_leader
 
@@ -77,3 +78,25 @@ def test_a_damaged_log_is_refused_with_the_remedy(group):
 
     remedy = "damaged.*start this master on an empty one.*never put back an older copy"
     refused(1, remedy, *group.command("master-1"), "--log", "error")
+
+
+def test_a_master_that_catches_up_needs_no_retired_wrapping_key(sandbox):
+    key = write_key(sandbox.work / "wrapping.key")
+    group = Group(sandbox, {"encrypt": True, "wrapping_key_file": key}).up()
+    group.wait_replicated()
+    name = group.follower()
+    group.copy_directory(name)
+    write_key(key)
+    group.dfs("keys", "rotate", "--wrapping-key")
+
+    # It has received the log up to the rotation, and nobody sends the rest.
+    group.kill(*group.masters)
+    group.roll_back(name)
+    (group.data(name) / "JOINING").touch()
+    logged = len(group.log(name))
+    group.start(name)
+    group.wait_for("it serves", lambda: "serving" in group.log(name)[logged:])
+    assert not poll(lambda: "do not restart" in group.log(name)[logged:], seconds=4)
+
+    group.start(*group.others(name))
+    group.settle()
