@@ -34,7 +34,7 @@ pub fn clear(dir: &Path) -> io::Result<()> {
         let entry = entry?;
         match entry.file_name().to_str().unwrap_or_default() {
             "STATE" | "BALLAST" | "PEERS" | "RESTORING.tmp" | join_marker::FILE => {
-                fs::remove_file(entry.path())?
+                fs::remove_file(entry.path())?;
             }
             name if matches!(name, "snapshots" | "log") || name.starts_with("state-") => {
                 fs::remove_dir_all(entry.path())?;
