@@ -42,6 +42,10 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
 
 /// The chunk daemons, for people.
 pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
+    let is_dead_and_empty = |node: &NodeStatus| {
+        node.state == "dead" && overview.drain_of(node.node).is_some_and(|drain| drain.chunks_left == 0)
+    };
+
     let rows: Vec<Vec<String>> = nodes
         .iter()
         .map(|node| {
@@ -56,6 +60,7 @@ pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
                     }
                     (false, _) => node.state.clone(),
                     (true, Some(0)) => format!("{}, drained", node.state),
+                    (true, None) if is_dead_and_empty(node) => "dead, drained".to_owned(),
                     (true, _) => format!("{}, draining", node.state),
                 },
                 node.chunks.to_string(),

@@ -4,6 +4,7 @@
 use super::{gate, overview};
 use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
+use crate::chunks::repair::drain;
 use crate::leader::context::MasterContext;
 use crate::leader::signatures::SignatureError;
 use crate::leader::state::LeaderState;
@@ -244,6 +245,7 @@ impl v1::admin_server::Admin for AdminService {
                 let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
                 return Err(Status::failed_precondition(text));
             }
+            drain::unlist_empty_chunks(&term.chunks, node).await?;
             system::Op::RemoveNode(v1::RemoveNode { node: node.get() })
         } else {
             system::Op::DrainNode(v1::DrainNode { node: node.get(), drain: change == Change::Drain })

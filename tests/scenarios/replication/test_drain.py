@@ -56,3 +56,18 @@ def test_an_idle_mount_keeps_no_spare_chunk_on_an_emptied_daemon(sandbox):
     cluster.kill("chunkd-1")
     cluster.wait_for("no chunk lists it", lambda: cluster.succeeds("node", "remove", "chunkd-1"), 40)
     write_synced(top / "after", b"after")
+
+
+def test_a_drained_daemon_can_be_removed_as_soon_as_it_is_dead(sandbox):
+    cluster = Cluster(sandbox, 1, 2, {"replicas": 1, "session_ttl_s": 600}).up()
+    cluster.dfs("node", "drain", "chunkd-2")
+    put(cluster)
+    cluster.dfs("node", "undrain", "chunkd-2")
+    cluster.dfs("node", "drain", "chunkd-1", "--wait", 60)
+    assert cluster.status()["chunks"] > 1, "the writer left no empty chunk"
+
+    cluster.stop("chunkd-1", "master-1")
+    cluster.start("master-1")
+    cluster.wait_shown("dead, drained")
+    cluster.dfs("node", "remove", "chunkd-1")
+    cluster.fsck()

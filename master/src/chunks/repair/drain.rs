@@ -10,7 +10,7 @@ use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, record_error};
 use crate::state;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{ChunkState, DrainProgress, NodeStatus};
+use dfs_proto::v1::{AddReplica, ChunkState, DrainProgress, DropReplica, NodeStatus, system};
 use dfs_proto::{ChunkId, NodeId};
 use std::io;
 use std::sync::Arc;
@@ -125,6 +125,36 @@ fn obstacle_of(manager: &ChunkManager, chunk: ChunkState, candidates: &[Candidat
             obstacle::of_replicas(&subject.replicas(), needed, allowed).and(Some(Obstacle::TooFewHosts))
         })
         .or_else(|| manager.repairs.is_backed_off(id).then_some(Obstacle::Retrying))
+}
+
+/// Takes a daemon that is to be removed off the sealed chunks that never held a byte. A drain does not wait
+/// for those, and repair does not move them. It ends at the first other chunk, which prevents the removal.
+pub async fn unlist_empty_chunks(manager: &ChunkManager, node: NodeId) -> LeaderResult {
+    let master = &manager.leader.master;
+    let ids = state::chunks_on(&*manager.kv(), node, ChunkId(0), COUNTED_MAX)?;
+
+    for id in ids {
+        let Some(chunk) = replicas::read(manager, id) else { continue };
+        if chunk.phase() != Phase::Sealed || chunk.committed > 0 || replicas::is_kept(manager, id) {
+            break;
+        }
+
+        // A chunk must list a daemon, and any has all bytes of an empty one.
+        let listed = chunk.nodes.iter().copied().find(|other| *other != node.get());
+        let any =
+            || manager.nodes.candidates().into_iter().find(Candidate::is_open).map(|one| one.node.get());
+        let Some(heir) = listed.or_else(any) else { break };
+
+        let add = AddReplica { chunk: id.get(), node: heir };
+        let drop = DropReplica { chunk: id.get(), node: node.get(), relied: vec![heir] };
+        for op in [system::Op::AddReplica(add), system::Op::DropReplica(drop)] {
+            // The chunk may just have been collected. The removal reports one that is left.
+            if let Err(error) = master.system(op).await {
+                error.into_failure()?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The job that reports stalled drains as its errors.
