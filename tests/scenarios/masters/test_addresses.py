@@ -35,9 +35,13 @@ def test_masters_move_in_turn_while_their_peers_list_the_old_addresses(sandbox):
         group.kill(name)
         move(group, name)
         group.config(name).write_text(settings.replace(old_address, group.address[name]))
+        group.wait_ready()
+        term = group.status()["term"]
         group.start(name)
         wait_recorded(group, name)
         group.wait_replicated()
+        # Futile elections during the move would add about ten. A busy machine may cause one or two.
+        assert group.status()["term"] - term < 4
 
     group.kill(*group.masters)
     group.start("master-1", "master-2")

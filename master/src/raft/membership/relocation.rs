@@ -21,6 +21,7 @@ use crate::raft::transport::auth::{Auth, reply_body};
 use crate::raft::transport::log_position;
 use crate::raft::transport::network::Network;
 use crate::raft::types::Raft;
+use crate::raft::voter::candidacy::Bar;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::raft_client::RaftClient;
@@ -174,13 +175,24 @@ impl Announcer {
         let mut rounds = 0;
         // Another name of this master's address.
         let mut alias = None;
+        let mut is_accepted = false;
         loop {
             let own = self.auth.addresses.own();
             let mut others = self.auth.addresses.listed();
-            if let Some(listed) = others.remove(&self.auth.id).filter(|_| !others.is_empty()) {
-                let is_unlisted = listed != own.address && alias.as_ref() != Some(&listed);
+            let listed = others.remove(&self.auth.id).filter(|_| !others.is_empty());
+            let is_unlisted = listed.as_ref().is_some_and(|listed| *listed != own.address) && listed != alias;
+
+            // One round after the acceptance, by when a leader has made contact.
+            if is_unlisted && !is_accepted {
+                self.shared.elections.bar(Bar::Moving);
+            } else {
+                self.shared.elections.lift(Bar::Moving);
+            }
+
+            if let Some(listed) = listed {
                 if rounds == 0 || is_unlisted || own.is_copy {
-                    join_all(others.iter().map(|(id, address)| self.announce(*id, address))).await;
+                    let announcements = others.iter().map(|(id, address)| self.announce(*id, address));
+                    is_accepted |= join_all(announcements).await.contains(&true);
                     rounds += 1;
                 }
 
@@ -206,11 +218,11 @@ impl Announcer {
         }
     }
 
-    async fn announce(&self, id: u64, listed: &str) {
+    /// Returns whether that master takes this process for the member.
+    async fn announce(&self, id: u64, listed: &str) -> bool {
         let address = self.auth.addresses.address(id, listed);
         let reply = probe(&self.shared.env, &self.auth, id, &address, ANNOUNCE_TIME).await;
-        if let Some(Err(refusal)) = reply.map(reply_body) {
-            self.network.note_refusal(id, &refusal);
-        }
+        let Some(reply) = reply else { return false };
+        reply_body(reply).inspect_err(|refusal| self.network.note_refusal(id, refusal)).is_ok()
     }
 }

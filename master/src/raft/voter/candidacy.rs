@@ -20,6 +20,9 @@ pub enum Bar {
     Starting = 16,
     /// Another process is running as this master (`membership/relocation.rs`).
     Copy = 32,
+    /// No other master accepts its new address yet. The terms of its futile elections would later unseat the
+    /// leader.
+    Moving = 64,
 }
 
 #[derive(Default)]
