@@ -360,6 +360,7 @@ impl ControlStream {
             host: info.host.clone(),
             rack: info.rack.clone(),
             proof: self.access.cluster_key.iter().flat_map(|key| key.mac("node hello", &message)).collect(),
+            term: self.terms.highest(),
             instance: info.instance,
             stopping_for_s: 0,
         }

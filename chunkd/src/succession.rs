@@ -6,27 +6,18 @@
 use crate::control_stream::ControlStream;
 use crate::data_dir::cluster_history;
 use dfs_proto::error::ErrorCode;
+use dfs_proto::history::is_restored_since;
 use dfs_proto::{FsError, FsResult, v1};
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A restore or recovery sets the term to the time in milliseconds, which is above this.
-const RESTORED_TERMS_FROM: u64 = 1_000_000_000_000;
-/// Terms that are closer than this come from the elections of one group.
-const ELECTIONS_MAX: u64 = 1_000;
-
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// How long the other masters are given to start, and, if one runs, to elect a leader.
 const START_TIME: Duration = Duration::from_secs(2);
 const ELECTION_TIME: Duration = Duration::from_secs(6);
 const ASK_AGAIN: Duration = Duration::from_millis(250);
-
-/// Whether a restore or recovery lies between two terms.
-fn is_restored_since(earlier: u64, term: u64) -> bool {
-    term >= RESTORED_TERMS_FROM && term.saturating_sub(earlier) >= ELECTIONS_MAX
-}
 
 impl ControlStream {
     /// Checks the welcome of the master at `address`, before anything of it is recorded.
@@ -93,20 +84,5 @@ impl ControlStream {
         let (frames, outgoing) = mpsc::channel(1);
         let (_, first) = timeout(ANSWER_TIME, self.open(address, &frames, outgoing)).await.ok()?.ok()?;
         Some(first)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restore_is_told_from_elections() {
-        let restored = 1_800_000_000_000;
-        assert!(is_restored_since(7, restored));
-        assert!(is_restored_since(restored + 3, restored + 60_000));
-        assert!(!is_restored_since(7, 5_000_000));
-        assert!(!is_restored_since(restored, restored + 3));
-        assert!(!is_restored_since(restored + 60_000, restored));
     }
 }

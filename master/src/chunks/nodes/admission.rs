@@ -64,6 +64,13 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     }
 
+    if !hello.history.is_empty() && history::is_restored_since(manager.leader.number, hello.term) {
+        let text = "the chunk daemon has followed a restored or recovered master, and these masters predate \
+                    it: stop them; to go on with their metadata instead, stop all masters and run \
+                    `dfs-master recover` on one of these";
+        return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
+    }
+
     if registered || !hello.history.is_empty() {
         return Ok(Admission::Granted);
     }
