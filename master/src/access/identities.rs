@@ -17,7 +17,16 @@ use tonic::Status;
 /// PERMISSION_DENIED is final: the identity is revoked or has expired.
 pub fn recognise(master: &MasterContext, subject: &Subject, leads: bool) -> Result<IdentityRow, Status> {
     let row = state::access::identity(&*master.node.kv(), subject.id).map_err(internal)?;
-    Ok(identity_rules::recognise(row, subject, leads, master.env.clock.system_ms())?)
+    identity_rules::recognise(row, subject, leads, master.env.clock.system_ms()).map_err(
+        |error| match error {
+            identity_rules::IdentityError::NotYetKnown(_) if master.node.voters().is_empty() => {
+                Status::unavailable(
+                    "this master has an empty data directory, and waits for a leader or a restore",
+                )
+            }
+            error => error.into(),
+        },
+    )
 }
 
 /// The subject and key of an expired certificate that may be renewed.

@@ -15,11 +15,13 @@ use crate::storage::identity;
 use crate::{Config, StartError};
 use dfs_admin::{Answer, Policy, Request};
 use dfs_env::Env;
+use dfs_proto::access::Authentication;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{
     BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketConnection, BucketKeys,
-    BucketLocation, ForgetNewerRequest, ReleaseBackupRequest,
+    BucketLocation, ForgetNewerRequest, NodeRow, ReleaseBackupRequest,
 };
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -241,6 +243,17 @@ pub async fn restore(
     file: &Path,
     discard_newer: bool,
 ) -> Result<String, StartError> {
+    restore_with_daemons(env, config, file, discard_newer, &BTreeSet::new()).await
+}
+
+/// As [`restore`]. It also looks for chunks at `daemons`, which may have moved or joined since the backup.
+pub(super) async fn restore_with_daemons(
+    env: &Env,
+    config: &Config,
+    file: &Path,
+    discard_newer: bool,
+    daemons: &BTreeSet<String>,
+) -> Result<String, StartError> {
     let mut keys = config.encryption.source.load(env).await?;
     keys.push(WrappingKey::of_cluster(&config.key));
     let restore = Restore { wrapping_keys: keys.clone(), ..restore_of(env, config, file, discard_newer) };
@@ -250,12 +263,22 @@ pub async fn restore(
 
     let path = file.to_owned();
     let checked = match env.blocking(move || inventory::Inventory::read(&path, &keys)).await {
-        Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
+        Ok(mut inventory) => {
+            let listed = inventory.daemons.iter().map(|daemon| daemon.address.clone()).collect();
+            let unlisted = daemons.difference(&listed).cloned();
+            inventory.daemons.extend(unlisted.map(|address| NodeRow { address, ..NodeRow::default() }));
+            restore_check::run(env, &config.key, &inventory).await
+        }
         Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
     };
 
+    let identities = if config.authentication == Authentication::Off {
+        ""
+    } else {
+        "identities that were revoked since are valid again: check `dfs access ls`; "
+    };
     Ok(format!(
-        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; {checked}",
+        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; {identities}{checked}",
         config.data.display(),
         done.files,
         done.chunks,

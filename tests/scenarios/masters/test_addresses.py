@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness.basics import poll
+from harness.basics import poll, run
 from harness.loopback import Cluster
 from harness.samples import Samples
 
@@ -120,3 +120,14 @@ def test_a_copy_of_the_leader_takes_no_part_even_when_the_original_stops(sandbox
     group.start(original)
     group.wait_replicated()
     assert "this master leads" not in group.log("master-9")
+
+
+def test_a_restore_finds_the_chunks_of_a_daemon_that_moved_after_the_backup(sandbox):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1}).up()
+    Samples(cluster).put("a")
+    cluster.dfs("backup", "now")
+    cluster.kill(*cluster.processes)
+    cluster.wipe("master-1")
+    move(cluster, "chunkd-1")
+    cluster.start("chunkd-1")
+    assert "all 1 chunks with file data" in run(*cluster.command("master-1"), "restore").stdout

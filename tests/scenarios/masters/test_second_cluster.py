@@ -35,16 +35,17 @@ def test_the_master_of_init_founds_once_and_then_waits_for_a_restore_or_a_leader
     data = cluster.data("master-1")
     run(*cluster.command("master-1"), "backup", cluster.home / "backup")
     assert not (data / "NEW-CLUSTER").exists()
+    cluster.create_identity("other", "--admin")
 
     cluster.kill("master-1")
     cluster.wipe("master-1")
     cluster.start("master-1")
     cluster.wait_logged("master-1", "the data directory is empty.*dfs-master restore")
-    assert not cluster.succeeds("--timeout", 1, "status")
+    cluster.refused(1, "empty data directory", "--credential", "other", "--timeout", 2, "status")
 
     cluster.stop("master-1")
     os.chown(data, NOBODY, NOBODY)
-    run(*restore(cluster, "master-1"))
+    assert "revoked since are valid again" in run(*restore(cluster, "master-1")).stdout
     assert {path.stat().st_uid for path in data.rglob("*")} == {NOBODY}
     cluster.up()
     cluster.start(cluster.join("master"), cluster.join("master"))
@@ -172,3 +173,26 @@ def test_a_backup_from_the_future_is_restored_only_on_request(sandbox):
     refused(2, "pass --trust-clock", *restore(cluster, "master-1"))
     run(*restore(cluster, "master-1"), "--trust-clock")
     cluster.up().dfs("stat", "/kept")
+
+
+def test_a_needless_restore_is_undone_by_recovering_the_original(sandbox):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1}).up()
+    run(*cluster.command("master-1"), "backup", cluster.home / "backup")
+    samples = Samples(cluster).put("a")
+    cluster.stop("master-1")
+    original = cluster.data("master-1").rename(cluster.home / "original")
+    run(*restore(cluster, "master-1"))
+    cluster.start("master-1")
+    cluster.wait_ready()
+
+    cluster.stop("master-1")
+    cluster.wipe("master-1")
+    original.rename(cluster.data("master-1"))
+    cluster.start("master-1")
+    cluster.wait_shown("has followed a restored or recovered master.*dfs-master recover")
+
+    cluster.stop("master-1")
+    run(*cluster.command("master-1"), "recover", "--others-are-lost")
+    cluster.start("master-1")
+    cluster.wait_ready()
+    samples.verify()

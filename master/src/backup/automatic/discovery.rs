@@ -46,11 +46,11 @@ pub async fn restore(
     search: &Search,
     discard_newer: bool,
 ) -> Result<String, StartError> {
-    let addresses = match &search.from[..] {
+    let addresses: BTreeSet<String> = match &search.from[..] {
         [] => await_callers(env, config).await?,
         named => named.iter().map(|address| with_default_port(address, CHUNKD_PORT)).collect(),
     };
-    let catalog = Catalog::read(env, config, addresses).await;
+    let catalog = Catalog::read(env, config, addresses.clone()).await;
     let backup = catalog.choose(search)?;
     let holders = catalog.holders.get(&backup.key()).map_or(&[][..], Vec::as_slice);
 
@@ -59,7 +59,7 @@ pub async fn restore(
     let file = file.map_err(|error| StartError::Failed(format!("{}: {error}", path.display())))?;
 
     let summary = match store::download(env, &config.key, backup, holders, &Arc::new(file)).await {
-        Ok(()) => commands::restore(env, config, &path, discard_newer).await,
+        Ok(()) => commands::restore_with_daemons(env, config, &path, discard_newer, &addresses).await,
         Err(error) => Err(catalog.failure(&format!("{}; --backup chooses another", error.message))),
     };
     if let Err(error) = fs::remove_file(&path) {
@@ -132,7 +132,8 @@ async fn await_callers(env: &Env, config: &Config) -> Result<BTreeSet<String>, S
     if callers.is_empty() {
         return Err(StartError::Failed(format!(
             "no chunk daemon of this cluster called {listen} within {FIRST_CALL:?}: \
-             check that they run and that no master does, or name one with --from"
+             if other masters still serve, start this one on an empty data directory instead of restoring; \
+             otherwise check that the daemons run, or name one with --from"
         )));
     }
     Ok(callers)
