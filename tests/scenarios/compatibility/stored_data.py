@@ -20,6 +20,7 @@ CHUNKDS = 3
 # rows.
 ROW_TAGS = {f"{tag:02x}" for tag in [*range(0x01, 0x13), 0x16, 0x17, 0x18]}
 LEVEL_3_TAGS = {"1a", "1b", "1c", "20"}
+AUTOMATIC_BACKUPS_TAG = "38"
 # The fixture's sessions hold leases until they expire.
 SETTINGS = {"session_ttl_s": 3}
 # From level 6: the files in /forms, with their policies and forms.
@@ -270,6 +271,20 @@ def restore_backup(fixture):
     verify(cluster, modify(cluster))
 
 
+def restore_automatic_backup(fixture):
+    cluster = fixture.cluster(1)
+    shutil.rmtree(cluster.data("master-1"))
+    cluster.start(*cluster.chunkds)
+    run(*cluster.command("master-1"), "restore")
+    cluster.start("master-1")
+    cluster.wait_ready()
+
+    found = manifest.describe(cluster.mount("reader"))
+    changed_later = {path: found[path] for path in ("./prepared", "./fewer-replicas")}
+    manifest.compare(fixture.tree | changed_later, found)
+    cluster.fsck()
+
+
 def restore_from_bucket(fixture):
     cluster = fixture.cluster(1)
     tree = fixture.tree
@@ -290,5 +305,10 @@ def restore_from_bucket(fixture):
 
 def checks(archive):
     """Each takes a Fixture of its own."""
-    has_bucket = "./forms" in read_manifest(archive)["tree"]
-    return [open_directories, restore_backup, *([restore_from_bucket] if has_bucket else [])]
+    described = read_manifest(archive)
+    found = [open_directories, restore_backup]
+    if "./forms" in described["tree"]:
+        found.append(restore_from_bucket)
+    if AUTOMATIC_BACKUPS_TAG in described["inventory"]["checkpoint_tags"]:
+        found.append(restore_automatic_backup)
+    return found
