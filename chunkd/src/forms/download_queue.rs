@@ -4,7 +4,8 @@
 //! packets and all finish late, so the *window* follows the time that one block takes.
 //!
 //! The other blocks wait in a fair queue: consecutive blocks of a chunk get consecutive rounds, so one
-//! reader's readahead does not delay the first block of another.
+//! reader's readahead does not delay the first block of another. The readers of adjacent small files look like
+//! one reader, so blocks that have waited long go first, in the order of their arrival.
 
 use bytes::Bytes;
 use dfs_bucket::chunk_objects::{BLOCK, ChunkObjects};
@@ -25,6 +26,8 @@ const SLOW: Duration = Duration::from_secs(3);
 const ENTRIES_MAX: usize = 1024;
 /// A waiting block is dropped if no reader has asked for it again within this time.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+/// It is well below a soft mount's timeout.
+const OVERDUE_AFTER: Duration = Duration::from_secs(8);
 /// A reader's requests arrive a little out of order, so its run of blocks may have gaps.
 const GAP_MAX: u64 = 4 * BLOCK;
 
@@ -47,6 +50,7 @@ impl Download {
 struct Entry {
     download: Arc<Download>,
     round: u64,
+    overdue_at: Instant,
     wanted_at: Instant,
     started_at: Option<Instant>,
 }
@@ -111,6 +115,7 @@ impl DownloadQueue {
         let entry = Entry {
             download: Arc::clone(&download),
             round: round_in_run.max(self.round + 1),
+            overdue_at: Instant::now() + OVERDUE_AFTER,
             wanted_at: Instant::now(),
             started_at: None,
         };
@@ -129,7 +134,7 @@ impl DownloadQueue {
         let now = Instant::now();
         self.entries.retain(|_, entry| entry.started_at.is_some() || now - entry.wanted_at < ABANDONED_AFTER);
         let waiting = self.entries.values_mut().filter(|entry| entry.started_at.is_none());
-        let next = waiting.min_by_key(|entry| entry.round)?;
+        let next = waiting.min_by_key(|entry| (entry.overdue_at.min(now), entry.round))?;
         next.started_at = Some(now);
         self.round = self.round.max(next.round);
         Some(Arc::clone(&next.download))
@@ -189,6 +194,15 @@ mod tests {
         transfer(&mut queue, 2).await;
         want(&mut queue, 2, 100);
         assert_eq!(transfer(&mut queue, 2).await, [1, 2, 1, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overdue_blocks_go_first() {
+        let mut queue = DownloadQueue::default();
+        want(&mut queue, 2, 3);
+        tokio::time::sleep(OVERDUE_AFTER + FAST).await;
+        want(&mut queue, 1, 3);
+        assert_eq!(transfer(&mut queue, 0).await, [2, 2, 2, 1]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -622,6 +622,13 @@ impl Reader {
         }
     }
 
+    /// Readahead from such a bucket would delay the reads that programs wait for. The daemons keep its link
+    /// busy themselves.
+    fn is_behind_congested_link(&self, chunk: ChunkId) -> bool {
+        self.peers().tier_downloads.is_congested()
+            && self.locations.cached(chunk).and_then(|access| access.form).is_some_and(|form| form.tier_only)
+    }
+
     /// Starts fetches for a range that will be read soon. Errors surface when the range is read.
     fn read_ahead(&self, ino: InodeNo, range: Range<u64>) {
         if range.is_empty() {
@@ -633,6 +640,10 @@ impl Reader {
 
         for segment in segments {
             let Some(slice) = segment.slice else { continue };
+            if self.is_behind_congested_link(ChunkId(slice.chunk)) {
+                continue;
+            }
+
             for part in parts(ino, &slice, segment.offset..segment.offset + segment.length, true) {
                 if self.single_flight.is_full() {
                     return;

@@ -23,6 +23,11 @@ impl TierDownloads {
         all.insert(chunk, (address.to_owned(), Instant::now()));
     }
 
+    /// Whether reads are queueing for the link to a bucket.
+    pub(super) fn is_congested(&self) -> bool {
+        self.0.lock().values().any(|(_, at)| at.elapsed() < VALIDITY)
+    }
+
     pub(super) fn daemon_of(&self, chunk: ChunkId) -> Option<String> {
         let all = self.0.lock();
         all.get(&chunk).filter(|(_, at)| at.elapsed() < VALIDITY).map(|(address, _)| address.clone())
