@@ -190,6 +190,8 @@ def test_a_needless_restore_is_undone_by_recovering_the_original(sandbox):
     original.rename(cluster.data("master-1"))
     cluster.start("master-1")
     cluster.wait_shown("has followed a restored or recovered master.*dfs-master recover")
+    # Its attempts must not count as contact, or its chunks would never be repaired.
+    cluster.wait_for("the daemon counts as dead", lambda: cluster.status()["nodes"][0]["state"] == "dead")
 
     cluster.stop("master-1")
     run(*cluster.command("master-1"), "recover", "--others-are-lost")

@@ -65,9 +65,10 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
     }
 
     if !hello.history.is_empty() && history::is_restored_since(manager.leader.number, hello.term) {
-        let text = "the chunk daemon has followed a restored or recovered master, and these masters predate \
-                    it: stop them; to go on with their metadata instead, stop all masters and run \
-                    `dfs-master recover` on one of these";
+        let text = "the chunk daemon has followed a restored or recovered master: if that one is the right \
+                    one, stop these masters; otherwise erase the daemon once `dfs fsck` passes without it, \
+                    or, if its chunks are needed, stop all masters and run `dfs-master recover` on \
+                    one of these";
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
     }
 
