@@ -1,11 +1,13 @@
-//! The parts of the overview and of the metrics that concern taking servers out of service.
+//! The parts of the overview and of the metrics that concern single servers: their space, risks and stops.
 
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::{Candidate, min_free_space};
 use crate::chunks::repair::drain::{self, Drain};
+use crate::chunks::write_quorum;
 use crate::leader::store_failed;
 use crate::subsystems::Subsystems;
-use dfs_proto::NodeId;
 use dfs_proto::v1::{MaintenanceStatus, OverviewReply, StatusReply};
+use dfs_proto::{ByteLen, NodeId};
 use dfs_telemetry::Scrape;
 use std::io;
 use std::time::Duration;
@@ -26,6 +28,7 @@ pub fn add_to(
     overview.host_dependent_chunks = dependence.chunks();
     status.warnings.extend(dependence.warnings());
 
+    add_lack_of_space(&term.chunks, status);
     add_maintenance(&term.chunks, status, overview);
     add_drains(&term.chunks, status, overview)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
@@ -45,6 +48,23 @@ fn add_drains(
 
     status.warnings.extend(drain::quorum_warning(manager, status.nodes.len()));
     Ok(())
+}
+
+/// Space that no write can use, in remainders or on too few daemons, does not count as free.
+fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply) {
+    let least = min_free_space(ByteLen(manager.leader.chunk_size));
+    let needed = write_quorum::required(manager, 0, manager.leader.replicas);
+    let mut open = manager.nodes.candidates_for(least);
+    open.retain(Candidate::is_open);
+
+    let with_space = open.iter().filter(|daemon| daemon.free >= least).count();
+    if with_space < needed && open.len() >= needed {
+        status.free_bytes = 0;
+        status.warnings.push(format!(
+            "a write needs {needed} chunk daemons with free space, and {with_space} have any: remove data, \
+             or add space, which compaction needs too"
+        ));
+    }
 }
 
 fn add_maintenance(manager: &ChunkManager, status: &mut StatusReply, overview: &mut OverviewReply) {
