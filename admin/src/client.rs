@@ -1,14 +1,14 @@
 //! The call loop: find the leader, sign, send, and retry.
 
 use crate::discovery::{Connection, find_by_renewal, find_by_status, refresh};
-use crate::error::{Error, NoLeader};
+use crate::error::{Error, NoLeader, ProbeError};
 use crate::policy::{Policy, Retries};
 use crate::requests::Request;
 use crate::signer::Signer;
 use dfs_env::Env;
 use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::token::ClusterKey;
-use dfs_proto::v1::{StatusReply, StatusRequest};
+use dfs_proto::v1::{OverviewReply, OverviewRequest, StatusReply, StatusRequest};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -69,6 +69,24 @@ impl Client {
     pub async fn status(&self, request: StatusRequest) -> Result<StatusReply, NoLeader> {
         let (_, status) = self.find_leader(request).await?;
         Ok(status)
+    }
+
+    /// As [`Client::status`], for the overview.
+    pub async fn overview(&self, request: OverviewRequest) -> Result<OverviewReply, NoLeader> {
+        let (Connection { address, channel }, _) = self.find_leader(StatusRequest::default()).await?;
+
+        let limit = self.policy.status_timeout();
+        let failure = match timeout(limit, request.send(channel)).await {
+            Ok(Ok(overview)) => return Ok(overview),
+            Ok(Err(source)) => ProbeError::Rpc { address, source },
+            Err(_) => ProbeError::NoAnswer { address, limit },
+        };
+
+        let mut search = NoLeader::default();
+        search.record_failure(failure);
+        // It led a moment ago, so another search may find it or its successor.
+        search.is_electing = !search.is_refused();
+        Err(search)
     }
 
     /// Sends a request to the leader.

@@ -3,7 +3,7 @@
 use crate::Result;
 use crate::context::Context;
 use crate::error::CliError;
-use dfs_admin::{Client, Policy};
+use dfs_admin::{Client, NoLeader, Policy};
 use dfs_client::v1::{OverviewReply, OverviewRequest, StatusReply, StatusRequest};
 use dfs_proto::token::ClusterKey;
 use std::path::PathBuf;
@@ -66,11 +66,24 @@ impl Context {
     /// The leader's status. During an election it waits for up to the connect timeout.
     pub async fn status_with(&self, request: StatusRequest) -> Result<StatusReply> {
         let admin = self.admin()?;
+        self.wait_for_leader(|| admin.status(request)).await
+    }
+
+    /// The leader's overview. It waits for a leader as [`Context::status_with`] does.
+    pub async fn overview(&self, request: OverviewRequest) -> Result<OverviewReply> {
+        let admin = self.admin()?;
+        self.wait_for_leader(|| admin.overview(request)).await
+    }
+
+    async fn wait_for_leader<T, F>(&self, ask: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<T, NoLeader>>,
+    {
         let deadline = Instant::now() + self.config()?.connect_timeout;
         let listening_by = Instant::now() + STARTUP_TIME;
 
         loop {
-            match admin.status(request).await {
+            match ask().await {
                 Err(search) if search.is_electing && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 Err(search) if !search.is_refused() && Instant::now() < listening_by => {
                     sleep(POLL_INTERVAL).await;
@@ -78,12 +91,6 @@ impl Context {
                 result => return Ok(result?),
             }
         }
-    }
-
-    /// The leader's overview. It waits for a leader as [`Context::status_with`] does.
-    pub async fn overview(&self, request: OverviewRequest) -> Result<OverviewReply> {
-        self.status().await?;
-        Ok(self.admin()?.call(request).await?)
     }
 
     /// Whether the status meets a condition within `limit`. An error of the condition ends the wait.
