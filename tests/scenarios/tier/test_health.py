@@ -61,6 +61,17 @@ def test_daemons_without_the_ca_certificate(cluster, bucket):
     cluster.compare()
 
 
+def test_data_stays_available_if_only_the_leader_lacks_the_certificate(cluster, bucket):
+    upload(cluster, bucket, "cold")
+    (cluster.home / "master-1.pem").write_text("")
+    cluster.restart("master-1")
+    wait_reported(cluster, "degraded", "failing", "the leader cannot read the bucket")
+    cluster.compare()
+
+    shutil.copy(cluster.home / "ca.pem", cluster.home / "master-1.pem")
+    wait_reported(cluster, "healthy", "up")
+
+
 def test_objects_that_are_missing_archived_or_corrupt(cluster, bucket, proxy):
     cluster.write("cold", [MIB + 1000])
     cluster.set("-r", "--tier", "cold", "/cold")

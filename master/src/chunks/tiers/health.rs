@@ -4,6 +4,10 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
 use dfs_proto::NodeId;
 use dfs_proto::v1::{TierReport, TierStatus};
+use std::time::Duration;
+
+/// By this time after the leader, every daemon has noticed and reported the same outage.
+const REPORT_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) const EXPIRY: &str =
     "a lifecycle rule of the bucket will delete the objects: exclude this prefix from its expiration";
@@ -49,9 +53,21 @@ pub fn daemon_failure(manager: &ChunkManager, tier: u32) -> Option<DaemonFailure
     Some(DaemonFailure { text, is_total: failing.len() == reports.len() })
 }
 
+/// Whether a daemon still reads the bucket that the leader cannot reach. Release 0.2.0 reports no tier.
+fn is_only_leader_cut_off(manager: &ChunkManager, tier: u32) -> bool {
+    let failing_since = manager.tiers.with(tier, |state| state.failing_since);
+    let is_reading = |(_, report): &(NodeId, TierReport)| report.tier == tier && report.error.is_empty();
+    manager.now() >= failing_since + REPORT_DELAY && current_reports(manager, tier).iter().any(is_reading)
+}
+
 /// Adds what endangers a tier's data to its status: to `error` if nothing can be read, else to
 /// `upkeep_error`.
 pub fn add_data_problems(manager: &ChunkManager, tier: u32, mut status: TierStatus) -> TierStatus {
+    if !status.error.is_empty() && is_only_leader_cut_off(manager, tier) {
+        let cause = std::mem::take(&mut status.error);
+        status.upkeep_error = format!("the leader cannot read the bucket: {cause}");
+    }
+
     let daemons = daemon_failure(manager, tier);
     let is_unreadable = daemons.as_ref().is_some_and(|failure| failure.is_total);
     let objects = manager.tiers.readability().describe_faults(tier);

@@ -41,6 +41,8 @@ struct TierState {
     bucket: Option<(Bytes, Bucket)>,
     /// Why the last probe failed; empty if it did not.
     error: String,
+    /// The time since boot at which probes began to fail.
+    failing_since: Duration,
     has_logged_versioning: bool,
 }
 
@@ -186,7 +188,12 @@ async fn probe(manager: &ChunkManager, tier: &TierRow) -> LeaderResult {
         Err(error) => error.message,
     };
 
-    let previous = manager.tiers.with(tier.id, |state| std::mem::replace(&mut state.error, error.clone()));
+    let previous = manager.tiers.with(tier.id, |state| {
+        if state.error.is_empty() {
+            state.failing_since = manager.now();
+        }
+        std::mem::replace(&mut state.error, error.clone())
+    });
     let was_reachable = previous.is_empty();
     if error.is_empty() {
         SUCCESSFUL.add(1);
