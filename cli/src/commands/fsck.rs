@@ -94,8 +94,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         } else if repair {
             "they could not be repaired, or their repair is still running"
         } else {
-            "corrupt or missing replicas are re-replicated if a good one remains; for the rest, \
-             run `dfs fsck --repair`"
+            "corrupt or missing replicas are re-replicated if a good one remains; for faults in the \
+             metadata, run `dfs fsck --repair`; for tiers and hosts, see `dfs status`"
         };
         failures.push(format!("{count} problems; {advice}"));
     }
