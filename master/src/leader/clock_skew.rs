@@ -9,6 +9,7 @@ use dfs_proto::FeatureLevel;
 use dfs_proto::limits::CLOCK_WARNING_MS;
 use dfs_proto::time::skew_warning;
 use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus, Timestamp};
+use std::time::Duration;
 
 /// The most clients that get a warning each; the others are counted.
 const CLIENTS_NAMED: usize = 5;
@@ -22,6 +23,12 @@ pub fn offset_ms(peer_ms: u64, clock: &dyn Clock) -> Option<i64> {
 /// Whether an offset deserves a warning.
 pub fn is_skewed(offset_ms: Option<i64>) -> bool {
     offset_ms.is_some_and(|offset| offset.unsigned_abs() >= CLOCK_WARNING_MS)
+}
+
+/// Whether valid certificates may look expired on a clock with this offset. Renewal leaves them more than
+/// half of their lifetime.
+pub fn outruns_certificates(offset_ms: Option<i64>, lifetime: Duration) -> bool {
+    offset_ms.is_some_and(|offset| Duration::from_millis(offset.max(0).cast_unsigned()) > lifetime / 2)
 }
 
 /// The warnings about the leader's own clock, and about a state whose time is in the future.
@@ -77,6 +84,12 @@ pub fn warnings(masters: &[MasterStatus], nodes: &[NodeStatus], sessions: &[Sess
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_clock_that_is_far_ahead_outruns_certificates() {
+        let outruns = |offset_ms| outruns_certificates(offset_ms, Duration::from_secs(10));
+        assert_eq!([None, Some(-9000), Some(5000), Some(5001)].map(outruns), [false, false, false, true]);
+    }
 
     #[test]
     fn skewed_clocks_are_named_and_many_clients_are_counted() {

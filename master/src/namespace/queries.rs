@@ -646,6 +646,14 @@ impl Drop for Opening {
     }
 }
 
+/// Whether the client's clock is so far ahead that it blames daemons whose certificates are valid.
+fn may_reject_certificates(link: &SessionLink) -> bool {
+    let master = &link.namespace.leader.master;
+    let offset_ms = link.namespace.tables().sessions.get(&link.session).and_then(|own| own.clock_offset_ms);
+    master.authority.is_some()
+        && crate::leader::clock_skew::outruns_certificates(offset_ms, master.settings.certificate_lifetime)
+}
+
 /// The client appends no more to one of its chunks.
 fn seal_chunk(link: &SessionLink, seal: &v1::SealChunk) -> Answer {
     let namespace = &link.namespace;
@@ -656,7 +664,7 @@ fn seal_chunk(link: &SessionLink, seal: &v1::SealChunk) -> Answer {
             format!("chunk {id} belongs to another session"),
         )),
         Ok(Some(chunk)) => {
-            if seal.failed {
+            if seal.failed && !may_reject_certificates(link) {
                 for node in seal.suspects.iter().filter(|node| chunk.nodes.contains(node)) {
                     namespace.chunks.nodes.suspect(NodeId(*node));
                 }
