@@ -375,7 +375,9 @@ impl NodeLink {
         }
 
         if let Some(heartbeat) = &frame.heartbeat {
-            self.manager.leader.master.clock.record(&self.server, heartbeat.now_ms);
+            let clock = &self.manager.leader.master.clock;
+            clock.record(&self.server, heartbeat.now_ms);
+            self.manager.nodes.set_rejects_tokens(self.node, clock.is_past_new_tokens(heartbeat.now_ms));
             self.manager.tiers.readability().record_reports(self.node, &heartbeat.tiers, self.manager.now());
         }
 

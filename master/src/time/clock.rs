@@ -4,6 +4,7 @@ use super::vote::{Server, Witness};
 use super::{Reading, SNAP_MS};
 use dfs_env::Clock;
 use dfs_env::defect::{self, Defect};
+use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{TimeSteps, Timestamp};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -95,6 +96,11 @@ impl ClusterClock {
     /// When an access token's lifetime begins. The daemons check it with their own clocks.
     pub fn token_time_ms(&self) -> u64 {
         self.system_ms().max(self.majority_ms())
+    }
+
+    /// Whether a token that is issued now has already expired on a clock that shows this time.
+    pub fn is_past_new_tokens(&self, time_ms: u64) -> bool {
+        time_ms.saturating_sub(self.token_time_ms()) >= TOKEN_TTL_MS
     }
 
     /// The time to check a signature against. A pending step must not lock the operator out.

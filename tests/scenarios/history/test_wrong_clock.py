@@ -115,6 +115,16 @@ def test_level_6_expires_nothing_at_a_second_start_with_a_wrong_clock(sandbox):
     site.check_history()
 
 
+def test_a_daemon_that_rejects_every_token_is_suspect(sandbox):
+    site = Site(sandbox, ["chunkd-1"]).up()
+    site.set_clock(1)
+    site.wait_for("it is suspect", lambda: site.status()["nodes"][0]["state"] == "suspect", interval=0.5)
+    assert not site.succeeds("health")
+
+    site.set_clock(0)
+    site.wait_ready()
+
+
 def test_a_lock_counts_from_the_cluster_time(sandbox):
     site = Site(sandbox, []).up()
     site.set_clock(-60)

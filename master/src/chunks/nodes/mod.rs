@@ -30,6 +30,9 @@ const INCIDENT: Duration = Duration::from_secs(2);
 const DEGRADED_TIME: Duration = Duration::from_secs(5);
 const SUSPECT_TIME: Duration = Duration::from_secs(3);
 const UNRELIABLE_TIME: Duration = Duration::from_secs(10);
+/// A daemon whose clock is past the end of new tokens is suspect after this time. A new leader has set the
+/// cluster time by then.
+const FAST_CLOCK_TIME: Duration = Duration::from_secs(5);
 /// An incident counts as repeated if the previous one began within this time.
 const REPEAT_WINDOW: Duration = Duration::from_secs(30);
 /// A daemon that clients complain about and that missed its last heartbeat is not doubted but suspect.
@@ -70,6 +73,8 @@ struct Node {
     max_level: FeatureLevel,
     /// How far its clock was ahead at its last heartbeat.
     clock_offset_ms: Option<i64>,
+    /// Since when even a new access token has expired by its clock.
+    rejects_tokens_since: Option<Duration>,
     /// The last time that clients could not append to it.
     append_failures: Option<AppendFailures>,
     /// Its first report since it attached is complete.
@@ -245,6 +250,13 @@ impl Nodes {
         }
 
         true
+    }
+
+    pub fn set_rejects_tokens(&self, node: NodeId, rejects: bool) {
+        let now = self.clock.boot();
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            node.rejects_tokens_since = rejects.then(|| node.rejects_tokens_since.unwrap_or(now));
+        }
     }
 
     /// Records that a client could not append to this daemon.
@@ -628,6 +640,7 @@ impl Node {
             heartbeat: None,
             max_level: FeatureLevel::V1,
             clock_offset_ms: None,
+            rejects_tokens_since: None,
             append_failures: None,
             reported: false,
             unknown: 0,
@@ -667,7 +680,8 @@ impl Node {
         if silent >= self.dead_after {
             return Health::Dead;
         }
-        if !self.responds(now) {
+        let rejects_tokens = self.rejects_tokens_since.is_some_and(|since| since + FAST_CLOCK_TIME <= now);
+        if !self.responds(now) || rejects_tokens {
             return Health::Suspect;
         }
 
