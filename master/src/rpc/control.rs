@@ -9,6 +9,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
 use crate::chunks::reports::ReportQueue;
+use crate::chunks::seal::moved_daemons;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, LeaderResult, refusals, store_failed};
@@ -154,6 +155,7 @@ async fn admit(
         return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
     }
 
+    moved_daemons::fence_chunks(&manager, &hello, known.as_ref()).await?;
     let row = register(&manager, &hello, known).await?;
     // Another process may have come in between.
     manager.nodes.admit(id, hello.instance)?;

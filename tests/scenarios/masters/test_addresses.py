@@ -96,6 +96,8 @@ def test_chunk_daemons_swap_addresses_under_a_mount(sandbox):
         cluster.start(name)
         cluster.wait_logged(name, "attached to the master", logged)
 
+    # The mount has an open chunk and spare ones, with the former addresses.
+    assert "fencing chunks with outdated addresses" in cluster.log("master-1")
     (top / "d").write_bytes(samples.create("d").read_bytes())
     assert all((top / name).read_bytes() == samples.read(name) for name in "abcd")
     cluster.stop("mount")
