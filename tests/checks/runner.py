@@ -143,7 +143,7 @@ class Selection(unittest.TestCase):
 
     def test_the_gate_has_every_feature_and_no_earlier_release(self):
         gate = scenarios.names(full=False)
-        self.assertEqual(set(map(scenarios.family, scenarios.FILES)) - set(map(scenarios.family, gate)), {"install"})
+        self.assertEqual(set(map(scenarios.family, scenarios.FILES)) - set(map(scenarios.family, gate)), set())
         self.assertEqual(scenarios.releases("compatibility/rolling_upgrade"), scenarios.RELEASES.keys())
         self.assertNotIn("faults/old_mounts", gate)
 
