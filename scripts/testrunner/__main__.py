@@ -5,6 +5,7 @@ import io
 import os
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -126,7 +127,9 @@ def main() -> int:
     report = Report(verbose=arguments.verbose, skips_fail=os.environ.get("CI", "").lower() not in ("", "0", "false"))
     processors = len(os.sched_getaffinity(0))
     try:
-        with cargo.lock_target():
+        with cargo.lock_target(), tempfile.TemporaryDirectory(prefix="dfs-state.") as state:
+            # Clients store the masters that they learn of, which must not reach the user's home or the next run.
+            os.environ["XDG_STATE_HOME"] = state
             scheduler.run(prepare(selected, report, processors, full=full), processors, report.add)
     except (SetupError, OSError) as error:
         report.add(Outcome("setup", failed=1, cause=str(error)))
