@@ -17,6 +17,8 @@ pub const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
 pub struct Reclaimable {
     /// With all replicas.
     pub bytes: u64,
+    /// The part that only a backup in progress holds.
+    pub export_bytes: u64,
     /// When the count began.
     pub as_of: Duration,
 }
@@ -26,6 +28,7 @@ pub struct SpacePressure {
     /// Until when freed space is expected to show. A leaf lock.
     relief_until: Mutex<Duration>,
     has_run_out: AtomicBool,
+    trash_waits: AtomicBool,
     /// These two are leaf locks too.
     exhausted_until: Mutex<Duration>,
     reclaimable: Mutex<Reclaimable>,
@@ -37,6 +40,7 @@ impl SpacePressure {
         Self {
             relief_until: Mutex::new(elected + REPORT_DELAY),
             has_run_out: AtomicBool::new(false),
+            trash_waits: AtomicBool::new(false),
             exhausted_until: Mutex::default(),
             reclaimable: Mutex::default(),
         }
@@ -60,6 +64,28 @@ impl SpacePressure {
         *self.reclaimable.lock() = reclaimable;
     }
 
+    /// Records what an unfinished count has found so far.
+    pub fn raise_reclaimable(&self, bytes: u64) {
+        let mut reclaimable = self.reclaimable.lock();
+        reclaimable.bytes = reclaimable.bytes.max(bytes);
+    }
+
+    /// Whether freed space was still to show when the last allocation failed.
+    pub fn was_freeing_when_full(&self) -> bool {
+        let failed_at = self.exhausted_until.lock().saturating_sub(EXHAUSTED_FOR);
+        failed_at < *self.relief_until.lock()
+    }
+
+    /// Records that the trash must free space, but automatic backups go first.
+    pub fn note_trash_waits(&self) {
+        self.trash_waits.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that has happened since the last call.
+    pub fn take_trash_waits(&self) -> bool {
+        self.trash_waits.swap(false, Ordering::Relaxed)
+    }
+
     /// Whether an allocation has just failed.
     pub fn is_exhausted(&self, now: Duration) -> bool {
         now < *self.exhausted_until.lock()
@@ -71,9 +97,9 @@ impl SpacePressure {
         self.has_run_out.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the trash must give way: an allocation has failed since the last call, and no relief is near.
+    /// Whether an allocation has failed since the last call, and no space is being freed.
     pub fn take_demand(&self, now: Duration) -> bool {
-        self.has_run_out.swap(false, Ordering::Relaxed) && !self.is_relief_imminent(now)
+        self.has_run_out.swap(false, Ordering::Relaxed) && now >= *self.relief_until.lock()
     }
 }
 
@@ -82,11 +108,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_trash_waits_while_automatic_backups_can_give_way() {
+    fn held_space_makes_writers_wait_but_is_not_being_freed() {
         let space = SpacePressure::new(Duration::ZERO);
-        space.set_reclaimable(Reclaimable { bytes: USEFUL_BYTES_MIN, as_of: Duration::ZERO });
+        space.raise_reclaimable(USEFUL_BYTES_MIN);
         space.note_full(REPORT_DELAY);
-        assert!(!space.take_demand(REPORT_DELAY));
+        assert!(space.is_relief_imminent(REPORT_DELAY));
+        assert!(!space.was_freeing_when_full());
+        assert!(space.take_demand(REPORT_DELAY));
         assert!(space.is_exhausted(REPORT_DELAY));
     }
 

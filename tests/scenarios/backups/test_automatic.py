@@ -170,7 +170,7 @@ def small(sandbox):
     return cluster
 
 
-def test_held_space_counts_as_free_and_gives_way_before_the_trash(small):
+def test_held_space_counts_as_free_and_spares_trash_that_frees_too_little(small):
     small.dfs("rm", "/old")
     small.dfs("set", "--trash", "1d", "/")
     small.dfs("put", "-", "/precious", input="precious")
@@ -184,6 +184,33 @@ def test_held_space_counts_as_free_and_gives_way_before_the_trash(small):
     assert "precious" in small.dfs("trash", "ls", "/").stdout
     assert "loses its hold" not in small.log("master-1")
     small.dfs("backup", "verify")
+
+
+def test_trash_that_frees_space_goes_after_older_backups_and_before_the_newest(sandbox):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1, "session_ttl_s": 3, "trash_s": 0})
+    cluster.configure("chunkd-1", {"capacity": "40MiB"})
+    cluster.up()
+
+    def put(path, mebibytes):
+        (cluster.home / "source").write_bytes(os.urandom(mebibytes * MIB))
+        cluster.dfs("put", cluster.home / "source", path)
+
+    put("/deleted", 5)
+    put("/backed-up", 5)
+    assert [take(cluster), take(cluster)] == [1, 2]
+    cluster.dfs("rm", "/deleted")
+    cluster.dfs("set", "--trash", "1d", "/")
+    cluster.dfs("rm", "/backed-up")
+    for path in ("/first", "/second"):
+        put(path, 10)
+        cluster.dfs("rm", path)
+    cluster.wait_for("it is held", lambda: cluster.json("backup", "status")["reclaimable_bytes"])
+
+    put("/new", 12)
+    trash = cluster.dfs("trash", "ls", "/").stdout
+    assert [name in trash for name in ("backed-up", "first", "second")] == [True, False, True]
+    assert ids(cluster) == [2]
+    cluster.dfs("backup", "verify")
 
 
 def test_trash_that_backups_hold_gives_way_even_if_no_new_backup_can_be_stored(small):

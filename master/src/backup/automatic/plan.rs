@@ -147,12 +147,12 @@ impl Situation {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    /// The complete backups to forget. It spares the newest, and the last recent one with safer copies.
+    /// The complete backups to forget. It spares the newest, and the last recent one that is safer.
     pub fn surplus(&self, kept: usize) -> Vec<u64> {
         let Some(newest) = self.row.newest() else { return Vec::new() };
         let safer = self.row.complete().rfind(|one| {
             let is_recent = one.is_held() && self.age(one.taken_ms) < UNSCHEDULED_LIFE;
-            is_recent && spread(self.holders(one)) > spread(self.holders(newest))
+            is_recent && (!newest.is_held() || spread(self.holders(one)) > spread(self.holders(newest)))
         });
 
         let has_new_key = self.has_current_key(newest);
@@ -207,6 +207,13 @@ impl Situation {
             }
         }
     }
+}
+
+/// Whether the backup in progress has lost its hold, and a restore would prefer it to one that has all its
+/// data. If there is no such backup, recent metadata is better than none.
+pub fn abandons_export(row: &AutomaticBackupsRow) -> bool {
+    let has_whole_backup = row.complete().any(|backup| backup.is_held() && !backup.copies.is_empty());
+    has_whole_backup && row.incomplete().is_some_and(|backup| !backup.is_held())
 }
 
 /// The pause after an attempt, so that neither failures nor a flapping daemon keep the leader exporting.
@@ -325,6 +332,18 @@ mod tests {
 
         situation.daemons.pop();
         assert_eq!((situation.gap(None), situation.due(None, 0)), (None, None));
+    }
+
+    #[test]
+    fn a_backup_without_a_hold_does_not_displace_one_with_a_hold() {
+        let mut situation = after(|s| s.row.backups[2].held_since_s = None);
+        assert_eq!(situation.surplus(1), [5]);
+
+        situation.row.backups[2].bytes = 0;
+        assert!(abandons_export(&situation.row));
+        situation.row.backups.drain(..2);
+        assert!(!abandons_export(&situation.row));
+        assert!(!abandons_export(&after(|s| s.row.backups[2].bytes = 0).row));
     }
 
     #[test]

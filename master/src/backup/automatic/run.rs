@@ -1,7 +1,8 @@
 //! The jobs of automatic backups. Space has its own, because writes cannot wait for an upload to end.
 
-use super::give_way::{self, Space, Step};
+use super::give_way::{Demand, Step, Wait};
 use super::plan::{self, Reason, Situation};
+use super::pressure;
 use super::status;
 use super::sweep::Sweeper;
 use super::upload::Upload;
@@ -22,6 +23,8 @@ use tokio::sync::Mutex;
 
 /// How long a new leader waits for the daemons to attach.
 const SETTLE: Duration = Duration::from_secs(3);
+/// While nobody waits, searches of the trash are so many times their duration apart.
+const SEARCH_REST: u32 = 20;
 
 const STORED: Total = Total("stored_backups");
 const RELEASED: Total = Total("released_holds");
@@ -49,7 +52,13 @@ pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
         failures: 0,
         rest_until: elected,
     });
-    jobs.spawn(SpaceKeeper { backups: Arc::clone(backups), released_at: elected, waiting_since: None });
+    jobs.spawn(SpaceKeeper {
+        backups: Arc::clone(backups),
+        released_at: elected,
+        rest_until: elected,
+        exhausted_since: None,
+        waiting_since: None,
+    });
 }
 
 /// Takes a backup, after any that is in progress.
@@ -120,7 +129,7 @@ impl Worker {
         let mut backup = begun.filter(|_| is_own).ok_or_else(NotLeading::default)?;
 
         backup.history.clone_from(&leader.history);
-        upload.run(&leader.master, &mut backup).await?;
+        upload.run(leader, &mut backup).await?;
         propose(backups, Op::Update(backup.clone())).await?;
 
         self.failed_daemons.retain(|node| backup.copies.iter().all(|copy| copy.node != *node));
@@ -171,7 +180,8 @@ impl PeriodicJob for Schedule {
 
         let situation = worker.situation(backups)?;
         let Some(reason) = situation.due(self.upgraded_ms, to_replace) else { return Ok(()) };
-        let is_urgent = reason == Reason::Space && self.failures == 0;
+        let writes_wait = backups.chunks.space.is_exhausted(leader.now());
+        let is_urgent = reason == Reason::Space && writes_wait && self.failures == 0;
         let is_resting = leader.now() < self.rest_until && !is_urgent;
         if is_resting || situation.targets().is_empty() {
             return Ok(());
@@ -183,7 +193,9 @@ impl PeriodicJob for Schedule {
         tracing::debug!(?reason, "an automatic backup is due");
         let began = leader.now();
         let result = worker.take(backups).await;
-        self.failures = if result.is_ok() { 0 } else { self.failures + 1 };
+        let has_given_way =
+            automatic_backups::read(&*leader.kv())?.incomplete().is_some_and(|one| !one.is_held());
+        self.failures = if result.is_ok() || has_given_way { 0 } else { self.failures + 1 };
         self.rest_until = leader.now() + plan::rest(leader.now().saturating_sub(began), self.failures);
         result.map(|_| STORED.add(1))
     }
@@ -193,6 +205,9 @@ impl PeriodicJob for Schedule {
 struct SpaceKeeper {
     backups: Arc<Backups>,
     released_at: Duration,
+    rest_until: Duration,
+    /// Since when allocations have failed.
+    exhausted_since: Option<Duration>,
     /// Since when writes have waited for a new backup.
     waiting_since: Option<Duration>,
 }
@@ -218,22 +233,38 @@ impl PeriodicJob for SpaceKeeper {
             return Ok(());
         }
 
-        let disks = chunks.nodes.space();
-        let space = Space {
-            total_bytes: disks.total,
-            free_bytes: disks.free,
-            held_bytes: held.bytes,
-            is_exhausted: chunks.space.is_exhausted(now),
-        };
-        let situation = status::situation(chunks)?;
+        let is_exhausted = chunks.space.is_exhausted(now);
+        let exhausted_since = self.exhausted_since.unwrap_or(now);
+        self.exhausted_since = is_exhausted.then_some(exhausted_since);
         let waiting_since = self.waiting_since.take().unwrap_or(now);
-        let waited = now.saturating_sub(waiting_since);
+        let wait = Wait {
+            total: now.saturating_sub(exhausted_since),
+            for_export: now.saturating_sub(waiting_since),
+            is_freeing: chunks.space.was_freeing_when_full(),
+        };
 
-        match give_way::next_step(&situation.row, situation.newest_usable(), space, waited) {
-            Step::Keep => return Ok(()),
-            Step::Replace(id) => {
-                backups.automatic.to_replace.store(id, Ordering::Relaxed);
-                self.waiting_since = space.is_exhausted.then_some(waiting_since);
+        let newest = automatic_backups::read(&*chunks.kv())?.newest().map_or(0, |backup| backup.id);
+        let trash_waits = chunks.space.take_trash_waits();
+        let demand = if is_exhausted {
+            Demand::Writes(wait)
+        } else if trash_waits {
+            Demand::Reserve
+        } else if now >= self.rest_until {
+            Demand::Nobody
+        } else {
+            return Ok(());
+        };
+
+        let step = pressure::next_step(chunks, demand).await?;
+        self.rest_until = now + chunks.now().saturating_sub(now) * SEARCH_REST;
+        if is_exhausted && matches!(step, Step::Replace | Step::Release(_)) {
+            self.waiting_since = Some(waiting_since);
+        }
+
+        match step {
+            Step::Keep | Step::PurgeUnheldTrash | Step::PurgeOldestTrash => return Ok(()),
+            Step::Replace => {
+                backups.automatic.to_replace.store(newest, Ordering::Relaxed);
                 return Ok(());
             }
             Step::Forget(ids) => {
@@ -244,7 +275,7 @@ impl PeriodicJob for SpaceKeeper {
                 }
             }
             Step::Release(id) => {
-                tracing::warn!(id, "the chunk daemons are full; the newest automatic backup loses its hold");
+                tracing::warn!(id, "the chunk daemons are full; an automatic backup loses its hold");
                 let existed = chunk_holds::release(backups, id, "the chunk daemons are full").await?;
                 RELEASED.add(existed.into());
             }

@@ -1,10 +1,13 @@
 //! Streams an export to several chunk daemons at once, one part at a time. A daemon that fails is left out.
 
+use super::plan;
 use super::store::Store;
 use crate::backup::export::Export;
 use crate::encryption::WrappingKey;
 use crate::leader::context::MasterContext;
 use crate::leader::job::record_error;
+use crate::leader::state::LeaderState;
+use crate::state::automatic_backups;
 use bytes::{Bytes, BytesMut};
 use dfs_proto::checksum::crc32c_append;
 use dfs_proto::storage::backups::PART_BYTES;
@@ -37,6 +40,13 @@ fn successes<T>(results: impl Iterator<Item = FsResult<T>>) -> FsResult<Vec<T>> 
     if values.is_empty() { Err(last_error) } else { Ok(values) }
 }
 
+fn check_wanted(leader: &LeaderState) -> FsResult<()> {
+    if plan::abandons_export(&automatic_backups::read(&*leader.kv())?) {
+        return Err(FsError::new(ErrorCode::ErrorNoSpace, "the backup lost its hold before it was stored"));
+    }
+    Ok(())
+}
+
 impl Upload {
     pub async fn connect(master: &MasterContext, targets: Vec<BackupCopy>) -> FsResult<Self> {
         let connections = targets.into_iter().map(|copy| async move {
@@ -58,7 +68,8 @@ impl Upload {
     }
 
     /// Stores the files of a backup whose hold is committed, and fills in its description.
-    pub async fn run(mut self, master: &MasterContext, backup: &mut AutomaticBackup) -> FsResult<()> {
+    pub async fn run(mut self, leader: &LeaderState, backup: &mut AutomaticBackup) -> FsResult<()> {
+        let master = &*leader.master;
         let failed = |status: Status| FsError::new(ErrorCode::ErrorIo, status.message());
         let fallback_key = WrappingKey::of_cluster(&master.key);
         let mut export = Export::begin(master, Some(fallback_key)).await.map_err(failed)?;
@@ -74,6 +85,7 @@ impl Upload {
 
             while unsent.len() >= PART_BYTES || (is_at_end && !unsent.is_empty()) {
                 let part = unsent.split_to(unsent.len().min(PART_BYTES));
+                check_wanted(leader)?;
                 self.append(backup, part.freeze()).await?;
             }
         }
@@ -82,6 +94,7 @@ impl Upload {
         let results = join_all(self.0.iter().map(|(_, store)| store.read(backup, None))).await;
         self.retain_successful(results)?;
 
+        check_wanted(leader)?;
         backup.copies = self.0.iter().map(|(copy, _)| copy.clone()).collect();
         self.execute(backup, Op::PutManifest(backup.to_manifest(&master.key))).await
     }

@@ -52,9 +52,8 @@ impl BackgroundJob for GarbageCollector {
     async fn run(mut self) {
         loop {
             tokio::time::sleep(TICK).await;
-            let as_of = self.manager.now();
-            let Ok(bytes) = self.collect().await else { return };
-            self.manager.space.set_reclaimable(Reclaimable { bytes, as_of });
+            let Ok(reclaimable) = self.collect().await else { return };
+            self.manager.space.set_reclaimable(reclaimable);
         }
     }
 }
@@ -65,7 +64,7 @@ impl GarbageCollector {
     }
 
     /// Makes one pass over the idle chunks. Returns the bytes that only automatic backups hold.
-    async fn collect(&mut self) -> Result<u64, NotLeading> {
+    async fn collect(&mut self) -> Result<Reclaimable, NotLeading> {
         let manager = &*self.manager;
         let master = &manager.leader.master;
         let delays = Delays {
@@ -78,7 +77,8 @@ impl GarbageCollector {
         self.grace.begin();
         let mut after = ChunkId(0);
         let mut freed_soon = 0;
-        let mut reclaimable = 0;
+        let mut reclaimable = Reclaimable { as_of: manager.now(), ..Reclaimable::default() };
+        let backed_up_below = complete_backups_bound(manager);
         loop {
             let page = state::idle_chunks(&*manager.kv(), after, BATCH).unwrap_or_else(|error| {
                 store_failed("reading the idle chunks", &error);
@@ -98,12 +98,16 @@ impl GarbageCollector {
                     continue;
                 }
                 if let Some(bytes) = bytes_held_automatically(manager, chunk) {
-                    reclaimable += bytes;
+                    reclaimable.bytes += bytes;
+                    if chunk.get() >= backed_up_below {
+                        reclaimable.export_bytes += bytes;
+                    }
                 } else if freed_soon < USEFUL_BYTES_MIN {
                     freed_soon += bytes_freed_by(manager, chunk);
                 }
             }
-            if freed_soon.max(reclaimable) >= USEFUL_BYTES_MIN {
+            manager.space.raise_reclaimable(reclaimable.bytes);
+            if freed_soon >= USEFUL_BYTES_MIN {
                 manager.space.expect_relief(now.1);
             }
 
@@ -135,6 +139,13 @@ fn bytes_freed_by(manager: &ChunkManager, id: ChunkId) -> u64 {
     chunk
         .filter(|chunk| !chunk.form().tier_only)
         .map_or(0, |chunk| chunk.committed / u64::from(chunk.form().data.max(1)))
+}
+
+/// The lowest chunk id that no complete automatic backup holds.
+fn complete_backups_bound(manager: &ChunkManager) -> u64 {
+    // `may_drop` logs a failure of the store.
+    let row = state::automatic_backups::read(&*manager.kv()).unwrap_or_default();
+    row.complete().rfind(|backup| backup.is_held()).map_or(0, |backup| backup.chunk_bound)
 }
 
 /// The space of an idle chunk on all its daemons, if only automatic backups keep it.

@@ -5,6 +5,7 @@
 //! * Its retention is over. An open mass-change alert suspends this reason, and only this one.
 //! * The chunk daemons lack space. Space that is already on its way counts as free: a purge shows on the
 //!   daemons only after garbage collection, and every pass until then would purge the same amount again.
+//!   `backup/automatic/give_way.rs` decides whether something else goes first.
 //! * The trash has too many entries.
 //!
 //! The state has one queue for each retention, and numbers the entries of all queues in the order of their

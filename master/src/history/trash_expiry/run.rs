@@ -1,6 +1,7 @@
 //! The trash expiry job: reads the free space and the oldest entries, and proposes their purge.
 
 use super::plan::{ENTRIES_MAX, Entry, Excess, Purge, RecentPurges, Space, Step};
+use crate::backup::automatic::pressure::{self, TrashTurn};
 use crate::chunks::compact::EXPEDITE;
 use crate::history::propose_step;
 use crate::leader::LeaderResult;
@@ -9,6 +10,7 @@ use crate::namespace::state::Namespace;
 use crate::state;
 use crate::state::trash;
 use dfs_proto::InodeNo;
+use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{TrashKey, TrashKeys, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,11 +39,33 @@ impl TrashExpiry {
             replicas: chunks.leader.replicas.max(1).into(),
             total_bytes: disks.total,
             free_bytes: disks.free,
-            chunk_bytes: disks.chunks,
+            // What backups hold is not on its way to being free.
+            chunk_bytes: disks.chunks.saturating_sub(chunks.space.reclaimable().bytes),
             live_bytes,
             purged_bytes: self.recent_purges.pending_bytes(now),
             is_exhausted: chunks.space.take_demand(now),
         }
+    }
+
+    /// Takes the trash's turn among what gives way. Returns the bytes that the oldest entries must free.
+    async fn give_way(&mut self, shortage: u64) -> LeaderResult<u64> {
+        if shortage == 0 {
+            return Ok(0);
+        }
+        let entries = match pressure::trash_turn(&self.namespace.chunks, shortage).await? {
+            TrashTurn::Wait => return Ok(0),
+            TrashTurn::Oldest => return Ok(shortage),
+            TrashTurn::Unheld(entries) => entries,
+        };
+
+        self.begin_early_purge(Excess { bytes: entries.iter().map(|(_, bytes)| bytes).sum(), entries: 0 });
+        for batch in entries.chunks(PURGE_MAX) {
+            self.namespace.chunks.space.expect_relief(self.namespace.now());
+            let keys = batch.iter().map(|(key, _)| *key).collect();
+            propose_step(&self.namespace, tree_step::Op::PurgeTrash(TrashKeys { keys })).await?;
+            PURGED.add(batch.len());
+        }
+        Ok(0)
     }
 
     /// Logs why entries go early, and prepares for the space that they free.
@@ -88,7 +112,7 @@ impl PeriodicJob for TrashExpiry {
         // Until the reclaim gate opens, a purge frees nothing, and the shortage would take the whole trash.
         self.namespace.reclaimed().await?;
 
-        let excess = Excess::of(tree, shortage);
+        let excess = Excess::of(tree, self.give_way(shortage).await?);
         self.begin_early_purge(excess);
         purge_due_entries(&self.namespace, excess, cluster.pauses_expiry()).await
     }
