@@ -93,7 +93,7 @@ def test_any_daemon_leads_to_an_intact_copy_and_a_wrong_choice_can_be_corrected(
     samples.verify()
 
 
-def test_a_secure_and_encrypted_cluster_is_restored_with_its_newest_wrapping_key(sandbox):
+def test_a_secure_and_encrypted_cluster_is_restored_with_its_newest_wrapping_key_and_revocations(sandbox):
     key = write_key(sandbox.work / "wrapping.key")
     settings = {"authentication": "required", "encrypt": True, "wrapping_key_file": key}
     cluster = Cluster(sandbox, chunkds=1, settings=settings)
@@ -112,6 +112,11 @@ def test_a_secure_and_encrypted_cluster_is_restored_with_its_newest_wrapping_key
     cluster.wait_for("the old key opens no backup", lambda: not files_of(cluster, first))
     cluster.dfs("backup", "verify")
 
+    cluster.dfs("access", "create", "thief", "--admin", "--out", cluster.home / "thief")
+    earlier = take(cluster)
+    cluster.dfs("access", "revoke", "thief")
+    cluster.wait_for("a backup has the revocation", lambda: ids(cluster)[-1] > earlier)
+
     lose_masters(cluster)
     cluster.kill("chunkd-1")
     cluster.start("chunkd-1")
@@ -120,6 +125,7 @@ def test_a_secure_and_encrypted_cluster_is_restored_with_its_newest_wrapping_key
     key.write_text(new_key)
     restore(cluster, "--from", cluster.address["chunkd-1"])
     samples.verify()
+    assert not cluster.json("access", "revoke", "thief")["revoked"], "it was valid again"
 
 
 def test_a_drain_moves_the_backup_and_its_loss_is_a_warning(sandbox):

@@ -13,6 +13,8 @@ const FIRST_AFTER: Duration = Duration::from_secs(15 * 60);
 const TOLERANCE: Duration = Duration::from_secs(3600);
 /// Without a schedule: how long a backup counts as recent, and keeps its hold.
 const UNSCHEDULED_LIFE: Duration = Duration::from_secs(BACKUP_KEEP_S);
+/// The least time between two backups for revocations.
+pub const REVOCATION_REST: Duration = Duration::from_secs(60);
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(600);
 
@@ -44,6 +46,8 @@ pub struct Situation {
     pub wrapping_key: u64,
     /// The chunk ids of the histories that restores have replaced, until `forget-newer`.
     pub lost_chunks: Vec<ChunkRange>,
+    /// As in [`AutomaticBackup`]. Only the schedule counts them.
+    pub revocations: u64,
 }
 
 /// Why a backup is due.
@@ -57,6 +61,8 @@ pub enum Reason {
     /// Another restore would otherwise choose a backup of the replaced history.
     Restored,
     FewCopies,
+    /// A restore would make a revoked identity or a retired authority valid again.
+    Revocation,
 }
 
 /// Why the newest automatic backup does not protect the cluster.
@@ -134,15 +140,17 @@ impl Situation {
             return (waited >= self.every.min(FIRST_AFTER)).then_some(Reason::Schedule);
         };
 
+        let scheduled = self.row.complete().rfind(|one| !one.is_for_revocation).unwrap_or(newest);
         let attained = spread(self.holders(newest));
         let possible = spread(self.targets().into_iter().filter(|daemon| !daemon.has_failed));
         let reasons = [
             (newest.id == to_replace, Reason::Space),
-            (self.age(newest.taken_ms) >= self.every, Reason::Schedule),
+            (self.age(scheduled.taken_ms) >= self.every, Reason::Schedule),
             (!newest.is_held(), Reason::HoldReleased),
             (!self.has_current_key(newest), Reason::NewKey),
             (self.lost_chunks.iter().any(|lost| newest.chunk_bound < lost.to), Reason::Restored),
             (attained < possible, Reason::FewCopies),
+            (newest.revocations < self.revocations, Reason::Revocation),
         ];
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
@@ -160,8 +168,12 @@ impl Situation {
             !backup.is_held() || backup.copies.is_empty() || (has_new_key && !self.has_current_key(backup))
         };
 
-        let older = self.row.complete().rev().enumerate().skip(1).filter(|(_, one)| Some(*one) != safer);
-        older.filter(|(newer, one)| *newer >= kept || is_useless(one)).map(|(_, one)| one.id).collect()
+        // Revocations often follow damage, so their backups must not displace those from before it.
+        let counted = self.row.complete().rev().filter(|one| !one.is_for_revocation);
+        let wanted: Vec<u64> = counted.take(kept).map(|one| one.id).collect();
+
+        let older = self.row.complete().rev().skip(1).filter(|one| Some(*one) != safer);
+        older.filter(|one| !wanted.contains(&one.id) || is_useless(one)).map(|one| one.id).collect()
     }
 
     /// The holds to release, because no schedule will replace their backups. `now_since`: the time without
@@ -283,6 +295,7 @@ mod tests {
     fn an_impaired_backup_is_replaced_early() {
         assert_eq!([6, 7].map(|id| after(|_| ()).due(None, id)), [None, Some(Reason::Space)]);
         assert_eq!(due(|s| s.row.backups[2].held_since_s = None), Some(Reason::HoldReleased));
+        assert_eq!(due(|s| s.revocations = 1), Some(Reason::Revocation));
         assert_eq!(due(|s| s.wrapping_key = 1), Some(Reason::NewKey));
         assert_eq!(due(|s| s.lost_chunks.push(ChunkRange { from: 70, to: 99 })), Some(Reason::Restored));
         assert_eq!(due(|s| s.daemons[0].is_draining = true), Some(Reason::FewCopies));
@@ -344,6 +357,13 @@ mod tests {
         situation.row.backups.drain(..2);
         assert!(!abandons_export(&situation.row));
         assert!(!abandons_export(&after(|s| s.row.backups[2].bytes = 0).row));
+    }
+
+    #[test]
+    fn backups_for_revocations_neither_displace_nor_delay_scheduled_ones() {
+        let situation = after(|s| s.row.backups[1..].iter_mut().for_each(|one| one.is_for_revocation = true));
+        assert_eq!(situation.surplus(1), [6]);
+        assert_eq!(situation.due(None, 0), Some(Reason::Schedule));
     }
 
     #[test]

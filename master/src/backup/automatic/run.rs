@@ -41,6 +41,7 @@ pub struct AutomaticBackups {
 #[derive(Default)]
 struct Worker {
     sweeper: Sweeper,
+    revocations: status::Revocations,
     failed_daemons: BTreeSet<u64>,
 }
 
@@ -51,6 +52,7 @@ pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
         upgraded_ms: None,
         failures: 0,
         rest_until: elected,
+        revocations_wait_until: elected,
     });
     jobs.spawn(SpaceKeeper {
         backups: Arc::clone(backups),
@@ -68,7 +70,7 @@ pub async fn take_now(backups: &Backups) -> LeaderResult<AutomaticBackupStatus> 
     let mut worker = backups.automatic.worker.lock().await;
     worker.failed_daemons.clear();
     worker.tidy(backups).await?;
-    let taken = worker.take(backups).await?;
+    let taken = worker.take(backups, None).await?;
     worker.tidy(backups).await?;
     Ok(taken)
 }
@@ -78,8 +80,9 @@ async fn propose(backups: &Backups, op: Op) -> LeaderResult {
 }
 
 impl Worker {
-    fn situation(&self, backups: &Backups) -> LeaderResult<Situation> {
+    fn situation(&mut self, backups: &Backups) -> LeaderResult<Situation> {
         let mut situation = status::situation(&backups.chunks)?;
+        situation.revocations = self.revocations.count(&*backups.leader.kv())?;
         for daemon in &mut situation.daemons {
             daemon.has_failed = self.failed_daemons.contains(&daemon.node);
         }
@@ -111,7 +114,11 @@ impl Worker {
         Ok(())
     }
 
-    async fn take(&mut self, backups: &Backups) -> LeaderResult<AutomaticBackupStatus> {
+    async fn take(
+        &mut self,
+        backups: &Backups,
+        reason: Option<Reason>,
+    ) -> LeaderResult<AutomaticBackupStatus> {
         let leader = &backups.leader;
         let situation = self.situation(backups)?;
         let mut targets = Vec::new();
@@ -129,6 +136,8 @@ impl Worker {
         let mut backup = begun.filter(|_| is_own).ok_or_else(NotLeading::default)?;
 
         backup.history.clone_from(&leader.history);
+        backup.revocations = situation.revocations;
+        backup.is_for_revocation = reason == Some(Reason::Revocation);
         upload.run(leader, &mut backup).await?;
         propose(backups, Op::Update(backup.clone())).await?;
 
@@ -146,8 +155,9 @@ struct Schedule {
     upgraded_ms: Option<u64>,
     /// Consecutive failed attempts.
     failures: u32,
-    /// In time since boot.
+    /// These two are in time since boot.
     rest_until: Duration,
+    revocations_wait_until: Duration,
 }
 
 impl PeriodicJob for Schedule {
@@ -183,7 +193,8 @@ impl PeriodicJob for Schedule {
         let writes_wait = backups.chunks.space.is_exhausted(leader.now());
         let is_urgent = reason == Reason::Space && writes_wait && self.failures == 0;
         let is_resting = leader.now() < self.rest_until && !is_urgent;
-        if is_resting || situation.targets().is_empty() {
+        let is_too_soon = reason == Reason::Revocation && leader.now() < self.revocations_wait_until;
+        if is_resting || is_too_soon || situation.targets().is_empty() {
             return Ok(());
         }
         if reason == Reason::Schedule && self.failures == 0 {
@@ -192,11 +203,14 @@ impl PeriodicJob for Schedule {
 
         tracing::debug!(?reason, "an automatic backup is due");
         let began = leader.now();
-        let result = worker.take(backups).await;
+        let result = worker.take(backups, Some(reason)).await;
         let has_given_way =
             automatic_backups::read(&*leader.kv())?.incomplete().is_some_and(|one| !one.is_held());
         self.failures = if result.is_ok() || has_given_way { 0 } else { self.failures + 1 };
         self.rest_until = leader.now() + plan::rest(leader.now().saturating_sub(began), self.failures);
+        if reason == Reason::Revocation && result.is_ok() {
+            self.revocations_wait_until = began + plan::REVOCATION_REST;
+        }
         result.map(|_| STORED.add(1))
     }
 }

@@ -51,7 +51,28 @@ pub(super) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
         founded_ms: root.btime.unwrap_or_default().millis(),
         wrapping_key: keyring::read(&*kv)?.map_or_else(fallback_key, |row| row.wrapping_key),
         lost_chunks: cluster.newer,
+        revocations: 0,
     })
+}
+
+/// Counts the revoked identities, S3 keys among them, and the changes of the authorities. Neither decreases.
+#[derive(Default)]
+pub(super) struct Revocations {
+    /// The version of the access row that was counted.
+    version: u64,
+    count: u64,
+}
+
+impl Revocations {
+    pub fn count(&mut self, kv: &dyn state::Kv) -> LeaderResult<u64> {
+        let row = state::access::row(kv)?;
+        if row.version != self.version {
+            let revoked = state::access::identities(kv)?.iter().filter(|one| one.revoked_ms != 0).count();
+            self.count = revoked as u64 + row.authorities.map_or(0, |authorities| authorities.version);
+            self.version = row.version;
+        }
+        Ok(self.count)
+    }
 }
 
 pub(super) fn describe(situation: &Situation, backup: &AutomaticBackup) -> AutomaticBackupStatus {
