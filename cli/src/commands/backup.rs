@@ -182,6 +182,13 @@ async fn verify(context: &Context, file: Option<&Path>, key: &KeyFile) -> Result
         for problem in &reply.problems {
             context.output.text(&format!("{}\n", format::name(problem.as_bytes())))?;
         }
+        for path in &reply.damaged_files {
+            context.output.text(&format!("damaged: {}\n", format::name(path)))?;
+        }
+        if reply.has_more_damaged_files {
+            context.output.text("more files are damaged\n")?;
+        }
+
         let found = chunks.saturating_sub(missing_chunks);
         context.output.text(&format!(
             "{name}: {files} files as of log entry {index}; {found} of {chunks} chunks found\n"

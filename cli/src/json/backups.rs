@@ -73,6 +73,10 @@ pub struct BackupVerified {
     pub missing_chunks: u64,
     /// A message for the first of them, and for the chunk daemons that could not be asked.
     pub problems: Vec<String>,
+    /// The paths of up to 100 files with data in missing chunks, as of the backup.
+    pub damaged_files: Vec<String>,
+    /// Whether there are more such files.
+    pub more_damaged_files: bool,
 }
 
 impl From<&v1::VerifyBackupReply> for BackupVerified {
@@ -85,6 +89,12 @@ impl From<&v1::VerifyBackupReply> for BackupVerified {
             chunks: reply.chunks,
             missing_chunks: reply.missing_chunks,
             problems: reply.problems.clone(),
+            damaged_files: reply
+                .damaged_files
+                .iter()
+                .map(|path| String::from_utf8_lossy(path).into_owned())
+                .collect(),
+            more_damaged_files: reply.has_more_damaged_files,
         }
     }
 }

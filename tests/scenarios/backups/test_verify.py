@@ -58,6 +58,10 @@ def test_one_replica_suffices_and_nothing_changes(cluster):
     assert_one_is_missing(cluster, "no replica")
     assert_one_is_missing(cluster, "no replica", file)
 
+    cluster.dfs("mv", "/lost", "/renamed")
+    lines = cluster.dfs("backup", "verify", check=False).stdout.splitlines()
+    assert [line for line in lines if "damaged" in line] == ["damaged: /lost"]
+
 
 def test_a_missing_damaged_or_foreign_backup_fails(cluster):
     cluster.refused(1, "no automatic backup yet", "backup", "verify")

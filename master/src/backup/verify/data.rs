@@ -19,8 +19,16 @@ const PAGE: usize = 512;
 /// The most chunks, and the most daemons, that are named.
 const PROBLEMS_MAX: usize = 100;
 
+#[derive(Default)]
+pub struct Findings {
+    /// With the chunks and the problems filled in.
+    pub reply: VerifyBackupReply,
+    pub missing: BTreeSet<u64>,
+}
+
 /// Counts a chunk.
-fn record(reply: &mut VerifyBackupReply, chunk: u64, problem: Option<String>) {
+fn record(Findings { reply, missing }: &mut Findings, chunk: u64, problem: Option<String>) {
+    missing.extend(problem.is_some().then_some(chunk));
     reply.chunks += 1;
     reply.missing_chunks += u64::from(problem.is_some());
     if reply.problems.len() < PROBLEMS_MAX {
@@ -28,12 +36,11 @@ fn record(reply: &mut VerifyBackupReply, chunk: u64, problem: Option<String>) {
     }
 }
 
-/// Fills in the chunks and the problems of a reply.
-pub async fn check(manager: &ChunkManager, inventory: &Inventory) -> FsResult<VerifyBackupReply> {
+pub async fn check(manager: &ChunkManager, inventory: &Inventory) -> FsResult<Findings> {
     let (found, errors) = search_daemons(manager, &inventory.chunks).await;
-    let mut reply = judge_local(inventory, &found);
-    if reply.missing_chunks > 0 {
-        reply.problems.extend(errors.into_values().take(PROBLEMS_MAX));
+    let mut findings = judge_local(inventory, &found);
+    if findings.reply.missing_chunks > 0 {
+        findings.reply.problems.extend(errors.into_values().take(PROBLEMS_MAX));
     }
 
     let row = state::forms::tiers::read(&*manager.kv())?;
@@ -41,14 +48,14 @@ pub async fn check(manager: &ChunkManager, inventory: &Inventory) -> FsResult<Ve
         let results = join_all(page.iter().map(|chunk| check_objects(manager, &row, chunk))).await;
         for (chunk, result) in page.iter().zip(results) {
             let problem = result.err().map(|error| format!("an object cannot be read: {}", error.message));
-            record(&mut reply, chunk.chunk, problem);
+            record(&mut findings, chunk.chunk, problem);
         }
     }
-    Ok(reply)
+    Ok(findings)
 }
 
-fn judge_local(inventory: &Inventory, found: &BTreeSet<u64>) -> VerifyBackupReply {
-    let mut reply = VerifyBackupReply::default();
+fn judge_local(inventory: &Inventory, found: &BTreeSet<u64>) -> Findings {
+    let mut findings = Findings::default();
     let mut fragments = BTreeSet::new();
     for (&chunk, form) in &inventory.coded {
         let ids: Vec<u64> = form.fragments(ChunkId(chunk)).map(ChunkId::get).collect();
@@ -56,14 +63,14 @@ fn judge_local(inventory: &Inventory, found: &BTreeSet<u64>) -> VerifyBackupRepl
         let needed = form.data as usize;
         let problem =
             (present < needed).then(|| format!("{present} of {needed} needed fragments were found"));
-        record(&mut reply, chunk, problem);
+        record(&mut findings, chunk, problem);
         fragments.extend(ids);
     }
 
     for Needed { chunk, .. } in inventory.chunks.iter().filter(|one| !fragments.contains(&one.chunk)) {
-        record(&mut reply, *chunk, (!found.contains(chunk)).then(|| "no replica was found".to_owned()));
+        record(&mut findings, *chunk, (!found.contains(chunk)).then(|| "no replica was found".to_owned()));
     }
-    reply
+    findings
 }
 
 /// Asks the daemons that the backup lists for a chunk, and then the others, because a replica may have moved.
@@ -152,7 +159,7 @@ mod tests {
         };
 
         for (found, missing) in [(4, 0), (3, 0), (2, 1), (0, 2)] {
-            let reply = judge_local(&inventory, &ids[..found].iter().copied().collect());
+            let reply = judge_local(&inventory, &ids[..found].iter().copied().collect()).reply;
             assert_eq!((reply.chunks, reply.missing_chunks), (2, missing), "{found}");
         }
     }

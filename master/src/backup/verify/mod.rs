@@ -4,16 +4,19 @@
 //! it changes nothing in the cluster or in a bucket.
 
 mod data;
+mod paths;
 mod scratch;
 
 pub(crate) use scratch::remove_leftover;
 
 use super::automatic::store;
+use super::file;
 use super::inventory::Inventory;
 use super::restore::Restore;
 use super::state::Backups;
 use crate::encryption::WrappingKey;
 use crate::state::automatic_backups;
+use crate::storage::checkpoint::RowIter;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{ErrorCode, VerifyBackupReply, VerifyBackupRequest};
 use dfs_proto::{FsError, FsResult, NodeId};
@@ -65,15 +68,31 @@ pub async fn run(
         invalid(format!("the backup cannot be restored: {cause}"))
     })?;
 
-    let inventory = master.env.blocking(move || Inventory::read(&path, &keys)).await?;
-    drop(scratch);
+    let read = {
+        let path = path.clone();
+        let keys = keys.clone();
+        move || Inventory::read(&path, &keys)
+    };
+    let inventory = master.env.blocking(read).await?;
     // Another history gives the same chunk ids to other data.
     if inventory.hash_key != backups.leader.hash_key {
         return Err(invalid("the backup is of another file system with the same cluster key"));
     }
 
-    let findings = data::check(&backups.chunks, &inventory).await?;
-    Ok(VerifyBackupReply { id, index: restored.index, files: restored.files, ..findings })
+    let data::Findings { reply, missing } = data::check(&backups.chunks, &inventory).await?;
+    let open = move || file::open(&path, &keys).map(RowIter::from);
+    let damaged = master.env.blocking(move || paths::Damaged::find(open, &missing)).await?;
+    drop(scratch);
+
+    let damaged_files = damaged.paths().map(Into::into).collect();
+    Ok(VerifyBackupReply {
+        id,
+        index: restored.index,
+        files: restored.files,
+        damaged_files,
+        has_more_damaged_files: damaged.has_more,
+        ..reply
+    })
 }
 
 async fn receive(
