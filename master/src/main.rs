@@ -1,7 +1,8 @@
 //! `dfs-master`: reads its configuration, and serves until it receives a stop signal.
 
-use clap::Parser;
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use dfs_env::Env;
 use dfs_master::access::offline;
 use dfs_master::backup::automatic::discovery;
@@ -62,7 +63,7 @@ enum Command {
         keep: Option<Duration>,
     },
     /// Restore a backup into this master's empty data directory, as a group of one
-    // A forgotten FILE must not select an automatic backup. `endpoint` may come from the environment.
+    // A forgotten FILE must not select an automatic backup. `parse_arguments` checks `endpoint`.
     #[command(group(clap::ArgGroup::new("source").multiple(true).args(["file", "backup"])))]
     #[command(group(clap::ArgGroup::new("s3").multiple(true).args(BUCKET_OPTIONS).requires("file")))]
     Restore {
@@ -129,13 +130,26 @@ fn parse_retention(text: &str) -> Result<Duration, RetentionError> {
     }
 }
 
+/// Clap's `requires` cannot tell a typed `--endpoint` from one that the environment sets for other programs.
+fn parse_arguments() -> Result<Arguments, clap::Error> {
+    let matches = Arguments::command().try_get_matches()?;
+    let lacks_bucket = matches.subcommand_matches("restore").is_some_and(|restore| {
+        restore.value_source("endpoint") == Some(ValueSource::CommandLine) && !restore.contains_id("file")
+    });
+    if lacks_bucket {
+        let text = "with --endpoint, s3://BUCKET/PREFIX is required as FILE";
+        return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, text));
+    }
+    Arguments::from_arg_matches(&matches)
+}
+
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     dfs_env::runtime::ignore_hangup();
 
-    let arguments = match Arguments::try_parse() {
+    let arguments = match parse_arguments() {
         Ok(arguments) => arguments,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             print!("{error}");

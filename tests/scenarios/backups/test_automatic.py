@@ -38,7 +38,8 @@ def lose_masters(cluster):
 
 
 def restore(cluster, *options):
-    report = run(*cluster.command("master-1"), "restore", *options).stdout
+    unrelated = "AWS_ENDPOINT_URL=http://127.0.0.1:1"
+    report = run("env", unrelated, *cluster.command("master-1"), "restore", *options).stdout
     cluster.start("master-1")
     cluster.wait_ready()
     return report
@@ -79,7 +80,7 @@ def test_any_daemon_leads_to_an_intact_copy_and_a_wrong_choice_can_be_corrected(
         path.write_bytes(path.read_bytes()[:-8] + bytes(8))
 
     lose_masters(cluster)
-    for needs_a_source in ("--discard-newer", "--region=here"):
+    for needs_a_source in ("--discard-newer", "--region=here", "--endpoint=http://127.0.0.1:1"):
         refused(2, "required.*FILE", *cluster.command("master-1"), "restore", needs_a_source)
 
     options = ["--from", without_copy, "--backup"]
