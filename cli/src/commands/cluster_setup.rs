@@ -2,11 +2,10 @@
 
 use crate::context::Context;
 use crate::error::{About, CliError};
-use crate::machine_files::{self, Existing, MachineFiles, MasterSecrets, units};
+use crate::machine_files::{self, Existing, MachineFiles, MasterSecrets, PendingJoin, units};
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{self, JoinRequest, Role};
 use dfs_env::tls::authority::Authorities;
-use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::{Credential, MutualTls, renewal};
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::access::{CERTIFICATE_LIFETIME_S, is_name_character};
@@ -170,7 +169,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
         refuse_working_credential(context, files, &tokens[0].masters).await?;
     }
 
-    // Nothing is written until every role is admitted, so that a failed join does not block the next.
+    // No settings are written until every role is admitted, so that a failed join does not block the next.
     let mut replies = Vec::new();
     let mut credentials = Vec::new();
     for (token, files) in tokens.iter().zip(&all) {
@@ -236,7 +235,8 @@ fn with_spent(error: CliError, spent: &[Credential]) -> CliError {
     let names: Vec<_> = spent.iter().map(|credential| credential.subject.name.as_str()).collect();
     match error {
         CliError::Failed(line) if !names.is_empty() => CliError::Failed(format!(
-            "{line}; this took one use of the token: run `dfs access revoke` for {}",
+            "{line}; this took one use of the token: unless a repeat here with the same token and \
+             --advertise succeeds, run `dfs access revoke` for {}",
             names.join(", ")
         )),
         error => error,
@@ -248,18 +248,28 @@ async fn redeem(
     token: &JoinToken,
     files: &MachineFiles,
 ) -> Result<(v1::JoinReply, Credential)> {
-    let key = PrivateKey::generate().about("generating a key")?;
+    let host = dfs_client::settings::host_name();
+    let PendingJoin { nonce, key } = PendingJoin::open(files, &token.secret, &host, random_secret(context))?;
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
-        nonce: random_secret(context).into(),
+        nonce: nonce.into(),
         public_key: key.public().to_vec().into(),
-        host: dfs_client::settings::host_name(),
+        host,
         address: files.advertise.clone(),
         role: token.role.into(),
     };
 
     let limit = Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
-    let mut reply = dfs_admin::join(&context.env, token, &request, limit).await?;
+    let result = dfs_admin::join(&context.env, token, &request, limit).await;
+    if let Err(dfs_admin::JoinError::Rpc { source, .. }) = &result
+        && source.code() == tonic::Code::PermissionDenied
+        && source.message().ends_with("was revoked")
+    {
+        // The next attempt needs a new identity.
+        PendingJoin::remove(files)?;
+    }
+
+    let mut reply = result?;
     let issued = reply.certificates.take().unwrap_or_default();
     Ok((reply, Credential::new(issued, key).about("the leader's response")?))
 }
@@ -276,6 +286,7 @@ fn finish(
     for (files, credential) in all.iter_mut().zip(credentials).rev() {
         files.write_credential(credential)?;
     }
+    all.iter().try_for_each(PendingJoin::remove)?;
     all.iter_mut().try_for_each(|files| files.write_drop_in(starts))?;
 
     let report = report(all, &credentials[0], starts);

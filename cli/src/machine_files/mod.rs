@@ -1,10 +1,12 @@
 //! What `dfs cluster init` and `join` write for a machine's roles.
 
 mod options;
+mod pending_join;
 mod role;
 pub mod units;
 
 pub use options::Options;
+pub use pending_join::PendingJoin;
 pub use role::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL, Existing, MachineFiles, MasterSecrets, list, quoted};
 
 use crate::Result;

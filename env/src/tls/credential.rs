@@ -30,6 +30,20 @@ impl PrivateKey {
         Ok(Self(Arc::new(KeyPair::generate_for(&PKCS_ED25519).map_err(io::Error::other)?)))
     }
 
+    /// Reads the result of [`Self::to_pem`].
+    ///
+    /// # Errors
+    /// It is not an Ed25519 key.
+    pub fn from_pem(pem: &str) -> io::Result<Self> {
+        Ok(Self(Arc::new(KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ED25519).map_err(invalid)?)))
+    }
+
+    /// The secret key, in PKCS #8.
+    #[must_use]
+    pub fn to_pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
     /// The 32 bytes of the public key.
     #[must_use]
     pub fn public(&self) -> &[u8] {

@@ -133,6 +133,9 @@ pub fn check_addition<'r>(
     let is_same = |other: &IdentityRow| other.id == id && other.name == rule.name && other.role == rule.role;
 
     match all.iter().find(|other| other.id == id || holds_name(other)) {
+        Some(other) if is_same(other) && other.revoked_ms != 0 => {
+            Err(IdentityError::Revoked(rule.name.clone()))
+        }
         Some(other) if is_same(other) => Ok(Some(other)),
         Some(_) => Err(IdentityError::Exists(rule.name.clone())),
         None if all.len() >= IDENTITIES_MAX => Err(IdentityError::TooMany),
@@ -290,6 +293,10 @@ mod tests {
         assert_eq!(check_addition(&[active()], 8, &active(), NOW), exists);
         assert_eq!(check_addition(&[revoked(), expired()], 8, &active(), NOW), Ok(None));
         assert_eq!(check_addition(&[revoked()], 7, &with_role(Role::Admin), NOW), exists);
+        assert_eq!(
+            check_addition(&[revoked()], 7, &active(), NOW),
+            Err(IdentityError::Revoked("ann".into()))
+        );
     }
 
     #[test]

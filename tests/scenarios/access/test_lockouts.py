@@ -126,6 +126,31 @@ def test_a_join_does_not_move_a_machine_to_another_cluster(cluster):
     assert Path("other/client.credential").read_text() == before
 
 
+def test_a_join_that_failed_half_way_can_be_repeated_on_that_machine_only(cluster):
+    cluster.dfs("cluster", "init", "--role", "master,client", "--dir", "new", "--data", "foreign")
+    token = cluster.token("chunkd,client")
+    join = ["cluster", "join", token, "--advertise", "127.0.0.1", "--data", "chunks", "--dir"]
+    cluster.refused(1, "took one use", *join, "new")
+    assert Path("new/chunkd.joining").stat().st_mode & 0o077 == 0
+    cluster.refused(1, "already used", *join, "elsewhere")
+
+    Path("new/client.toml").unlink()
+    Path("new/client.credential").unlink()
+    cluster.dfs(*join, "new")
+    assert not list(Path("new").glob("*.joining"))
+
+
+def test_a_join_that_failed_half_way_does_not_resume_a_revoked_identity(cluster):
+    cluster.dfs("cluster", "init", "--role", "master,client", "--dir", "new", "--data", "foreign")
+    join = ["cluster", "join", cluster.token("client", "--uses", 2), "--dir", "new"]
+    cluster.dfs("access", "revoke", cluster.refused(1, "took one use", *join).split()[-1])
+
+    Path("new/client.toml").unlink()
+    Path("new/client.credential").unlink()
+    cluster.refused(1, "was revoked", *join)
+    cluster.dfs(*join)
+
+
 def test_a_key_service_that_is_late_gives_a_status_that_systemd_retries(sandbox):
     os.chdir(sandbox.work)
     options = ["--dir", ".", "--data", "data", "--advertise", "127.0.0.1", "--encrypt"]
