@@ -1,7 +1,10 @@
 """Automatic backups: their schedule, their restore after the loss of all masters, and their space."""
 
+import fcntl
 import os
 import shutil
+import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -229,6 +232,30 @@ def test_trash_that_backups_hold_gives_way_even_if_no_new_backup_can_be_stored(s
 
     small.dfs("put", small.home / "new", "/new")
     small.wait_shown("no longer holds its file data")
+
+
+def test_a_stalled_export_gives_way_to_a_write_and_the_last_backup_stays_whole(small):
+    (small.home / "new").write_bytes(os.urandom(4 * MIB))
+    small.dfs("put", small.home / "new", "/recent")
+    [last] = files_of(small, 2)
+    following = last.with_stem(last.stem[:-1] + "3")
+    following.touch()
+
+    # The daemon's open for writing waits for this lease. SIGURG announces that, and is ignored.
+    with ThreadPoolExecutor() as pool, open(following) as leased:
+        fcntl.fcntl(leased, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        export = pool.submit(small.dfs, "backup", "now", check=False)
+        small.wait_for("it stalls", lambda: fcntl.fcntl(leased, fcntl.F_GETLEASE) == fcntl.F_UNLCK)
+
+        small.dfs("rm", "/recent")
+        write = pool.submit(small.dfs, "put", small.home / "new", "/new")
+        small.wait_logged("master-1", "loses its hold")
+        write.result()
+        assert [(backup["backup"], backup["held"]) for backup in backups(small)] == [(2, True)]
+
+    assert export.result().returncode == 1
+    small.dfs("backup", "verify")
 
 
 def test_an_explicit_backup_never_gives_way(small):
