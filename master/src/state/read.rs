@@ -371,6 +371,12 @@ pub fn orphans(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<Inod
     Tx::new(kv).collect(&range, limit, |key, _| Ok(InodeNo(number(key, 0)?)))
 }
 
+/// A page of all inodes above `after`.
+pub fn inode_rows(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<(InodeNo, v1::InodeRow)>> {
+    let range = (keys::successor(&keys::inode(after)), keys::table(tag::INODE).1);
+    Tx::new(kv).collect(&range, limit, |key, value| Ok((InodeNo(number(key, 0)?), decode(key, value)?)))
+}
+
 /// Whether an inode waits to be freed.
 pub fn is_orphan(kv: &dyn Kv, ino: InodeNo) -> io::Result<bool> {
     Ok(kv.get(&keys::orphan(ino))?.is_some())

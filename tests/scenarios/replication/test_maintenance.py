@@ -146,6 +146,23 @@ def test_ok_to_stop_follows_the_data(sandbox):
     cluster.refused(1, ": 1 chunks would be unreadable", "node", "ok-to-stop", first, second)
 
 
+def test_ok_to_stop_follows_the_write_quorum_of_each_file_and_directory(sandbox):
+    cluster = Cluster(sandbox).up()
+    question = ("node", "ok-to-stop", "chunkd-1")
+    cluster.dfs("mkdir", "/strict")
+    cluster.dfs("set", "--min-replicas", 3, "/strict")
+    cluster.refused(1, "needs 3 chunk daemons", *question)
+
+    cluster.dfs("put", cluster.config("chunkd-1"), "/strict/file")
+    cluster.dfs("set", "--min-replicas", 2, "/strict")
+    cluster.refused(1, "needs 3 chunk daemons", *question)
+    cluster.dfs("rm", "/strict/file")
+    cluster.dfs(*question)
+
+    cluster.dfs("set", "--replicas", 5, "/")
+    cluster.refused(1, "inode 1 needs 3 chunk daemons", *question)
+
+
 def test_ok_to_stop_keeps_a_majority_of_masters(sandbox):
     cluster = Cluster(sandbox, 3, 0).up()
     cluster.wait_replicated()
