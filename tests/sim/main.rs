@@ -114,6 +114,8 @@ enum Scenario {
     LostQuorum,
     /// One fails under files that need all three.
     StrictQuorum,
+    /// A chunk daemon stays away beyond its maintenance.
+    Maintenance,
     /// Files are removed and compacted after a backup.
     Backup,
     /// The same after an automatic backup, which is then replaced.
@@ -135,7 +137,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -149,6 +151,7 @@ impl Scenario {
         Self::EmptyMaster,
         Self::LostQuorum,
         Self::StrictQuorum,
+        Self::Maintenance,
         Self::Backup,
         Self::AutomaticBackup,
         Self::Forms,
@@ -174,6 +177,7 @@ impl Scenario {
             Self::SlowLink => slow_link::run(seed),
             Self::EmptyMaster => mishaps::empty_master(seed),
             Self::LostQuorum => mishaps::lost_quorum(seed),
+            Self::Maintenance => mishaps::maintenance(seed),
             Self::StrictQuorum => mishaps::strict_quorum(seed),
             Self::Backup => mishaps::backup(seed),
             Self::AutomaticBackup => mishaps::automatic_backup(seed),
@@ -208,6 +212,7 @@ impl Scenario {
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
             Self::EmptyMaster
             | Self::LostQuorum
+            | Self::Maintenance
             | Self::StrictQuorum
             | Self::Backup
             | Self::AutomaticBackup => "the_mishaps_of_an_operator_lose_nothing",
@@ -387,6 +392,7 @@ fn the_mishaps_of_an_operator_lose_nothing() {
     run(Scenario::EmptyMaster);
     run(Scenario::StrictQuorum);
     seeds::assert_fired(&run(Scenario::LostQuorum), [mishaps::WRITE_REFUSED]);
+    seeds::assert_fired(&run(Scenario::Maintenance), [mishaps::REPAIR_DEFERRED]);
     seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);
     seeds::assert_fired(&run(Scenario::AutomaticBackup), [mishaps::HELD]);
 }

@@ -15,8 +15,10 @@ use dfs_master::state;
 use dfs_master::storage::SimStorage;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::backups_client::BackupsClient;
+use dfs_proto::v1::maintenance_client::MaintenanceClient;
 use dfs_proto::v1::{
-    BackupRequest, ChunkState, Cred, ReleaseBackupRequest, SetAttr, StatusRequest, TakeBackupRequest,
+    BackupRequest, ChunkState, Cred, ReleaseBackupRequest, SetAttr, SetMaintenanceRequest, StatusRequest,
+    TakeBackupRequest,
 };
 use dfs_proto::{ChunkId, InodeNo};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -28,6 +30,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub const WRITE_REFUSED: &str = "a write was refused below the quorum";
+pub const REPAIR_DEFERRED: &str = "maintenance deferred the repair of a chunk";
 pub const HELD: &str = "a backup held a chunk that no file used";
 
 const SESSION_TTL: Duration = Duration::from_secs(5);
@@ -233,6 +236,47 @@ pub fn strict_quorum(seed: u64) -> Result<Report, Violation> {
         return Err("I12: data was moved to fewer replicas than its file's min_replicas".to_owned());
     }
     Ok(site.report(None))
+}
+
+/// A chunk daemon loses power under maintenance and never returns, and the master restarts. Repair must wait
+/// for the end of the window, and no longer.
+pub fn maintenance(seed: u64) -> Result<Report, Violation> {
+    let mut site = Site::start(seed)?;
+    let model = site.write("files")?;
+    let spare = world::start_chunkd(&mut site.sim, 4, seed, &world::addresses()[..1]);
+    site.disks.push((spare.host, spare.disk));
+    site.wait(COLLECTION)?;
+
+    let chunks = site.live_chunks()?;
+    let (victim, _) = site.disks.remove(site.random.random_range(0..3));
+    let copies_left = site.copies(&chunks);
+    let rows = state::nodes(site.master.storage.kv()).map_err(|error| error.to_string())?;
+    let node = rows.iter().find(|row| row.host == victim).ok_or("a daemon is not registered")?.node;
+    site.run(async move |env| {
+        let seconds = 2 * COLLECTION.as_secs();
+        let purpose = format!("maintenance of node {node:016x} for {seconds} s");
+        let (_, now_ms, proof) = admin(&env, &purpose, 0).await?;
+        let channel = connect(&env, &world::addresses()[0], Tuning::default()).await?;
+        let request = SetMaintenanceRequest { node, seconds, now_ms, proof };
+        Ok(MaintenanceClient::new(channel).set(request).await.map(drop)?)
+    })?;
+
+    site.sim.crash(victim);
+    site.wait_up_to(15)?;
+    site.sim.bounce(site.master.host.as_str());
+    site.wait(COLLECTION)?;
+    if site.copies(&chunks).iter().zip(&copies_left).any(|(now, before)| now > before) {
+        return Err("a chunk of a daemon under maintenance was copied".to_owned());
+    }
+
+    site.wait(COLLECTION * 2)?;
+    if site.copies(&site.live_chunks()?).iter().any(|copies| *copies < 3) {
+        return Err("a chunk was not repaired after the maintenance".to_owned());
+    }
+
+    site.verify("files", model)?;
+    let deferred = copies_left.iter().filter(|copies| **copies < 3).count();
+    Ok(site.report(Some((REPAIR_DEFERRED, deferred as u64))))
 }
 
 /// Most files are removed after a backup, so that the rest is compacted. The master restarts meanwhile.
