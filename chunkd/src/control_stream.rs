@@ -79,7 +79,7 @@ pub struct ControlStream {
     pub info: NodeInfo,
     pub terms: Arc<TermFence>,
     pub history: Arc<History>,
-    /// Shared with the chunk service, which takes no appends while it is set.
+    /// Shared with the chunk service, which takes only appends that name this daemon while it is set.
     pub awaiting_admission: Arc<AtomicBool>,
     /// Whether the stream to a leader is up.
     pub attached: Arc<AtomicBool>,

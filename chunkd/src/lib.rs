@@ -75,7 +75,7 @@ pub fn cluster_id(env: Env, config: &Config) -> Result<String, StartError> {
 
 impl Daemon {
     /// Opens the data directories, listens, and begins to look for the leading master. Reads are served
-    /// from here on. So are appends, except by a new daemon: it waits for the leader's admission.
+    /// from here on. So are appends that name this daemon; others need the leader's admission.
     ///
     /// # Errors
     /// [`StartError`]: one clear line, for exit status 2 or 1.
@@ -148,7 +148,6 @@ impl Daemon {
         ));
 
         let awaiting_admission = Arc::clone(&context.awaiting_admission);
-        awaiting_admission.store(!claim.terms.has_followed(), Ordering::Relaxed);
         let incoming = server::framed::divert(Arc::clone(&context), listener);
         let service = v1::chunk_server::ChunkServer::new(ChunkService(Arc::clone(&context)))
             .max_decoding_message_size(MESSAGE_MAX)
@@ -237,7 +236,7 @@ impl Daemon {
         })
     }
 
-    /// Makes a new daemon take appends without the leader's admission, for tests that run no master.
+    /// Makes a daemon take all appends without the leader's admission, for tests that run no master.
     #[doc(hidden)]
     pub fn assume_admitted(&self) {
         self.awaiting_admission.store(false, Ordering::Relaxed);

@@ -48,6 +48,7 @@ impl ReadStream {
 
     pub async fn read(
         &mut self,
+        node: u64,
         chunk: ChunkId,
         token: Bytes,
         offset: u64,
@@ -55,6 +56,7 @@ impl ReadStream {
     ) -> FsResult<Bytes> {
         let request = v1::ReadRequest {
             id: offset,
+            node,
             version: PROTOCOL_VERSION,
             chunk: chunk.get(),
             offset,

@@ -4,11 +4,39 @@ mod common;
 
 use common::*;
 use dfs_chunkd::StartError;
+use dfs_proto::access::placed_token;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FORWARD_PROGRESS_MS;
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::{ChunkId, SessionId, v1};
 use std::time::{Duration, Instant};
+
+#[tokio::test]
+async fn a_request_for_another_daemon_is_refused_and_stores_nothing() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let [first, second] = start_all(dir.path()).await;
+    let absent = first.node() ^ second.node();
+    let mut client = Client::connect(&first).await;
+    let chain = append(1, 0, payload(0, 10), &[&second]);
+    let placed = |nodes: &[u64]| placed_token::wrap(token(1), nodes);
+
+    for (request, suspect, refuser) in [
+        (v1::AppendRequest { node: absent, ..chain.clone() }, absent, &first),
+        (v1::AppendRequest { token: placed(&[absent, second.node()]), ..chain.clone() }, 0, &first),
+        (v1::AppendRequest { forward_nodes: vec![absent], ..chain.clone() }, absent, &second),
+        (v1::AppendRequest { token: placed(&[first.node(), absent]), ..chain }, 0, &second),
+    ] {
+        let reply = client.append(request).await;
+        assert_eq!((reply.failed_node, reply.failed_address.as_str()), (suspect, refuser.address()));
+        assert_eq!(code(reply), ErrorCode::ErrorUnavailable);
+
+        let stored = Client::connect(refuser).await.read(1, 0, 10).await;
+        assert_eq!(stored.expect_err("not stored").code, ErrorCode::ErrorNoChunk);
+    }
+
+    let read = v1::ReadRequest { node: absent, ..Default::default() };
+    assert_eq!(client.ask(read).await.failure.expect("refused").code(), ErrorCode::ErrorUnavailable);
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipelined_appends_of_several_chunks_are_on_all_three() {

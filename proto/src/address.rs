@@ -33,9 +33,25 @@ pub fn port(address: &str) -> Option<u16> {
     if good { port.parse().ok() } else { None }
 }
 
+/// The daemon to name in a read from an address, among the listed addresses and daemons. 0, for any, unless
+/// exactly one has it: after a disk was replaced, the former daemon and its successor may both be listed.
+#[must_use]
+pub fn node_at<'a>(address: &str, listed: impl Iterator<Item = (&'a String, &'a u64)>) -> u64 {
+    let mut nodes = listed.filter(|(at, _)| at.as_str() == address).map(|(_, node)| *node);
+    let first = nodes.next().unwrap_or(0);
+    if nodes.all(|node| node == first) { first } else { 0 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_daemon_is_named_only_if_it_alone_has_the_address() {
+        let addresses = ["a", "b", "b"].map(str::to_owned);
+        let named = ["a", "b", "c"].map(|address| node_at(address, addresses.iter().zip(&[1, 2, 3])));
+        assert_eq!(named, [1, 0, 0]);
+    }
 
     #[test]
     fn a_host_and_a_port_are_wanted() {

@@ -62,7 +62,8 @@ impl Forms {
     ) -> FsResult<Bytes> {
         let fragment = ChunkId(locator.chunk).fragment(index);
         if !self.holds(locator, index) {
-            return self.peers.read(&locator.fragments[index], fragment, offset, length).await;
+            let node = locator.nodes.get(index).copied().unwrap_or(0);
+            return self.peers.read(&locator.fragments[index], node, fragment, offset, length).await;
         }
         let piece = self.store.read(fragment, offset, length).await?;
         requested(piece.start, &piece.data, offset, length)

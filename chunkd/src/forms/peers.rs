@@ -51,11 +51,18 @@ impl Peers {
         self.with(address, |peer| *peer = Peer { failed_at: Some(Instant::now()), ..Peer::default() });
     }
 
-    pub async fn read(&self, address: &str, chunk: ChunkId, offset: u64, length: usize) -> FsResult<Bytes> {
+    pub async fn read(
+        &self,
+        address: &str,
+        node: u64,
+        chunk: ChunkId,
+        offset: u64,
+        length: usize,
+    ) -> FsResult<Bytes> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let mut may_be_stale = self.with(address, |peer| peer.client.is_some());
         loop {
-            let read = tokio::time::timeout(bound, self.attempt(address, chunk, offset, length)).await;
+            let read = tokio::time::timeout(bound, self.attempt(address, node, chunk, offset, length)).await;
             let read = read.unwrap_or_else(|_| {
                 Err(FsError::new(ErrorCode::ErrorTimedOut, format!("no data received within {bound:?}")))
             });
@@ -72,7 +79,14 @@ impl Peers {
         }
     }
 
-    async fn attempt(&self, address: &str, chunk: ChunkId, offset: u64, length: usize) -> FsResult<Bytes> {
+    async fn attempt(
+        &self,
+        address: &str,
+        node: u64,
+        chunk: ChunkId,
+        offset: u64,
+        length: usize,
+    ) -> FsResult<Bytes> {
         let mut stream = match self.with(address, |peer| (peer.idle.pop(), peer.client.clone())) {
             (Some(stream), _) => stream,
             (None, Some(client)) => ReadStream::open(client).await?,
@@ -83,7 +97,7 @@ impl Peers {
         };
 
         let bytes = stream
-            .read(chunk, read_stream::token(&self.env, self.key.as_ref(), chunk), offset, length)
+            .read(node, chunk, read_stream::token(&self.env, self.key.as_ref(), chunk), offset, length)
             .await?;
 
         // Only now, so that a late response is never taken for that of the next request.

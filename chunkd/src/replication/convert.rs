@@ -109,6 +109,7 @@ impl Copier {
                     let epoch = Epoch::FIRST.get();
                     let token = target.token.clone();
                     let request = AppendRequest {
+                        node: target.node,
                         version: PROTOCOL_VERSION,
                         chunk,
                         epoch,

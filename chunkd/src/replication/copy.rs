@@ -11,6 +11,7 @@ use crate::store::commands::CommandOutcome;
 use crate::store::queue::ChunkCommand;
 use crate::store::staged_replica::StagedReplica;
 use dfs_env::Env;
+use dfs_proto::address::node_at;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FETCH_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
@@ -282,6 +283,7 @@ impl Copier {
         let mut client = read_stream::connect(&self.env, source).await?;
         let token = read_stream::token(&self.env, self.key.as_ref(), ChunkId(order.chunk));
         let request = v1::FetchRequest {
+            node: node_at(source, order.sources.iter().zip(&order.source_nodes)),
             version: PROTOCOL_VERSION,
             chunk: order.chunk,
             offset,

@@ -9,6 +9,7 @@ use super::copy::{Copier, CopyStart, StagedHandle, TargetReplica, Throttle};
 use crate::read_stream::{self, ReadStream, requested};
 use crate::store::commands::CommandOutcome;
 use bytes::Bytes;
+use dfs_proto::address::node_at;
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
@@ -329,7 +330,8 @@ impl Copier {
             };
             let token =
                 locator::wrap(read_stream::token(&self.env, self.key.as_ref(), chunk), &source.locator);
-            reader.read(chunk, token, offset, length).await
+            let node = node_at(address, source.addresses.iter().zip(&source.nodes));
+            reader.read(node, chunk, token, offset, length).await
         };
 
         let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("no data received within {bound:?}"));

@@ -74,9 +74,17 @@ pub(super) async fn serve(
         let chunk = request.chunk;
         let mut operation =
             Operation::begin(if request.sync { "append_sync" } else { "append" }, request.trace);
-        if let Err(error) = begin_append(&context, &gate, &slots, request, &mut operation, &replies).await {
+
+        // The sender must suspect the daemon that it has missed, and not this one.
+        let (result, failed_node) = match context.check_append_recipient(&request) {
+            Ok(()) => {
+                (begin_append(&context, &gate, &slots, request, &mut operation, &replies).await, context.node)
+            }
+            Err(error) => (Err(error), request.node),
+        };
+        if let Err(error) = result {
             operation.span().fail(error.code);
-            if !replies.send(context.refusal(id, chunk, error)).await {
+            if !replies.send(context.refusal(id, chunk, failed_node, error)).await {
                 return;
             }
         }
@@ -94,14 +102,6 @@ async fn begin_append(
 ) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
     gate.check(request.version, chunk, &request.token)?;
-    if context.awaiting_admission.load(std::sync::atomic::Ordering::Relaxed) {
-        // The client means the daemon that had this address before. Its disk may hide these bytes when it is
-        // mounted.
-        let text = format!(
-            "chunk {chunk}: this daemon has an empty data directory and the master has not admitted it"
-        );
-        return Err(FsError::new(ErrorCode::ErrorUnavailable, text));
-    }
 
     context.store.serves_client();
     let forward = std::mem::take(&mut request.forward);
@@ -121,8 +121,10 @@ async fn begin_append(
     context.store.0.counters.written_bytes.add(request.payload.len() as u64);
 
     let mut answers = Vec::with_capacity(forward.len());
+    let mut nodes = std::mem::take(&mut request.forward_nodes).into_iter();
     for address in forward {
-        let answer = context.replicas.forward(&address, request.clone()).await;
+        let forwarded = v1::AppendRequest { node: nodes.next().unwrap_or(0), ..request.clone() };
+        let answer = context.replicas.forward(&address, forwarded).await;
         answers.push((address, answer, operation.span().phase("replica")));
     }
 
@@ -225,8 +227,7 @@ async fn await_replicas(all: &mut FuturesUnordered<impl Future<Output = ReplicaR
 }
 
 impl Context {
-    fn refusal(&self, id: u64, chunk: u64, error: FsError) -> v1::AppendReply {
-        let failed_node = self.node;
+    fn refusal(&self, id: u64, chunk: u64, failed_node: u64, error: FsError) -> v1::AppendReply {
         let failed_address = self.address.clone();
         v1::AppendReply {
             id,

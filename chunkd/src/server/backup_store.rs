@@ -43,10 +43,11 @@ impl BackupStore for BackupStoreService {
             return Err(Status::permission_denied(text));
         }
 
-        let Some(BackupStoreRequest { key, op: Some(op) }) = signed.into_content() else {
+        let Some(BackupStoreRequest { key, node, op: Some(op) }) = signed.into_content() else {
             let text = "this daemon does not support the command: upgrade dfs-chunkd";
             return Err(Status::invalid_argument(text));
         };
+        self.context.check_recipient(node).map_err(|error| Status::unavailable(error.message))?;
 
         let this = self.clone();
         let turn = Arc::clone(&self.turn).lock_owned().await;

@@ -48,6 +48,7 @@ async fn send_all(
     replies: &Replies,
 ) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
+    context.check_recipient(request.node)?;
     if gate.check(request.version, chunk, &request.token)? != WHOLE {
         return Err(beyond_token(chunk));
     }

@@ -7,6 +7,7 @@ mod fetch;
 pub(crate) mod framed;
 mod read;
 mod read_backpressure;
+mod recipient;
 
 use crate::access::{Access, Caller};
 use crate::forms::Forms;
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use dfs_env::Env;
 use dfs_env::LogRateLimit;
 use dfs_env::rpc::IdentifiedPeer;
+use dfs_proto::access::placed_token;
 use dfs_proto::access::scoped_token::Grant;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_MEMORY, READ_MEMORY};
@@ -54,7 +56,7 @@ pub(crate) struct Context {
     /// Bytes of answers to reads that are not taken yet; each stream has its
     /// [`read_backpressure::StreamBudget`].
     pub read_bytes: Arc<AtomicUsize>,
-    /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
+    /// Set until a leader admits this process: meanwhile it takes only appends that name this daemon.
     pub awaiting_admission: Arc<AtomicBool>,
     /// Turns true when the daemon stops: streams end.
     pub stopping: watch::Receiver<bool>,
@@ -90,7 +92,7 @@ impl Context {
             forwarded_memory: Arc::new(Semaphore::new(APPEND_MEMORY)),
             fetch_memory: Arc::new(Semaphore::new(READ_MEMORY)),
             read_bytes: Arc::default(),
-            awaiting_admission: Arc::default(),
+            awaiting_admission: Arc::new(AtomicBool::new(true)),
             stopping,
         }
     }
@@ -201,7 +203,7 @@ impl RequestValidator {
         }
 
         let access = &self.context.access;
-        let (inner, signed) = locator::split(token);
+        let (inner, signed) = locator::split(placed_token::split(token).0);
         let refused = |error| FsError::new(ErrorCode::ErrorBadToken, format!("chunk {chunk}: {error}"));
         let grant = access.grant(self.caller, inner, chunk, self.right, now_ms).map_err(refused)?;
         let verified = (

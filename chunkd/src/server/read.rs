@@ -128,6 +128,7 @@ impl Context {
         held: &mut Reservation,
     ) -> FsResult<v1::ReadReply> {
         let chunk = ChunkId(request.chunk);
+        self.check_recipient(request.node)?;
         let (grant, locator) = gate.locate(request.version, chunk, &request.token)?;
         let allowed = grant.range;
         if request.offset < allowed.start

@@ -6,13 +6,14 @@ use super::placement::Health;
 use super::{replicas, stripe};
 use bytes::Bytes;
 use dfs_env::LogRateLimit;
+use dfs_proto::access::placed_token;
 use dfs_proto::access::scoped_token::{Grant, WHOLE};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::storage::locator;
 use dfs_proto::token::Rights;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ChunkAccess, FsStats};
-use dfs_proto::{ChunkId, SessionId};
+use dfs_proto::{ChunkId, FeatureLevel, NodeId, SessionId};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -109,6 +110,9 @@ impl ChunkManager {
                 (None, Some(_)) => {}
             }
 
+            if append {
+                self.bind_token(access);
+            }
             if let Some(key) = &mut access.key {
                 self.complete_key(key, append);
             }
@@ -126,6 +130,14 @@ impl ChunkManager {
                 healths.sort_by_key(|(health, _)| *health);
             }
             access.replicas = healths.into_iter().map(|(_, replica)| replica).collect();
+        }
+    }
+
+    /// Lists a new chunk's daemons in its token, unless one of them is too old to read such a token.
+    fn bind_token(&self, access: &mut ChunkAccess) {
+        let nodes: Vec<u64> = access.replicas.iter().map(|replica| replica.node).collect();
+        if nodes.iter().all(|node| self.nodes.supports(NodeId(*node), FeatureLevel::V7)) {
+            access.token = placed_token::wrap(std::mem::take(&mut access.token), &nodes);
         }
     }
 

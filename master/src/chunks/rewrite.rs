@@ -271,8 +271,8 @@ pub fn gather_order(
         let (mut nodes, locator) = stripe::route(manager, chunk);
         nodes.retain(|node| chunk.form.is_some() || faults.get(node).is_none_or(|fault| !fault.missing));
         nodes.sort_by_key(|node| (faults.contains_key(node), manager.nodes.health(*node)));
-        let addresses = nodes.into_iter().filter_map(|node| manager.nodes.address(node)).collect();
-        v1::GatherSource { chunk: chunk.chunk, addresses, locator }
+        let (nodes, addresses) = manager.nodes.addresses(&nodes);
+        v1::GatherSource { chunk: chunk.chunk, addresses, nodes, locator }
     };
 
     let wait = repair::transfer_timeout(spec.length, limit)

@@ -111,6 +111,7 @@ impl Stripe {
             let address = holder.and_then(|holder| manager.nodes.address(holder.node));
             let is_healthy = holder.is_some_and(|holder| fragment.is_healthy(holder));
             locator.fragments.push(address.unwrap_or_default());
+            locator.nodes.push(holder.map_or(0, |holder| holder.node.get()));
             locator.unhealthy |= u32::from(!is_healthy) << index;
         }
         locator

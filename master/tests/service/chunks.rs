@@ -118,7 +118,9 @@ async fn chunks_are_placed_on_distinct_hosts_with_tokens_for_their_owner() {
         assert_eq!(hosts.len(), 3, "{access:?}");
         assert!(access.replicas.iter().all(|replica| !replica.address.is_empty()));
         assert_eq!((access.epoch, access.capacity), (1, 64 << 20));
-        let session = key().check(&access.token, ChunkId(access.chunk), Rights::APPEND, now_ms());
+        let (token, placement) = dfs_proto::access::placed_token::split(&access.token);
+        assert!(access.replicas.iter().all(|replica| placement.unwrap().contains(replica.node)));
+        let session = key().check(token, ChunkId(access.chunk), Rights::APPEND, now_ms());
         assert_eq!(session, Ok(SessionId(owner.welcome.session)));
     }
     let mut other = client(master.address()).await;

@@ -3,6 +3,7 @@
 pub mod access_key;
 mod inode_numbers;
 pub mod join_token;
+pub mod placed_token;
 pub mod scoped_token;
 
 use crate::v1::{IdentityRow, Role};

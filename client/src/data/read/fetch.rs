@@ -5,6 +5,7 @@ use super::chunk_locations::{ChunkLocations, ChunkRef};
 use super::replica_selection::{Peer, Peers};
 use super::route::{self, StoredFile};
 use super::short_circuit::{Checksums, Locality};
+use dfs_proto::address::node_at;
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::CHECKSUM_UNIT;
@@ -245,7 +246,9 @@ impl Fetcher {
         checksums: Checksums,
     ) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
+        let listed = access.replicas.iter().map(|replica| (&replica.address, &replica.node));
         let request = ReadRequest {
+            node: node_at(peer.address(), listed),
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             version: PROTOCOL_VERSION,
             chunk: access.chunk,

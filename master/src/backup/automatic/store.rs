@@ -30,6 +30,8 @@ pub struct Store {
     env: Env,
     key: ClusterKey,
     address: String,
+    /// 0: whichever daemon has the address.
+    node: u64,
     channel: Channel,
 }
 
@@ -52,12 +54,19 @@ impl Store {
             .await
             .map_err(|_| failure(address, "the connection timed out"))?
             .map_err(|error| failure(address, rpc::without_address(&error, address)))?;
-        Ok(Self { env: env.clone(), key: key.clone(), address: address.to_owned(), channel })
+        Ok(Self { env: env.clone(), key: key.clone(), address: address.to_owned(), node: 0, channel })
+    }
+
+    /// Makes every daemon but this one refuse the requests.
+    #[must_use]
+    pub fn of_node(self, node: u64) -> Self {
+        Self { node, ..self }
     }
 
     /// Fails with `ERROR_NOT_SUPPORTED` if the daemon is older than 0.3.0.
     pub async fn execute(&self, key: Option<BackupKey>, op: Op) -> FsResult<BackupStoreReply> {
-        let request = SignedBackupStoreRequest::new(&BackupStoreRequest { key, op: Some(op) }, &self.key);
+        let content = BackupStoreRequest { key, node: self.node, op: Some(op) };
+        let request = SignedBackupStoreRequest::new(&content, &self.key);
         let mut client = BackupStoreClient::new(self.channel.clone());
 
         match timeout(REQUEST_TIMEOUT, client.execute(request)).await {

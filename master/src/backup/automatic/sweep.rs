@@ -71,7 +71,8 @@ fn correct(backup: &mut AutomaticBackup, node: u64, found: &[Found]) {
 
 /// Gives a daemon every manifest, so that a restore can begin at any daemon, and deletes its garbage.
 async fn sweep(leader: &LeaderState, situation: &Situation, daemon: &Daemon) -> FsResult<Vec<Found>> {
-    let store = Store::connect(&leader.master.env, &leader.master.key, &daemon.address).await?;
+    let store =
+        Store::connect(&leader.master.env, &leader.master.key, &daemon.address).await?.of_node(daemon.node);
     let found = store.list().await?;
 
     for one in &found {

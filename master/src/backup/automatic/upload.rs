@@ -50,7 +50,7 @@ fn check_wanted(leader: &LeaderState) -> FsResult<()> {
 impl Upload {
     pub async fn connect(master: &MasterContext, targets: Vec<BackupCopy>) -> FsResult<Self> {
         let connections = targets.into_iter().map(|copy| async move {
-            let store = Store::connect(&master.env, &master.key, &copy.address).await?;
+            let store = Store::connect(&master.env, &master.key, &copy.address).await?.of_node(copy.node);
             Ok((copy, store))
         });
         successes(join_all(connections).await.into_iter()).map(Self)

@@ -85,7 +85,7 @@ async fn search_daemons(manager: &ChunkManager, chunks: &[Needed]) -> (BTreeSet<
             let left: Vec<&Needed> = chunks.iter().filter(|one| !found.contains(&one.chunk)).collect();
             let searches = group.iter().map(|daemon| {
                 let wanted = left.iter().copied().filter(|one| one.nodes.contains(&daemon.node) == is_listed);
-                ask(&manager.leader.master, &daemon.address, wanted.collect())
+                ask(&manager.leader.master, daemon.node, &daemon.address, wanted.collect())
             });
 
             let results = join_all(searches).await;
@@ -101,13 +101,13 @@ async fn search_daemons(manager: &ChunkManager, chunks: &[Needed]) -> (BTreeSet<
     (found, errors)
 }
 
-async fn ask(master: &MasterContext, address: &str, wanted: Vec<&Needed>) -> FsResult<Vec<u64>> {
+async fn ask(master: &MasterContext, node: u64, address: &str, wanted: Vec<&Needed>) -> FsResult<Vec<u64>> {
     let mut found = Vec::new();
     if wanted.is_empty() {
         return Ok(found);
     }
 
-    let store = Store::connect(&master.env, &master.key, address).await?;
+    let store = Store::connect(&master.env, &master.key, address).await?.of_node(node);
     for page in wanted.chunks(PAGE) {
         let (chunks, lengths) = page.iter().map(|one| (one.chunk, one.length)).unzip();
         match store.execute(None, Op::FindChunks(ChunkLengths { chunks, lengths })).await {

@@ -50,7 +50,8 @@ pub async fn build(
     }
 
     if form.is_coded() {
-        let target = |(node, id)| FragmentTarget {
+        let target = |(node, id): (NodeId, ChunkId)| FragmentTarget {
+            node: node.get(),
             address: manager.nodes.address(node).unwrap_or_default(),
             token: reencrypt::token(manager, id, Rights::APPEND),
         };

@@ -524,6 +524,16 @@ impl Nodes {
         self.table().nodes.get(&node).map(|node| node.row.address.clone())
     }
 
+    /// The ids and the addresses of those of these daemons that are registered, in the same order.
+    pub fn addresses(&self, nodes: &[NodeId]) -> (Vec<u64>, Vec<String>) {
+        nodes.iter().filter_map(|node| Some((node.get(), self.address(*node)?))).unzip()
+    }
+
+    /// Whether a daemon supported a feature level when it last attached to this leader.
+    pub fn supports(&self, node: NodeId, level: FeatureLevel) -> bool {
+        self.table().nodes.get(&node).is_some_and(|node| node.max_level >= level)
+    }
+
     /// Sets whether a daemon is being drained.
     pub fn set_draining(&self, node: NodeId, draining: bool) {
         if let Some(node) = self.table().nodes.get_mut(&node) {

@@ -96,6 +96,7 @@ impl<'t> Reader<'t> {
         };
 
         let request = ReadRequest {
+            node: node.get(),
             version: PROTOCOL_VERSION,
             chunk: chunk.chunk,
             offset: range.start,

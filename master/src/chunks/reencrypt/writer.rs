@@ -10,7 +10,7 @@ use dfs_proto::encryption::UNIT;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::token::Rights;
 use dfs_proto::v1::{AppendReply, AppendRequest, DataKey, VerifyOrder, order};
-use dfs_proto::{ByteLen, Epoch, FsError, FsResult, PROTOCOL_VERSION};
+use dfs_proto::{ByteLen, Epoch, FsError, FsResult, NodeId, PROTOCOL_VERSION};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -88,6 +88,8 @@ impl<'t> Writer<'t> {
             checksums: unit_checksums(&payload),
             payload: payload.into(),
             forward: self.forward.clone(),
+            node: self.chunk.nodes().next().map_or(0, NodeId::get),
+            forward_nodes: self.chunk.nodes().skip(1).map(NodeId::get).collect(),
             token: token(self.manager, self.chunk.id, Rights::APPEND),
             capacity: self.chunk.description.length,
             ..AppendRequest::default()

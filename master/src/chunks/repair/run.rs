@@ -276,12 +276,14 @@ pub async fn copy(
     limit: u64,
 ) -> Result<(), OrderError> {
     let id = ChunkId(chunk.chunk);
+    let (source_nodes, addresses) = manager.nodes.addresses(sources);
     let op = order::Op::Copy(v1::CopyOrder {
         chunk: chunk.chunk,
         epoch: chunk.epoch,
         length: chunk.committed,
         capacity: chunk.capacity,
-        sources: sources.iter().filter_map(|node| manager.nodes.address(*node)).collect(),
+        sources: addresses,
+        source_nodes,
         bytes_per_second: limit,
         anew: rebuild,
         origin: Stripe::of(manager, chunk).map(|stripe| stripe.locator(manager)),

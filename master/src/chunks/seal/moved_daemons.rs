@@ -1,7 +1,7 @@
 //! Fences open chunks whose addresses have become wrong.
 //!
-//! A client appends to the addresses that it got with a chunk, and a daemon accepts any chunk with a valid
-//! token. Without the fence, the client could commit bytes that no listed daemon has.
+//! A client appends to the addresses that it got with a chunk, and programs before 0.3.0 neither name
+//! nor check the daemon that is meant. Without the fence, they could commit bytes that no listed daemon has.
 
 use crate::chunks::manager::ChunkManager;
 use crate::leader::{LeaderResult, store_failed};

@@ -589,6 +589,8 @@ fn append<P: PoolKey>(
         offset: chunk.end,
         sync,
         forward: chunk.access.replicas.iter().skip(1).map(|replica| replica.address.clone()).collect(),
+        node: chunk.access.replicas.first().map_or(0, |replica| replica.node),
+        forward_nodes: chunk.access.replicas.iter().skip(1).map(|replica| replica.node).collect(),
         token: chunk.access.token.clone(),
         capacity: chunk.access.capacity,
         ..v1::AppendRequest::default()

@@ -30,7 +30,7 @@ use super::close_policy::RecentHealth;
 use super::inode::Inode;
 use super::{Action, PoolKey, PoolPolicy, Settings};
 use crate::failures::FailureLog;
-use dfs_proto::v1::Timestamp;
+use dfs_proto::v1::{AppendRequest, Timestamp};
 use dfs_proto::{ChunkId, InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -138,12 +138,14 @@ impl<P: PoolKey> Core<P> {
             match action {
                 Action::Append { address, mut request, encryption } if in_fan_out(request.chunk) => {
                     let others = std::mem::take(&mut request.forward);
-                    let to = |address| Action::Append {
+                    let other_nodes = std::mem::take(&mut request.forward_nodes);
+                    let to = |(address, node)| Action::Append {
                         address,
-                        request: request.clone(),
+                        request: AppendRequest { node, ..request.clone() },
                         encryption: encryption.clone(),
                     };
-                    actions.extend(std::iter::once(address).chain(others).map(to));
+                    actions.push(to((address, request.node)));
+                    actions.extend(others.into_iter().zip(other_nodes).map(to));
                 }
                 other => actions.push(other),
             }
