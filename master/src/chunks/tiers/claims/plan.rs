@@ -498,7 +498,8 @@ impl Watch {
     /// The leader of the cluster that these masters seem to be a copy of. They take no backups then.
     pub fn likely_original(&self) -> Option<String> {
         let is_in_doubt = !self.is_established() && !self.has_predecessor;
-        let original = self.copies().find(|other| other.claim.is_established && other.is_in_force());
+        let candidates = self.copies().filter(|other| other.claim.is_established && other.is_in_force());
+        let original = candidates.max_by_key(|other| (other.is_running(), other.lease_left()));
         original.filter(|_| is_in_doubt).map(Other::leader)
     }
 

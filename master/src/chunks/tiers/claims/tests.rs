@@ -117,6 +117,18 @@ fn a_restart_or_a_failover_delays_deletion_by_seconds() {
 }
 
 #[test]
+fn a_clone_names_the_running_original_and_not_a_dead_one() {
+    let (mut world, dead) = World::start();
+    let mut running = dead.next_at("b");
+    world.run(15, [&mut running]);
+
+    let mut clone = running.next_at("c");
+    clone.site.daemons.attached = 0;
+    world.run(15, [&mut running, &mut clone]);
+    assert_eq!(clone.watch.likely_original().as_deref(), Some("b"));
+}
+
+#[test]
 fn a_full_bucket_is_still_swept() {
     let (mut world, original) = World::start();
     world.is_full = true;
