@@ -2,6 +2,7 @@
 //! of a chunk's objects.
 
 pub mod chunk_objects;
+mod clock_skew;
 mod progress;
 mod s3;
 mod transport;
@@ -10,6 +11,7 @@ mod trust;
 pub use progress::{Progress, no_response};
 
 use bytes::Bytes;
+use clock_skew::ClockSkew;
 use dfs_env::Env;
 use dfs_env::bucket::ObjectStore;
 use dfs_env::defect::{self, Defect};
@@ -46,6 +48,8 @@ pub struct Policies {
     pub keeps_versions: bool,
     /// A lifecycle rule will delete the object of the latest probe.
     pub expires_objects: bool,
+    /// The latest request was refused, and the clocks differ.
+    clock_skew: Option<ClockSkew>,
 }
 
 /// The objects below one prefix of a bucket. Cheap to clone. Its methods fail as those of [`ObjectStore`] do.
@@ -98,9 +102,15 @@ impl Bucket {
                 (Err(error), Some(pause)) if error.code == ErrorCode::ErrorUnavailable => {
                     tokio::time::sleep(Duration::from_millis(pause - self.env.random() % (pause / 2))).await;
                 }
+                (Err(error), _) => return Err(self.with_clock_skew(error)),
                 (result, _) => return result.inspect(|_| self.attempt.advance()),
             }
         }
+    }
+
+    fn with_clock_skew(&self, error: FsError) -> FsError {
+        let Some(skew) = self.policies().clock_skew else { return error };
+        FsError::new(error.code, format!("{}; {skew}: synchronise the clocks", error.message))
     }
 
     /// Reads a short object over a new connection. An open one would hide a change of the certificate, the

@@ -1,10 +1,12 @@
 //! The HTTP client below the S3 library. It reports progress, reads the headers that the library drops, and
 //! loads the system's CA certificates again after a failed connection.
 
+use crate::clock_skew::ClockSkew;
 use crate::progress::Attempt;
 use crate::{Policies, trust};
 use async_trait::async_trait;
 use bytes::Bytes;
+use chrono::Utc;
 use http_body_util::BodyExt;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
@@ -68,6 +70,9 @@ impl Connector {
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
         let status = response.status();
 
+        // The library signs with the machine's clock, whatever the cluster time is.
+        self.policies.lock().clock_skew = ClockSkew::of_response(status.as_u16(), header("date"), Utc::now());
+
         let other_region = header("x-amz-bucket-region").filter(|region| *region != self.region);
         if let Some(region) = other_region.filter(|_| matches!(status.as_u16(), 301 | 400)) {
             return Err(failed(io::Error::other(format!("it is in another region: give --region {region}"))));
@@ -126,6 +131,7 @@ impl HttpService for Transport {
         let request = client.request(head.method.clone(), head.uri.to_string()).headers(head.headers);
         let response = request.body(body).send().await;
         if response.as_ref().is_err_and(reqwest::Error::is_connect) {
+            self.connector.policies.lock().clock_skew = None;
             self.slot(is_pooled).lock().await.take_if(|(_, built)| built.elapsed() >= CLIENT_LIFE_MIN);
         }
 

@@ -112,7 +112,7 @@ async fn add(manager: &ChunkManager, command: TierCommand, warnings: &mut Vec<St
     dfs_bucket::within(TRIAL_TIMEOUT, trial).await.map_err(|error| unusable(&error.message))?;
 
     // The keys of an existing tier must stay replaceable.
-    let Policies { keeps_versions, expires_objects } = bucket.policies();
+    let Policies { keeps_versions, expires_objects, .. } = bucket.policies();
     if expires_objects && known.is_none() {
         return Err(unusable(EXPIRY).into());
     }
