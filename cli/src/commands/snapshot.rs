@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// The longest lock: a mistyped date could never be undone.
 const LOCK_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+/// How far the cluster time may be behind when a lock gets a date.
+const CLOCK_ERROR_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -128,6 +130,21 @@ pub struct LockEnd {
 }
 
 impl LockEnd {
+    /// The correction of a cluster time that is behind would postpone a date by the whole error.
+    fn check_clock(&self, cluster_time: Timestamp) -> Result {
+        let now = dfs_env::Env::real().clock.system();
+        let behind = now.duration_since(cluster_time.to_system()).unwrap_or_default();
+        if self.period.is_some() || behind <= CLOCK_ERROR_MAX {
+            return Ok(());
+        }
+
+        let cause = format!(
+            "the cluster time is {} s behind this machine's: synchronise the clocks, or give a duration",
+            behind.as_secs()
+        );
+        Err(CliError::failed("locking until a date", cause))
+    }
+
     /// A duration counts from the cluster's time: this machine's clock may be wrong.
     fn start_at(&mut self, now: Timestamp) {
         if let Some(period) = self.period {
@@ -180,6 +197,7 @@ pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Re
 
     let mut lock_note = String::new();
     if let Command::Create { lock_until: Some(end), .. } | Command::Lock { until: end, .. } = &mut command {
+        end.check_clock(remote.client.master().now())?;
         end.start_at(remote.client.master().now());
         end.check_unit()?;
         lock_note = format!("; it cannot be deleted until {}", format::utc_seconds(Some(end.time)));
@@ -250,19 +268,25 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
     let ino = InodeNo(remote.existing(dir, Last::Follow).await?.1.ino);
     for Snapshot { name, created, locked_until, period, .. } in query_snapshots(remote, dir).await?.snapshots
     {
-        let exclusive = match remote.client.query_tree(&remote.cred, ino, Topic::ExclusiveBytes, &name).await
-        {
+        let details = match remote.client.query_tree(&remote.cred, ino, Topic::ExclusiveBytes, &name).await {
             Err(error) if error.code == v1::ErrorCode::ErrorNotFound => continue,
-            report => report.about(format::name(dir))?.exclusive_bytes,
+            report => report.about(format::name(dir))?,
         };
+        let exclusive = details.exclusive_bytes;
+        let postponed = details.snapshots.first().and_then(|snapshot| snapshot.locked_until);
 
-        let lock = locked_until.map_or("-".to_owned(), |_| format::local_time(locked_until));
+        let lock = match (postponed, locked_until) {
+            (Some(_), _) => format!("{} (postponed)", format::local_time(postponed)),
+            (None, Some(_)) => format::local_time(locked_until),
+            (None, None) => "-".to_owned(),
+        };
         rows.push(vec![format::name(&name), format::local_time(created), format::size(exclusive), lock]);
         values.push(json::Snapshot {
             name: json::Name::new(&name),
             path: json::Name::new(&path_of(dir, &name)),
             created: json::Time::new(created),
             locked_until: locked_until.map(json::Time::new),
+            lock_postponed_until: postponed.map(json::Time::new),
             scheduled: period != 0,
             exclusive_bytes: exclusive,
         });

@@ -26,6 +26,8 @@ pub struct Snapshot {
     pub created: Time,
     /// The end of its lock, if it has one.
     pub locked_until: Option<Time>,
+    /// When the lock really ends, if a jump of the clock or unconfirmed downtime has postponed it.
+    pub lock_postponed_until: Option<Time>,
     /// Whether a schedule took it.
     pub scheduled: bool,
     /// The bytes that only this snapshot holds.

@@ -7,7 +7,7 @@ mod reading;
 pub mod vote;
 
 pub use clock::ClusterClock;
-pub use reading::Reading;
+pub use reading::{Reading, lock_end_ms, start_of_extended_lock};
 
 /// Clocks that differ by no more than this agree.
 pub const TOLERANCE_MS: u64 = dfs_proto::limits::CLOCK_WARNING_MS;
@@ -15,4 +15,5 @@ pub const TOLERANCE_MS: u64 = dfs_proto::limits::CLOCK_WARNING_MS;
 pub const EARLIEST_MS: u64 = 1_577_836_800_000;
 /// Within this distance of the machine's wall clock, the cluster time is that clock's.
 pub const SNAP_MS: u64 = 1_000;
+#[cfg(test)]
 pub const DAY_MS: u64 = 86_400_000;

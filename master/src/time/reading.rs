@@ -1,11 +1,9 @@
 //! Elapsed time: the cluster time without the spans that it has skipped. No I/O.
 
-use super::{DAY_MS, TOLERANCE_MS};
+use super::TOLERANCE_MS;
 use dfs_proto::v1::{BackupHold, SnapshotRow, TimeSkip, TimeSteps, Timestamp};
 
-const SKIPS_MAX: usize = 8;
-/// The longest that skips postpone a date. A clock that was years behind must not add years to a lock.
-const POSTPONEMENT_MAX_MS: u64 = 30 * DAY_MS;
+const SKIPS_MAX: usize = 16;
 
 /// The cluster time at one moment, with the steps that led to it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,9 +16,69 @@ fn millis(time: Option<Timestamp>) -> u64 {
     time.map_or(0, Timestamp::millis)
 }
 
+/// When a snapshot's lock ends: its date, postponed by what was skipped while it lasted. 0: it has none.
+pub fn lock_end_ms(steps: &TimeSteps, snapshot: &SnapshotRow) -> u64 {
+    let until_ms = millis(snapshot.locked_until);
+    let start_ms = lock_start_ms(steps, snapshot);
+
+    steps.skips.iter().fold(until_ms, |end_ms, skip| {
+        let skipped_ms = if skip.from_ms < end_ms { length_after(skip, start_ms) } else { 0 };
+        end_ms.saturating_add(skipped_ms)
+    })
+}
+
+fn lock_start_ms(steps: &TimeSteps, snapshot: &SnapshotRow) -> u64 {
+    let stamp_ms = millis(snapshot.locked_since.or(snapshot.created));
+    if stamp_ms < millis(snapshot.locked_until) {
+        return stamp_ms;
+    }
+
+    // A start after the end was stamped in the future.
+    let rewind = steps.rewinds.iter().find(|rewind| (rewind.to_ms..=rewind.from_ms).contains(&stamp_ms));
+    rewind.map_or(0, |rewind| rewind.to_ms)
+}
+
+/// The start with which a lock keeps its postponed end when its date moves to `until_ms`. The end itself is
+/// not stored, because its skips may yet be removed. None: the new date is not before that end.
+pub fn start_of_extended_lock(steps: &TimeSteps, snapshot: &SnapshotRow, until_ms: u64) -> Option<u64> {
+    if until_ms >= lock_end_ms(steps, snapshot) {
+        return None;
+    }
+
+    let start_ms = lock_start_ms(steps, snapshot);
+    let mut extension_ms = until_ms.saturating_sub(millis(snapshot.locked_until));
+    for skip in &steps.skips {
+        let skipped_ms = length_after(skip, start_ms);
+        if extension_ms < skipped_ms {
+            return Some(skip.to_ms - skipped_ms + extension_ms);
+        }
+        extension_ms -= skipped_ms;
+    }
+    None
+}
+
+fn length_after(skip: &TimeSkip, start_ms: u64) -> u64 {
+    skip.to_ms.saturating_sub(skip.from_ms.max(start_ms))
+}
+
+/// Moves one skip up to the next, which can only delay an expiry. The stamps on both sides of it lose some of
+/// their age, so it takes the skip for which that share is the smallest.
+fn merge_two(skips: &mut Vec<TimeSkip>) {
+    let gap_before = |at: usize| u128::from(skips[at].from_ms.saturating_sub(skips[at - 1].to_ms));
+    let lost_share = |at: &usize| {
+        let age_ms: u128 = (at + 2..skips.len()).map(gap_before).sum();
+        (gap_before(*at) + gap_before(at + 1)) * 1000 / (age_ms + 1)
+    };
+    let Some(at) = (1..skips.len() - 1).min_by_key(lost_share) else { return };
+
+    let moved = skips.remove(at);
+    skips[at].from_ms -= moved.to_ms - moved.from_ms;
+    skips[at].is_downtime &= moved.is_downtime;
+}
+
 impl Reading {
     pub fn skipped_since(&self, start_ms: u64) -> u64 {
-        self.steps.skips.iter().map(|skip| skip.to_ms.saturating_sub(skip.from_ms.max(start_ms))).sum()
+        self.steps.skips.iter().map(|skip| length_after(skip, start_ms)).sum()
     }
 
     /// A start plus the time that has elapsed since: what the end of a period is compared with.
@@ -44,27 +102,13 @@ impl Reading {
         })
     }
 
-    /// As [`Self::now_since`], for an end that may have been chosen by another clock than the start.
-    fn now_for_date(&self, start_ms: u64, date_ms: u64) -> u64 {
-        self.now_since(start_ms).max(self.now_since(date_ms).saturating_sub(POSTPONEMENT_MAX_MS))
-    }
-
     pub fn is_locked(&self, snapshot: &SnapshotRow) -> bool {
-        let until_ms = millis(snapshot.locked_until);
-        // A creation in the future was stamped before a rewind.
-        let created_ms = Some(millis(snapshot.created)).filter(|created_ms| *created_ms < until_ms);
-        self.now_for_date(created_ms.unwrap_or(0), until_ms) < until_ms
+        self.now_ms < lock_end_ms(&self.steps, snapshot)
     }
 
     /// What the end of a hold is compared with.
     pub fn now_for_hold(&self, hold: &BackupHold) -> Timestamp {
-        let taken_ms = millis(hold.taken);
-        let was_restamped = self.steps.rewinds.iter().any(|rewind| rewind.to_ms == taken_ms);
-        Timestamp::from_millis(if was_restamped {
-            self.now_for_date(taken_ms, millis(hold.until))
-        } else {
-            self.now_since(taken_ms)
-        })
+        Timestamp::from_millis(self.now_since(millis(hold.taken)))
     }
 
     /// The reading after a step. `is_downtime`: the span may have passed while no leader logged it.
@@ -83,11 +127,8 @@ impl Reading {
             skips.push(TimeSkip { from_ms, to_ms, is_downtime: is_downtime && !undoes_rewind });
         }
 
-        // Moving a skip to a later time can only delay an expiry.
         if skips.len() > SKIPS_MAX {
-            let oldest = skips.remove(0);
-            skips[0].from_ms -= oldest.to_ms - oldest.from_ms;
-            skips[0].is_downtime &= oldest.is_downtime;
+            merge_two(skips);
         }
         self
     }
@@ -109,6 +150,7 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::DAY_MS;
     use dfs_proto::v1::TimeRewind;
     use proptest::prelude::*;
 
@@ -123,20 +165,58 @@ mod tests {
     }
 
     #[test]
-    fn a_step_neither_ends_a_lock_nor_adds_more_than_a_month() {
+    fn a_lock_lasts_its_period_across_a_step() {
         let is_locked = |until, days| {
             let snapshot = SnapshotRow { created: day(9), locked_until: day(until), ..Default::default() };
             after_step(days).is_locked(&snapshot)
         };
         assert_eq!([4, 5].map(|days| is_locked(15, days)), [true, false]);
-        assert_eq!([34, 35].map(|days| is_locked(1005, days)), [true, false]);
+        assert_eq!([364, 365].map(|days| is_locked(375, days)), [true, false]);
+        assert!(!is_locked(10, 0));
         assert!(!after_step(0).is_locked(&SnapshotRow::default()));
+    }
+
+    #[test]
+    fn an_extension_within_the_postponement_keeps_the_end() {
+        let steps = after_step(2).stepped_to(1100 * DAY_MS, true).steps;
+        let old = SnapshotRow { created: day(9), locked_until: day(15), ..Default::default() };
+        for until in [15, 16, 1005, 1102] {
+            let locked_since =
+                start_of_extended_lock(&steps, &old, until * DAY_MS).map(Timestamp::from_millis);
+            let new = SnapshotRow { locked_since, locked_until: day(until), ..old.clone() };
+            assert_eq!(lock_end_ms(&steps, &new), 1103 * DAY_MS, "{until}");
+        }
+        assert_eq!(start_of_extended_lock(&steps, &old, 1103 * DAY_MS), None);
+    }
+
+    #[test]
+    fn skips_before_a_rewind_do_not_postpone_a_lock_of_the_future() {
+        let mut steps = after_step(0).steps;
+        steps.rewinds.push(TimeRewind { from_ms: 1061 * DAY_MS, to_ms: 1001 * DAY_MS, next_record: 0 });
+        let snapshot = SnapshotRow { created: day(1060), locked_until: day(1007), ..Default::default() };
+        assert_eq!(lock_end_ms(&steps, &snapshot), 1007 * DAY_MS);
     }
 
     #[test]
     fn a_hold_that_began_while_the_clock_was_behind_lasts_its_period() {
         let hold = BackupHold { taken: day(9), until: day(99), ..BackupHold::default() };
         assert_eq!(Some(after_step(89).now_for_hold(&hold)), hold.until);
+    }
+
+    #[test]
+    fn stamps_still_age_on_a_machine_that_is_off_every_night() {
+        let mut reading = Reading::default();
+        for today in 1..=3650 {
+            reading.now_ms += DAY_MS / 2;
+            reading = reading.stepped_to(today * DAY_MS, true);
+        }
+
+        for days in [2, 7, 30, 365, 3000] {
+            let stamp_ms = reading.now_ms - days * DAY_MS;
+            let running_ms = days * DAY_MS / 2;
+            let age_ms = reading.now_since(stamp_ms) - stamp_ms;
+            assert!((running_ms / 3..=running_ms).contains(&age_ms), "{days} days: {age_ms}");
+        }
     }
 
     #[test]

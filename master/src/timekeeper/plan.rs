@@ -2,15 +2,18 @@
 
 use crate::time::vote::{Server, Support, Verdict, count_machines};
 use crate::time::{SNAP_MS, TOLERANCE_MS};
+use dfs_proto::v1::TimeSkip;
 use std::time::Duration;
 
 /// How long another time must last before it is followed.
 const STEP_AFTER: Duration = Duration::from_secs(10);
 /// The same on the word of one machine, while the feature level cannot undo a step.
 const FINAL_STEP_AFTER: Duration = Duration::from_secs(600);
-/// How long a majority, or a single machine, must keep the time before downtime counts.
+/// How long a majority, or a single machine, must keep the time to confirm it.
 const CONFIRM_AFTER: Duration = Duration::from_secs(20);
 const CONFIRM_ALONE_AFTER: Duration = Duration::from_secs(86_400);
+/// The most running time that a restart loses where no majority can confirm it.
+const CHECKPOINT_EVERY_MS: u64 = 600_000;
 /// Reports of other clocks are delayed, so they differ by this much without a cause.
 const JITTER_MS: u64 = 5_000;
 
@@ -67,6 +70,17 @@ pub fn may_confirm(support: Support, servers: &[Server]) -> bool {
     support == Support::Majority || count_machines(servers) <= 1
 }
 
+/// Whether a confirmation removes a skip. One clock cannot tell downtime from its own error, however long it
+/// keeps the time. It ends only the skip from 1970, which stands for those that a level below 7 has lost.
+pub fn is_confirmed(skip: &TimeSkip, support: Support) -> bool {
+    skip.is_downtime && (support == Support::Majority || skip.from_ms == 0)
+}
+
+/// Whether an idle leader logs the time. After a restart, unlogged time looks like downtime.
+pub fn is_checkpoint_due(support: Support, unlogged_ms: u64) -> bool {
+    support != Support::Majority && unlogged_ms >= CHECKPOINT_EVERY_MS
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,6 +109,20 @@ mod tests {
         assert!(may_confirm(Support::OneMachine, &servers[..2]));
         assert!(!may_confirm(Support::OneMachine, &servers));
         assert!(may_confirm(Support::Majority, &servers));
+    }
+
+    #[test]
+    fn one_clock_never_confirms_its_downtime_and_logs_its_running_time() {
+        let supports = [Support::Majority, Support::OneMachine];
+        let confirmed = |from_ms, is_downtime| {
+            supports.map(|support| is_confirmed(&TimeSkip { from_ms, to_ms: DAY_MS, is_downtime }, support))
+        };
+        assert_eq!(confirmed(1, true), [true, false]);
+        assert_eq!(confirmed(0, true), [true, true]);
+        assert_eq!(confirmed(1, false), [false, false]);
+
+        assert_eq!(supports.map(|support| is_checkpoint_due(support, DAY_MS)), [false, true]);
+        assert!(!is_checkpoint_due(Support::OneMachine, 1000));
     }
 
     #[test]

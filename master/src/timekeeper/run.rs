@@ -66,8 +66,19 @@ impl PeriodicJob for Timekeeper {
                 count_downtime(master, verdict.support)?;
             }
         }
-        update_state(master).await
+        update_state(master).await?;
+        log_checkpoint(master, verdict.support).await
     }
+}
+
+async fn log_checkpoint(master: &MasterContext, support: Support) -> LeaderResult {
+    let reading = master.clock.reading();
+    let unlogged_ms = reading.now_ms.saturating_sub(master.cluster()?.now.map_or(0, Timestamp::millis));
+    if plan::is_checkpoint_due(support, unlogged_ms) && logs_steps(master)? {
+        let checkpoint = SetTime { skips: reading.steps.skips, ..SetTime::default() };
+        master.system(system::Op::SetTime(checkpoint)).await?;
+    }
+    Ok(())
 }
 
 /// Follows the small corrections of a machine's clock that is right, so that they do not add up to a step.
@@ -80,8 +91,9 @@ fn align(master: &MasterContext, verdict: Verdict) {
 
 fn count_downtime(master: &MasterContext, support: Support) -> io::Result<()> {
     let mut reading = master.clock.reading();
-    if reading.unconfirmed_ms() > 0 && plan::may_confirm(support, &servers(master)?) {
-        reading.steps.skips.retain(|skip| !skip.is_downtime);
+    let has_effect = reading.steps.skips.iter().any(|skip| plan::is_confirmed(skip, support));
+    if has_effect && plan::may_confirm(support, &servers(master)?) {
+        reading.steps.skips.retain(|skip| !plan::is_confirmed(skip, support));
         master.clock.set_steps(reading.steps);
     }
     Ok(())

@@ -13,6 +13,7 @@ use crate::state::ops::storage_report;
 use crate::state::permissions::{self, EXEC, READ};
 use crate::state::rows::{Inode, OpResult, refused};
 use crate::state::usage::{self, Directories, Totals};
+use crate::time::lock_end_ms;
 use bytes::Bytes;
 use dfs_proto::ByteOffset;
 use dfs_proto::tree::{FEATURE, InodeClass};
@@ -49,7 +50,11 @@ pub fn answer(
         }
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(),
-        Ok(Topic::ExclusiveBytes) => request.exclusive_bytes(),
+        Ok(Topic::ExclusiveBytes) => {
+            let mut report = request.exclusive_bytes()?;
+            report.snapshots.extend(request.postponed_lock(cluster)?);
+            Ok(report)
+        }
         Ok(Topic::Trash) => request.trash(root),
         Ok(Topic::Quotas) => request.quotas(),
         Ok(Topic::Storage | Topic::Conversion) => request.storage(cluster),
@@ -140,6 +145,21 @@ impl Request<'_> {
             page.into_iter().map(|row| snapshots::describe(self.tx, row)).collect::<Result<_, _>>()?;
         report.schedule = usage::row(self.tx, self.inode.ino())?.schedule;
         Ok(report)
+    }
+
+    /// The named snapshot with the real end of its lock, if skips of the time have postponed that.
+    fn postponed_lock(&self, cluster: &v1::ClusterRow) -> OpResult<Option<v1::Snapshot>> {
+        let is_first_page = self.query.cursor.is_empty();
+        let Some(steps) = cluster.time.as_ref().filter(|_| is_first_page) else { return Ok(None) };
+
+        let mut row = snapshots::named(self.tx, self.hash_key, self.inode.ino(), &self.query.name)?;
+        let end_ms = lock_end_ms(steps, &row);
+        if row.locked_until.is_none_or(|until| until.millis() == end_ms) {
+            return Ok(None);
+        }
+
+        row.locked_until = Some(v1::Timestamp::from_millis(end_ms));
+        Ok(Some(snapshots::describe(self.tx, row)?))
     }
 
     fn exclusive_bytes(&self) -> OpResult<TreeReport> {

@@ -7,6 +7,7 @@ use crate::state::keys;
 use crate::state::kv::{Kv, Tx, at_one_moment};
 use crate::state::rows::{Inode, OpResult, decode, number, refused};
 use crate::state::usage::policy;
+use crate::time::start_of_extended_lock;
 use dfs_proto::InodeNo;
 use dfs_proto::tree::{LIVE_END, SNAPSHOT_IDS_END, SNAPSHOTS_MAX};
 use dfs_proto::v1::{self, DentryRow, ErrorCode, Kind, Period, SnapshotRow, TreeReport};
@@ -136,6 +137,7 @@ pub(in crate::state) fn create(
         created: Some(s.now),
         uid,
         locked_until: op.locked_until,
+        locked_since: None,
         period: op.period().into(),
         blocks,
     };
@@ -186,7 +188,14 @@ pub(in crate::state) fn lock(
     if op.until.map(|time| time.key()) < row.locked_until.map(|time| time.key()) {
         return refused(ErrorCode::ErrorNotPermitted, "a lock can only be extended");
     }
-    put(s, &SnapshotRow { locked_until: op.until, ..row });
+
+    // Below level 7 the time has no steps.
+    let until_ms = op.until.map_or(0, v1::Timestamp::millis);
+    let locked_since =
+        s.cluster.time.as_ref().map(|steps| {
+            start_of_extended_lock(steps, &row, until_ms).map_or(s.now, v1::Timestamp::from_millis)
+        });
+    put(s, &SnapshotRow { locked_until: op.until, locked_since, ..row });
     Ok(())
 }
 
