@@ -54,7 +54,7 @@ impl PeriodicJob for Timekeeper {
                 let is_far_back = verdict.time_ms + TOLERANCE_MS < clock.system_ms();
                 step(master, verdict, false).await?;
                 if is_far_back {
-                    update_state(master).await?;
+                    update_state(master, true).await?;
                     // The term begins again. Its memory has times of the future, such as the floor below
                     // which it refuses signatures.
                     return Err(master.leader().into());
@@ -66,7 +66,7 @@ impl PeriodicJob for Timekeeper {
                 count_downtime(master, verdict.support)?;
             }
         }
-        update_state(master).await?;
+        update_state(master, false).await?;
         log_checkpoint(master, verdict.support).await
     }
 }
@@ -127,7 +127,7 @@ pub(super) async fn step(master: &MasterContext, verdict: Verdict, is_downtime: 
     // The skip is logged before any stamp beyond it, so that the next leader cannot miss it.
     if step_ms > 0 && logs_steps(master)? {
         let skips = after.steps.skips.clone();
-        let advance = SetTime { skips, advance_to_ms: Some(after.now_ms), rewind_to_ms: None };
+        let advance = SetTime { skips, advance_to_ms: Some(after.now_ms), ..SetTime::default() };
         if let Err(error) = master.system(system::Op::SetTime(advance)).await {
             // A master with a full disk must still serve reads. `update_state` tries again.
             error.into_failure()?;
@@ -147,7 +147,7 @@ pub(super) async fn step(master: &MasterContext, verdict: Verdict, is_downtime: 
 }
 
 /// Logs the skips, and takes a state whose time is in the future back to the cluster time.
-pub(super) async fn update_state(master: &MasterContext) -> LeaderResult {
+pub(super) async fn update_state(master: &MasterContext, follows_step: bool) -> LeaderResult {
     if !logs_steps(master)? {
         return Ok(());
     }
@@ -164,7 +164,8 @@ pub(super) async fn update_state(master: &MasterContext) -> LeaderResult {
             break;
         }
 
-        master.system(system::Op::SetTime(SetTime { skips, advance_to_ms: None, rewind_to_ms })).await?;
+        let set = SetTime { skips, advance_to_ms: None, rewind_to_ms, follows_step };
+        master.system(system::Op::SetTime(set)).await?;
         master.clock.set_steps(master.cluster()?.time.unwrap_or_default());
         if rewind_to_ms.is_some() {
             tracing::warn!(seconds = ahead_ms / 1000, "the metadata's time was in the future; set it back");

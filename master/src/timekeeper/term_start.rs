@@ -67,7 +67,7 @@ pub async fn decide(master: &MasterContext) -> LeaderResult {
 
     master.clock.set(logged_ms);
     step(master, verdict, true).await?;
-    if let Err(error) = update_state(master).await {
+    if let Err(error) = update_state(master, true).await {
         // The job tries again, and reports the failure.
         error.into_failure()?;
     }

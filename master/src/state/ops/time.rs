@@ -5,23 +5,27 @@
 //! | rows | when |
 //! |---|---|
 //! | backup holds | at once, or they would not cover the chunks that become idle next (I14) |
+//! | alerts, and the locks of their snapshots | at once: they are few |
 //! | idle chunks, ended sessions, trash | a page with each command; until then they only expire late |
 //! | inodes | by their next mutation, which recalls their leases anyway |
 //! | audit records | never, because of their hash chain; searches use the list of rewinds |
 
+use super::history::snapshots;
 use crate::state::context::ApplyContext;
 use crate::state::dedup::ended_sessions;
 use crate::state::keys::{self, tag};
 use crate::state::retention;
 use crate::state::rows::{OpResult, decode, number};
-use dfs_proto::SessionId;
 use dfs_proto::limits::BACKUP_HOLDS_MAX;
 use dfs_proto::v1::system_answer::Body;
-use dfs_proto::v1::{self, BackupHold, EndedRow, TimeRewind, Timestamp, TrashRow};
+use dfs_proto::v1::{self, AlertsRow, BackupHold, EndedRow, TimeRewind, Timestamp, TrashRow};
+use dfs_proto::{InodeNo, SessionId};
 use std::io;
 
 const REWINDS_MAX: usize = 8;
 const PAGE: usize = 512;
+/// How far the state's time may creep while it stands still.
+const CREEP_MS: u64 = 1000;
 /// In key order.
 const RESTAMPED_TABLES: [u8; 3] = [tag::IDLE, tag::ENDED_AT, tag::TRASH];
 
@@ -30,7 +34,7 @@ pub(in crate::state) fn set(s: &mut ApplyContext<'_>, op: &v1::SetTime) -> OpRes
 
     s.advance_time(op.advance_to_ms.map(Timestamp::from_millis));
     if let Some(to_ms) = op.rewind_to_ms.filter(|to_ms| *to_ms < s.now.millis()) {
-        rewind(s, to_ms)?;
+        rewind(s, to_ms, op.follows_step)?;
     }
     restamp_page(s)?;
 
@@ -38,7 +42,8 @@ pub(in crate::state) fn set(s: &mut ApplyContext<'_>, op: &v1::SetTime) -> OpRes
     Ok(Body::Empty(v1::Empty {}))
 }
 
-fn rewind(s: &mut ApplyContext<'_>, to_ms: u64) -> io::Result<()> {
+fn rewind(s: &mut ApplyContext<'_>, to_ms: u64, follows_step: bool) -> io::Result<()> {
+    let standstill_ms = if follows_step { u64::MAX } else { s.now.millis().saturating_sub(CREEP_MS) };
     let next_record = s.cluster.audit.as_ref().map_or(0, |log| log.next);
     let steps = s.cluster.time.get_or_insert_default();
     if steps.rewinds.len() == REWINDS_MAX {
@@ -52,12 +57,51 @@ fn rewind(s: &mut ApplyContext<'_>, to_ms: u64) -> io::Result<()> {
 
     for hold in s.tx.collect(&keys::table(tag::HOLD), BACKUP_HOLDS_MAX, decode::<BackupHold>)? {
         if is_future(s, hold.taken) {
-            let restamped = BackupHold { taken: Some(s.now), ..hold };
+            let restamped = restarted(hold, to_ms, standstill_ms);
             s.tx.delete(retention::key_of(&hold));
             s.tx.put_row(retention::key_of(&restamped), &restamped);
         }
     }
-    super::automatic_backups::rewind(s)
+    super::automatic_backups::rewind(s)?;
+    rewind_alerts(s)
+}
+
+/// A hold whose period begins again. One that was taken while the state's time stood still keeps its end,
+/// which came from the corrected clock.
+fn restarted(hold: BackupHold, now_ms: u64, standstill_ms: u64) -> BackupHold {
+    let taken_ms = hold.taken.map_or(0, Timestamp::millis);
+    let period_ms = hold.until.and_then(|until| until.millis().checked_sub(taken_ms));
+    let until = match period_ms {
+        Some(period_ms) if taken_ms < standstill_ms => Some(Timestamp::from_millis(now_ms + period_ms)),
+        _ => hold.until,
+    };
+    BackupHold { taken: Some(Timestamp::from_millis(now_ms)), until, ..hold }
+}
+
+/// The alerts of the future, and their locks, begin again.
+fn rewind_alerts(s: &mut ApplyContext<'_>) -> io::Result<()> {
+    let now_ms = s.now.millis();
+    let mut row: AlertsRow = s.tx.row(&[tag::ALERTS])?.unwrap_or_default();
+    if row.alerts.iter().all(|alert| alert.raised_ms <= now_ms) {
+        return Ok(());
+    }
+
+    for alert in row.alerts.iter_mut().filter(|alert| alert.raised_ms > now_ms) {
+        let own_lock = Some(Timestamp::from_millis(alert.until_ms));
+        alert.until_ms = now_ms + alert.until_ms.saturating_sub(alert.raised_ms);
+        alert.raised_ms = now_ms;
+
+        let snapshot = snapshots::find(&s.tx, &s.hash_key, InodeNo::ROOT, alert.snapshot.as_bytes())?;
+        if let Some(mut snapshot) = snapshot.filter(|snapshot| snapshot.locked_until == own_lock) {
+            snapshot.locked_since = Some(s.now);
+            snapshot.locked_until = Some(Timestamp::from_millis(alert.until_ms));
+            snapshots::put(s, &snapshot);
+        }
+    }
+
+    row.version += 1;
+    s.tx.put_row(vec![tag::ALERTS], &row);
+    Ok(())
 }
 
 fn is_future(s: &ApplyContext<'_>, time: Option<Timestamp>) -> bool {

@@ -43,14 +43,23 @@ pub(in crate::state) fn list(
     rows.map(|found| found.map(|(row, _)| row)).collect()
 }
 
+pub(in crate::state) fn find(
+    tx: &Tx<'_>,
+    hash_key: &[u8; 16],
+    dir: InodeNo,
+    name: &[u8],
+) -> io::Result<Option<SnapshotRow>> {
+    let key = snapshot_name(hash_key, dir, name);
+    Ok(list(tx, &(key.clone(), keys::successor(&key)), 1)?.pop())
+}
+
 pub(in crate::state) fn named(
     tx: &Tx<'_>,
     hash_key: &[u8; 16],
     dir: InodeNo,
     name: &[u8],
 ) -> OpResult<SnapshotRow> {
-    let key = snapshot_name(hash_key, dir, name);
-    let found = list(tx, &(key.clone(), keys::successor(&key)), 1)?.pop();
+    let found = find(tx, hash_key, dir, name)?;
     found.map_or_else(|| refused(ErrorCode::ErrorNotFound, "the directory has no snapshot of this name"), Ok)
 }
 

@@ -24,6 +24,13 @@ fn rewind(world: &World) {
     world.check();
 }
 
+fn count_usage(world: &World) {
+    while cluster_row(&world.kv).unwrap().unwrap().tree.is_none_or(|tree| !tree.ready) {
+        let count = v1::tree_step::Op::CountUsage(v1::CountUsage {});
+        world.system(system::Op::TreeStep(v1::TreeStep { op: Some(count) })).unwrap();
+    }
+}
+
 #[test]
 fn only_a_rewind_brings_the_times_of_a_changed_directory_back() {
     let world = in_the_future();
@@ -61,12 +68,48 @@ fn a_hold_from_the_future_covers_what_is_removed_after_the_rewind() {
 }
 
 #[test]
+fn a_hold_of_the_future_keeps_its_period_and_one_of_the_standstill_its_end() {
+    let world = in_the_future();
+    let until = Some(v1::Timestamp { seconds: FUTURE_S + 500, nanos: 0 });
+    for now_s in [FUTURE_S, PRESENT_S] {
+        world.clock.set(now_s);
+        world.system(system::Op::BeginHold(v1::BeginHold { until })).unwrap();
+        world.clock.set(now_s + 10);
+        world.system(system::Op::SetTime(v1::SetTime::default())).unwrap();
+    }
+
+    rewind(&world);
+    let holds = retention::holds(&world.kv).unwrap();
+    assert!((499..=500).contains(&(holds[0].until.unwrap().seconds - PRESENT_S)));
+    assert_eq!(holds[1].until, until);
+}
+
+#[test]
+fn an_alert_of_the_future_and_its_lock_keep_their_period() {
+    let world = in_the_future();
+    count_usage(&world);
+    let raised_ms = FUTURE_S.cast_unsigned() * 1000;
+    let until_ms = raised_ms + 500_000;
+    let locked_until = Some(v1::Timestamp::from_millis(until_ms));
+    let create = v1::CreateSnapshot { name: "s".into(), locked_until, ..Default::default() };
+    world.mutate(&root(), Change::CreateSnapshot(create).on(InodeNo::ROOT)).unwrap();
+
+    let alert = v1::Alert { id: 1, raised_ms, until_ms, snapshot: "s".to_owned(), ..Default::default() };
+    let row = v1::AlertsRow { version: 1, alerts: vec![alert], ..Default::default() };
+    let step = |op| world.system(system::Op::AuditStep(v1::AuditStep { op: Some(op) })).unwrap();
+    step(v1::audit_step::Op::SetAlerts(row));
+
+    rewind(&world);
+    let rows = crate::state::snapshots::of_directory(&world.kv, InodeNo::ROOT).unwrap();
+    assert_eq!(rows[0].locked_until.unwrap().millis(), PRESENT_MS + 500_000);
+    // This is refused unless the alert has the same end.
+    step(v1::audit_step::Op::UnlockSnapshot(1));
+}
+
+#[test]
 fn the_trash_of_the_future_begins_its_retention_again() {
     let world = in_the_future();
-    while cluster_row(&world.kv).unwrap().unwrap().tree.is_none_or(|tree| !tree.ready) {
-        let count = v1::tree_step::Op::CountUsage(v1::CountUsage {});
-        world.system(system::Op::TreeStep(v1::TreeStep { op: Some(count) })).unwrap();
-    }
+    count_usage(&world);
     world.mutate(&root(), Change::SetTrash(v1::SetTrash { seconds: Some(60) }).on(InodeNo::ROOT)).unwrap();
     for _ in 0..600 {
         world.file("file");
