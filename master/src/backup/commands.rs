@@ -302,7 +302,7 @@ pub async fn restore_from_bucket(
     let bucket = dfs_bucket::Bucket::open(env, location, keys, connection).map_err(unusable)?;
     let store = BackupStore::new(bucket, &config.key);
     let backup = store.newest(id, history, env.clock.system_ms()).await.map_err(unusable)?;
-    let description = backup.describe(env.clock.system_ms());
+    let description = store.describe(&backup, env.clock.system_ms()).await;
     let unreadable = |error: dfs_proto::FsError| unusable(error.during(&description));
     let download = Draft::new(env, &std::env::temp_dir().join("dfs-backup"))?;
 

@@ -6,6 +6,7 @@ use crate::chunks::tiers::claims::branches;
 use crate::chunks::tiers::claims::store::ClaimStore;
 use crate::chunks::tiers::sweep::DELETED;
 use crate::encryption::backup::MAGIC;
+use crate::time::TOLERANCE_MS;
 use bytes::{Bytes, BytesMut};
 use dfs_bucket::{Bucket, OBJECT_PAYLOAD};
 use dfs_proto::token::ClusterKey;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 /// The suffix of a manifest. It sorts before those of the parts, so a sweep deletes it first.
 const MANIFEST: &str = "complete";
+/// The suffix of the object with the date of a backup whose name has a later time.
+const DATE: &str = "date";
 
 /// The backups of the clusters with one key.
 pub struct BackupStore {
@@ -37,10 +40,14 @@ impl BackupName {
         let TierBackup { taken_ms, owner, id, .. } = self.backup;
         format!("{taken_ms:013}-{owner:016x}-{id}-{}.{suffix}", self.history)
     }
+}
 
-    pub fn describe(&self, now_ms: u64) -> String {
-        let age = Duration::from_secs(now_ms.saturating_sub(self.backup.taken_ms) / 1000);
-        format!("backup {}, taken {} ago", self.backup.id, humantime::format_duration(age))
+fn describe_age(date_ms: u64, now_ms: u64) -> String {
+    let span = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
+    if date_ms > now_ms + TOLERANCE_MS {
+        format!("dated {} ahead of this machine's clock", span(date_ms - now_ms))
+    } else {
+        format!("taken {} ago", span(now_ms.saturating_sub(date_ms)))
     }
 }
 
@@ -104,6 +111,17 @@ impl BackupStore {
         }
     }
 
+    pub async fn put_date(&self, backup: &BackupName, date_ms: u64) -> FsResult<()> {
+        self.bucket.put_verified(&self.name(backup, DATE), format!("{date_ms}\n").into()).await
+    }
+
+    /// Its id and age. The date decides nothing, so an unreadable one must not stop a restore.
+    pub async fn describe(&self, name: &BackupName, now_ms: u64) -> String {
+        let stored = self.bucket.get(&self.name(name, DATE)).await.unwrap_or_default();
+        let date_ms = String::from_utf8_lossy(&stored).trim().parse().unwrap_or(name.backup.taken_ms);
+        format!("backup {}, {}", name.backup.id, describe_age(date_ms, now_ms))
+    }
+
     /// Deletes the objects of some backups.
     pub async fn sweep(&self, mut is_garbage: impl FnMut(&TierBackup) -> bool) -> FsResult<()> {
         let mut after = String::new();
@@ -143,10 +161,11 @@ impl BackupStore {
         let newest: BTreeMap<_, _> = matching.iter().map(|found| (&found.history, found)).collect();
 
         if newest.len() > 1 {
-            let all: Vec<_> = newest
-                .iter()
-                .map(|(history, found)| format!("{} ({})", history.escape_debug(), found.describe(now_ms)))
-                .collect();
+            let mut all = Vec::new();
+            for (history, found) in newest {
+                let description = self.describe(found, now_ms).await;
+                all.push(format!("{} ({description})", history.escape_debug()));
+            }
             let text = format!(
                 "several clusters with this key have backups there; choose one with --history: {}",
                 all.join(", ")
@@ -183,14 +202,12 @@ impl BackupStore {
             [] => Ok(named(last.backup)),
             [(only, _)] => Ok(named(*only)),
             several => {
-                let choices = several.iter().map(|(backup, leader)| {
-                    format!(
-                        "--backup {} (led by {leader}: {})",
-                        backup.taken_ms,
-                        named(*backup).describe(now_ms)
-                    )
-                });
-                let choices = choices.collect::<Vec<_>>().join(", or ");
+                let mut choices = Vec::new();
+                for (backup, leader) in several {
+                    let description = self.describe(&named(*backup), now_ms).await;
+                    choices.push(format!("--backup {} (led by {leader}: {description})", backup.taken_ms));
+                }
+                let choices = choices.join(", or ");
                 let text = format!("several copies of this cluster have backups there; choose {choices}");
                 Err(FsError::new(ErrorCode::ErrorConflict, text))
             }

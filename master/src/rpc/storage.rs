@@ -5,6 +5,7 @@ use crate::chunks::tiers::{admin, health};
 use crate::leader::LeaderError;
 use crate::state::forms::tiers;
 use crate::subsystems::Subsystems;
+use crate::time::backup_dates;
 use dfs_proto::v1::{
     ChangeTierReply, ConversionStatus, ErrorCode, FormUsage, StorageStatus, TierCommand, TierRow, TierStatus,
 };
@@ -48,9 +49,7 @@ pub fn status(term: &Subsystems, mut forms: Vec<FormUsage>) -> io::Result<Storag
         tiers: row
             .tiers
             .iter()
-            .map(|tier| {
-                health::add_data_problems(manager, tier.id, manager.tiers.status(tier, &term.tier_upkeep))
-            })
+            .map(|tier| health::add_data_problems(manager, tier.id, tier_status(term, tier)))
             .collect(),
     })
 }
@@ -59,7 +58,12 @@ pub fn status(term: &Subsystems, mut forms: Vec<FormUsage>) -> io::Result<Storag
 /// get the problems of file data as warnings.
 pub fn tiers_for_backups(term: &Subsystems) -> io::Result<Vec<TierStatus>> {
     let row = tiers::read(&*term.chunks.kv())?;
-    Ok(row.tiers.iter().map(|tier| term.chunks.tiers.status(tier, &term.tier_upkeep)).collect())
+    Ok(row.tiers.iter().map(|tier| tier_status(term, tier)).collect())
+}
+
+fn tier_status(term: &Subsystems, tier: &TierRow) -> TierStatus {
+    let dated = backup_dates::dated(tier);
+    term.chunks.tiers.status(&dated, &term.tier_upkeep)
 }
 
 pub fn warnings(status: &StorageStatus) -> Vec<String> {

@@ -2,6 +2,7 @@
 //!
 //! This folder has the clock and its arithmetic. `timekeeper/` sets it.
 
+pub mod backup_dates;
 mod clock;
 mod reading;
 pub mod vote;

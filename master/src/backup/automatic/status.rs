@@ -6,6 +6,7 @@ use crate::chunks::placement::Health;
 use crate::encryption::WrappingKey;
 use crate::leader::LeaderResult;
 use crate::state::{self, automatic_backups, keyring, retention};
+use crate::time::backup_dates;
 use dfs_proto::v1::{AutomaticBackup, AutomaticBackupStatus, BackupsStatus};
 use dfs_proto::{FeatureLevel, InodeNo};
 use std::time::Duration;
@@ -88,7 +89,8 @@ pub(super) fn describe(situation: &Situation, backup: &AutomaticBackup) -> Autom
 /// When the newest explicit backup that has a hold, or the newest in a tier, was taken.
 fn newest_other_ms(kv: &dyn state::Kv) -> LeaderResult<Option<u64>> {
     let explicit = retention::holds(kv)?.into_iter().map(|hold| hold.taken.unwrap_or_default().millis());
-    let tiered = state::forms::tiers::read(kv)?.tiers.into_iter().flat_map(|tier| tier.backups);
+    let tiers = state::forms::tiers::read(kv)?.tiers;
+    let tiered = tiers.iter().flat_map(|tier| backup_dates::dated(tier).backups);
     Ok(tiered.filter(|one| one.chunk_bound.is_some()).map(|one| one.taken_ms).chain(explicit).max())
 }
 

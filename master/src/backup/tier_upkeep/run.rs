@@ -13,8 +13,9 @@ use crate::encryption::WrappingKey;
 use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::state::forms::tiers;
-use dfs_proto::FsError;
+use crate::time::backup_dates;
 use dfs_proto::v1::{ErrorCode, TierRow};
+use dfs_proto::{FeatureLevel, FsError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,13 +147,18 @@ impl TierUpkeep {
         }
 
         let began = self.now();
-        let Some(kind) = states.with(tier.id, |state| plan::take_due_backup(tier, state, began)) else {
+        let dated = backup_dates::dated(tier);
+        let Some(kind) = states.with(tier.id, |state| plan::take_due_backup(&dated, state, began)) else {
             return Ok(());
         };
 
         claimant.owner_for_upload(manager).await?;
-        let backup = change_one(manager, tier.id, |tier, last_backup| {
-            plan::begin_backup(tier, last_backup, kind, began.unix_ms)
+        let records_dates = master.level()? >= FeatureLevel::V7;
+        let (backup, date_ms) = change_one(manager, tier.id, |tier, last_backup| {
+            let backup = plan::begin_backup(tier, last_backup, kind, began.unix_ms);
+            let date_ms =
+                if records_dates { backup_dates::record(tier, &backup, began.unix_ms) } else { None };
+            (backup, date_ms)
         })
         .await?;
         states.with(tier.id, |state| state.is_backed_up = true);
@@ -161,7 +167,11 @@ impl TierUpkeep {
         let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key))).await;
         let chunk_bound = master.cluster()?.next_chunk;
         let export = export.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
-        store.upload(&BackupName { backup, history: manager.leader.history.clone() }, export).await?;
+        let name = BackupName { backup, history: manager.leader.history.clone() };
+        if let Some(date_ms) = date_ms {
+            store.put_date(&name, date_ms).await?;
+        }
+        store.upload(&name, export).await?;
 
         change_one(manager, tier.id, |tier, _| plan::complete_backup(tier, &backup, chunk_bound)).await?;
         states.with(tier.id, |state| plan::restart_timers(state, kind, began.since_boot, manager.now()));

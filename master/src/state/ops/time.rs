@@ -5,7 +5,7 @@
 //! | rows | when |
 //! |---|---|
 //! | backup holds | at once, or they would not cover the chunks that become idle next (I14) |
-//! | alerts, and the locks of their snapshots | at once: they are few |
+//! | alerts, the locks of their snapshots, tier backups | at once: they are few |
 //! | idle chunks, ended sessions, trash | a page with each command; until then they only expire late |
 //! | inodes | by their next mutation, which recalls their leases anyway |
 //! | audit records | never, because of their hash chain; searches use the list of rewinds |
@@ -16,6 +16,7 @@ use crate::state::dedup::ended_sessions;
 use crate::state::keys::{self, tag};
 use crate::state::retention;
 use crate::state::rows::{OpResult, decode, number};
+use crate::time::backup_dates;
 use dfs_proto::limits::BACKUP_HOLDS_MAX;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, AlertsRow, BackupHold, EndedRow, TimeRewind, Timestamp, TrashRow};
@@ -63,6 +64,7 @@ fn rewind(s: &mut ApplyContext<'_>, to_ms: u64, follows_step: bool) -> io::Resul
         }
     }
     super::automatic_backups::rewind(s)?;
+    rewind_tier_backups(s)?;
     rewind_alerts(s)
 }
 
@@ -101,6 +103,20 @@ fn rewind_alerts(s: &mut ApplyContext<'_>) -> io::Result<()> {
 
     row.version += 1;
     s.tx.put_row(vec![tag::ALERTS], &row);
+    Ok(())
+}
+
+fn rewind_tier_backups(s: &mut ApplyContext<'_>) -> io::Result<()> {
+    let old: v1::TiersRow = s.tx.row(&[tag::TIERS])?.unwrap_or_default();
+    let mut new = old.clone();
+    for tier in &mut new.tiers {
+        backup_dates::rewind(tier, s.now.millis());
+    }
+
+    if new != old {
+        new.version += 1;
+        s.tx.put_row(vec![tag::TIERS], &new);
+    }
     Ok(())
 }
 
