@@ -2,42 +2,19 @@
 
 import os
 import time
-from pathlib import Path
+from datetime import datetime
 
 import pytest
 
 from harness.basics import run
-from harness.loopback import Cluster
+from harness.clocks import FakeClockCluster
 
 pytestmark = pytest.mark.needs("faketime")
 
 DAY = 86_400
 
 
-class Site(Cluster):
-    """One master and one chunk daemon. The servers in `faked` share a clock that `set_clock` moves."""
-
-    def __init__(self, sandbox, faked, **settings):
-        super().__init__(sandbox, chunkds=1, settings={"replicas": 1} | settings)
-        self.fake_clock = {
-            "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
-            "FAKETIME_TIMESTAMP_FILE": str(self.home / "clock"),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "NO_FAKE_STAT": "1",
-        }
-        self.variables = dict.fromkeys(faked, self.fake_clock)
-        self.set_clock(0)
-
-    def set_clock(self, days):
-        (self.home / "clock.new").write_text(f"{days:+}d\n")
-        (self.home / "clock.new").rename(self.home / "clock")
-
-    def reboot(self, days):
-        self.kill(*self.processes)
-        self.set_clock(days)
-        self.up()
-
+class Site(FakeClockCluster):
     def make_history(self):
         self.dfs("mkdir", "/removed")
         self.dfs("rm", "-r", "/removed")
@@ -89,6 +66,37 @@ def test_a_single_machine_keeps_its_history_and_returns_from_the_future(sandbox)
     site.check_history()
     assert "/removed" in site.dfs("audit", "--since", "1h").stdout
     site.fsck()
+
+
+def days_until(text):
+    return round((datetime.fromisoformat(text).timestamp() - time.time()) / DAY)
+
+
+def test_a_long_lock_of_a_clock_that_was_behind_lasts_its_period(sandbox):
+    site = Site(sandbox, ["master-1", "chunkd-1"])
+    site.reboot(-400)
+    next_week = time.strftime("%F", time.gmtime(time.time() + 7 * DAY))
+    site.refused(1, "give a duration", "snapshot", "create", "/", "dated", "--lock-until", next_week)
+    site.dfs("snapshot", "create", "/", "long", "--lock-until", "100d")
+    site.reboot(0)
+    assert "(postponed)" in site.dfs("snapshot", "ls", "/").stdout
+    assert days_until(site.json("snapshot", "ls", "/")[0]["lock_postponed_until"]) == 100
+
+    site.dfs("snapshot", "lock", "/", "long", "--until", "1d")
+    assert days_until(site.json("snapshot", "ls", "/")[0]["lock_postponed_until"]) == 100
+
+    site.dfs("snapshot", "lock", "/", "long", "--until", "200d")
+    (snapshot,) = site.json("snapshot", "ls", "/")
+    assert (days_until(snapshot["locked_until"]), snapshot["lock_postponed_until"]) == (200, None)
+
+
+def test_a_hold_of_the_future_lasts_its_period(sandbox):
+    site = Site(sandbox, ["master-1", "chunkd-1"])
+    site.reboot(400)
+    ahead = site.environment | site.fake_clock
+    run(*site.command("master-1"), "backup", "--keep", "2d", site.home / "backup", env=ahead)
+    site.reboot(0)
+    assert [days_until(hold["until"]) for hold in site.status()["backups"]] == [2]
 
 
 def test_a_future_time_of_level_6_spares_locks_and_ends_with_the_upgrade(sandbox):
