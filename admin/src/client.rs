@@ -23,6 +23,7 @@ pub struct Client {
     masters: KnownMasters,
     policy: Policy,
     key: Option<ClusterKey>,
+    response_timeout: Duration,
     /// The connection of a [`Policy::Service`], and when it last asked for the masters. It is locked during a
     /// search, which concurrent calls share.
     leader: Mutex<Option<(Connection, Instant)>>,
@@ -46,7 +47,14 @@ impl Client {
 
     /// As [`Client::new`], for a caller that keeps the list of masters in a place of its own.
     pub fn with_known(env: Env, masters: KnownMasters, policy: Policy) -> Self {
-        Self { env, masters, policy, key: None, leader: Mutex::default() }
+        Self {
+            env,
+            masters,
+            policy,
+            key: None,
+            response_timeout: policy.response_timeout(),
+            leader: Mutex::default(),
+        }
     }
 
     /// Signs the requests with this key. A [`Policy::Service`] cannot sign, because it learns no challenge.
@@ -54,6 +62,12 @@ impl Client {
     pub fn with_key(self, key: Option<ClusterKey>) -> Self {
         debug_assert!(key.is_none() || !matches!(self.policy, Policy::Service { .. }));
         Self { key, ..self }
+    }
+
+    /// Replaces the policy's limit, for requests whose work grows with the cluster.
+    #[must_use]
+    pub fn with_response_timeout(self, response_timeout: Duration) -> Self {
+        Self { response_timeout, ..self }
     }
 
     /// The configured masters, and those that it has learned of.
@@ -120,7 +134,7 @@ impl Client {
         request: R,
         retries: &mut Retries,
     ) -> Result<Answer<R::Reply>, Error> {
-        let limit = self.policy.response_timeout();
+        let limit = self.response_timeout;
         if let Policy::Service { .. } = self.policy {
             let attempt = async { self.send(self.cached_leader().await?, 0, request).await };
             return timeout(limit, attempt).await.map_err(|_| Error::TimedOut)?;

@@ -162,6 +162,10 @@ def test_ok_to_stop_follows_the_write_quorum_of_each_file_and_directory(sandbox)
     cluster.dfs("set", "--replicas", 5, "/")
     cluster.refused(1, "inode 1 needs 3 chunk daemons", *question)
 
+    # The leader waits longer than this for the missing heartbeat.
+    cluster.kill("chunkd-3")
+    cluster.refused(1, "answer", "--timeout", 1, *question)
+
 
 def test_ok_to_stop_keeps_a_majority_of_masters(sandbox):
     cluster = Cluster(sandbox, 3, 0).up()

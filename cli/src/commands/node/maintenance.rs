@@ -8,6 +8,10 @@ use crate::{Result, arguments, format, json};
 use dfs_client::v1::{CheckStopReply, CheckStopRequest, OverviewRequest, SetMaintenanceRequest};
 use dfs_proto::limits::MAINTENANCE_MAX_S;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The wait for a verdict without `--timeout`. The leader may have to read every inode.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args, Debug)]
 #[command(group(clap::ArgGroup::new("change").required(true).args(["seconds", "end"])))]
@@ -71,7 +75,14 @@ pub async fn set(context: &Context, args: Args) -> Result {
 
 pub async fn check_stop(context: &Context, args: StopArgs) -> Result {
     let request = find_servers(context, &args.names).await?;
-    let CheckStopReply { obstacles, notes } = context.admin()?.call(request.clone()).await?;
+    let limit = match context.timeout_s {
+        None => VERDICT_TIMEOUT,
+        Some(0) => Duration::MAX,
+        Some(seconds) => Duration::from_secs(seconds),
+    };
+    let admin = context.admin()?.with_response_timeout(limit);
+
+    let CheckStopReply { obstacles, notes } = admin.call(request.clone()).await?;
     let verdict = json::StopVerdict {
         ok: obstacles.is_empty(),
         nodes: request.nodes.into_iter().map(format::node_id).collect(),

@@ -77,6 +77,12 @@ pub async fn check(
     }
     obstacles.extend(stop.quorum_obstacle().await?);
 
+    // The scans can take minutes.
+    let recently = manager.now().saturating_sub(Duration::from_millis(NODE_SUSPECT_MS));
+    let working = manager.nodes.confirmed_since(recently);
+    let failed = stop.staying.difference(&working);
+    obstacles.extend(failed.map(|node| format!("chunk daemon {:016x} failed during the check", node.get())));
+
     if !obstacles.is_empty() {
         let is_absent = |node| !stop.staying.contains(&node) && !stopping.contains(&node);
         obstacles.extend(daemons.iter().filter(|daemon| is_absent(NodeId(daemon.node))).map(|daemon| {
