@@ -10,6 +10,8 @@ use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
 use std::io;
 
+const TENANT_RULES_SINCE: u32 = 15;
+
 /// The state while a batch is applied.
 pub struct ApplyContext<'k> {
     pub tx: Tx<'k>,
@@ -21,6 +23,7 @@ pub struct ApplyContext<'k> {
     pub tracks_replication: bool,
     /// A long operation does part of its work and leaves the rest to later commands.
     pub takes_steps: bool,
+    pub batch_version: u32,
     /// The directory rows that this batch has used. They are written once, at its end.
     pub directories: Directories,
     /// The batch's audit records, likewise.
@@ -75,6 +78,12 @@ impl Caller<'_> {
 }
 
 impl ApplyContext<'_> {
+    /// Whether the batch follows the rules that keep a tenant within its quota and its directory. Earlier
+    /// batches must replay as they first ran.
+    pub const fn contains_tenants(&self) -> bool {
+        self.batch_version >= TENANT_RULES_SINCE
+    }
+
     /// The cluster's feature level. An existing command may write a new row or field only from the level that
     /// introduced it.
     pub const fn level(&self) -> FeatureLevel {

@@ -58,7 +58,7 @@ pub use read::*;
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the
 /// replication factors of their files, and the first in which long operations run in steps. Entries of
 /// earlier versions keep their original behaviour, because another master may have applied them already.
-pub const BATCH_VERSION: u32 = 14;
+pub const BATCH_VERSION: u32 = 15;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
@@ -131,6 +131,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         hash_key,
         tracks_replication,
         takes_steps,
+        batch_version: version,
         directories: usage::Directories::default(),
         audit_records: Vec::new(),
     };
