@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admin",
         "access",
         "tree",
+        "versions",
         "time",
         "audit",
         "monitor",

@@ -11,6 +11,13 @@ pub const SNAPSHOTS_DIR: &[u8] = b".snapshots";
 pub const SNAPSHOTS_MAX: usize = 4096;
 /// The most versions of one file, and the most snapshots that a schedule keeps of one period.
 pub const KEEP_MAX: u32 = 1000;
+/// How long after a file has left its name the next file there continues its versions.
+pub const HANDOVER_SECONDS: u64 = 60;
+/// The xattr in which the gateway describes an S3 object.
+pub const S3_XATTR: &[u8] = b"user.s3.v1";
+/// An unlisted xattr of the inodes of a snapshot. For each of its blocks it has the upper half of the
+/// snapshot's numbers and that of the live ones, in four big-endian bytes each.
+pub const BLOCKS_XATTR: &[u8] = b"dfs.snapshot.blocks";
 /// The longest trash retention: ten years.
 pub const TRASH_SECONDS_MAX: u64 = 3653 * 86_400;
 /// The most trash entries that one command purges.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The number is the format's version.
-const XATTR: &[u8] = b"user.s3.v1";
+const XATTR: &[u8] = dfs_proto::tree::S3_XATTR;
 const USER_PREFIX: &str = "x-amz-meta-";
 pub const STORED_HEADERS: [&str; 6] = [
     "cache-control",

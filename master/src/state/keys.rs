@@ -60,6 +60,8 @@
 //! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
 //! 30                                           DormancyClockRow
 //! 38                                           AutomaticBackupsRow
+//! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
+//! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -115,6 +117,8 @@ pub mod tag {
     pub const CONTESTED: u8 = 0x2f;
     pub const DORMANCY_CLOCK: u8 = 0x30;
     pub const AUTOMATIC_BACKUPS: u8 = 0x38;
+    pub const HANDOVER: u8 = 0x4b;
+    pub const HANDOVER_BY_AGE: u8 = 0x4c;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

@@ -148,6 +148,7 @@ pub(in crate::state) fn create(
         locked_until: op.locked_until,
         locked_since: None,
         period: op.period().into(),
+        places: Vec::new(),
         blocks,
     };
     put(s, &row);
