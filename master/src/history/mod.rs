@@ -3,6 +3,7 @@
 mod schedule;
 mod trash_expiry;
 mod upkeep;
+mod version_upkeep;
 
 use crate::leader::LeaderResult;
 use crate::leader::job::JobSet;
@@ -20,6 +21,7 @@ const REST_MAX: Duration = Duration::from_millis(100);
 
 pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(upkeep::Upkeep(Arc::clone(namespace)));
+    jobs.spawn(version_upkeep::VersionUpkeep(Arc::clone(namespace)));
     jobs.spawn(trash_expiry::TrashExpiry::new(Arc::clone(namespace)));
     jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
 }

@@ -39,6 +39,7 @@ use dfs_proto::v1::{self, ErrorCode, Timestamp, answer, command, mutation, syste
 use dfs_proto::{FsError, InodeNo, SessionId};
 use ops::chunks::{compact, defragment, lifecycle, nodes};
 use ops::data::{self, replication_factor};
+use ops::history::succession;
 use ops::namespace::{attr, create, orphan, remove, rename, xattr};
 use ops::session;
 use rows::{OpResult, answered, corrupt, refused};
@@ -50,7 +51,7 @@ pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::automatic_backups;
 pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
-pub use ops::history::{release, snapshots};
+pub use ops::history::{handovers, placement, release, snapshots};
 pub use ops::namespace::trash;
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
@@ -202,13 +203,21 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                 let now = state.now;
                 state.now = by.behind.and_then(|behind| past(behind.made, now)).unwrap_or(now);
 
+                if succession::needs_preparation(state, &by, op)? {
+                    // The mutation itself reports a refusal.
+                    let _refused =
+                        attempt(state, command, |state| succession::prepare(state, &by, command, op))?;
+                }
+
                 let result = attempt(state, command, |state| {
                     if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
                         access::scope::check(&state.tx, scope, op)?;
                     }
                     // Only for the operation itself: snapshots preserve the rows as they are.
                     state.tx.ctime_limit = state.ctime_limit();
-                    let result = apply_mutation(state, &by, op);
+                    let result = apply_mutation(state, &by, op).and_then(|mut answer| {
+                        succession::complete(state, &by, op, &mut answer).map(|()| answer)
+                    });
                     state.tx.ctime_limit = None;
                     result
                 });

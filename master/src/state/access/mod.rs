@@ -3,6 +3,7 @@
 
 pub(super) mod parent_index;
 pub mod scope;
+pub(super) mod version_scope;
 pub(super) mod view_scope;
 
 use super::context::ApplyContext;

@@ -2,6 +2,7 @@
 
 use super::parent_index::NO_PARENT;
 use super::scope::{self, VISITS_MAX};
+use super::version_scope;
 use crate::state::history::as_of::AsOf;
 use crate::state::history::views;
 use crate::state::keys;
@@ -25,6 +26,12 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
         _ => return Ok(false),
     };
     let Some(anchor) = tx.find_inode(anchor)? else { return Ok(false) };
+
+    if let Some((row, _)) = &origin
+        && !version_scope::is_visible(tx, InodeNo(scope.root), user, &anchor, row)?
+    {
+        return Ok(false);
+    }
 
     let is_allowed = match (user, ino.class()) {
         (None, _) => true,

@@ -2,15 +2,17 @@
 //! slices match (I14).
 
 use super::{Found, Subject, Violations};
-use crate::state::history::keys::{history_by_id, listed, snapshot, snapshot_root, split_history};
-use crate::state::keys::tag;
+use crate::state::history::keys::{
+    handover_by_age, history_by_id, listed, snapshot, snapshot_root, split_history,
+};
+use crate::state::keys::{self, tag};
 use crate::state::ops::history::snapshots;
 use crate::state::ops::namespace::trash;
 use crate::state::rows::{decode, number};
 use dfs_proto::InodeNo;
 use dfs_proto::tree::{InodeClass, LIVE_END};
 use dfs_proto::v1::history_row::Old;
-use dfs_proto::v1::{ClusterRow, HistoryRow, SnapshotRow};
+use dfs_proto::v1::{ClusterRow, HandoverRow, HistoryRow, SnapshotRow};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,6 +26,10 @@ pub struct Rows {
     unmatched: BTreeSet<Vec<u8>>,
     ids_with_history: BTreeSet<u64>,
     deleted: BTreeSet<u64>,
+    /// The missing keys of the index of handovers. Expiry removes a superfluous one.
+    unindexed_handovers: BTreeSet<Vec<u8>>,
+    /// The removed files whose versions outlive them.
+    outlived: BTreeSet<u64>,
     /// The slices that history rows refer to, by holder and offset.
     held: BTreeSet<(u64, u64)>,
     /// The number of trash entries of each inode.
@@ -41,6 +47,16 @@ impl Rows {
                 if let Some(Old::Holder(holder)) = decode::<HistoryRow>(key, value)?.old {
                     self.held.insert((holder, number(row, 1)?));
                 }
+            }
+            tag::HANDOVER => {
+                let row: HandoverRow = decode(key, value)?;
+                let ino = number(key, 0)?;
+                let name = keys::tail(key, 1).unwrap_or_default();
+                self.unindexed_handovers.insert(handover_by_age(row.since_s, InodeNo(ino), name));
+                self.outlived.extend((row.file == ino).then_some(ino));
+            }
+            tag::HANDOVER_BY_AGE => {
+                self.unindexed_handovers.remove(key);
             }
             tag::HISTORY_BY_ID => self.toggle(key.to_vec()),
             tag::RELEASE => self.deleted.extend([number(key, 0)?]),
@@ -62,6 +78,9 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
     let rows = &found.history;
     check_snapshots(found, cluster, violations);
     check_counters(found, cluster, violations);
+    for key in &rows.unindexed_handovers {
+        violations.push(Subject::Row(key.clone()), "a handover of versions is not indexed");
+    }
     for key in &rows.unmatched {
         violations.push(Subject::Row(key.clone()), "a history row and its index disagree");
     }
@@ -107,8 +126,9 @@ fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violati
         });
 
         let owner = found.inodes.get(&row.owner).map(|owner| owner.attr).unwrap_or_default();
+        let has_versions = owner.versions > 0 || found.history.outlived.contains(&row.owner);
         violations.unless(
-            if row.name.is_empty() { owner.versions > 0 } else { owner.has_snapshots },
+            if row.name.is_empty() { has_versions } else { owner.has_snapshots },
             Subject::Row(snapshot(*id)),
             || format!("inode {} does not show its snapshot {id}", row.owner),
         );

@@ -269,7 +269,9 @@ impl Found {
             }
             Some(tag::DIRECTORY) => drop(self.directories.insert(at(0)?, decode(key, value)?)),
             Some(tag::POLICY) => self.policies.extend([at(0)?]),
-            Some(tag::SNAPSHOT..=tag::TRASH) => self.history.note(key, value)?,
+            Some(tag::HANDOVER | tag::HANDOVER_BY_AGE | tag::SNAPSHOT..=tag::TRASH) => {
+                self.history.note(key, value)?
+            }
             Some(tag::AUDIT) => self.audit.add(value).map(drop).map_err(io::Error::other)?,
             Some(tag::TIERS) => self.tiers = decode(key, value)?,
             Some(tag::OBJECT) => drop(self.objects.insert(key.to_vec(), decode(key, value)?)),

@@ -53,6 +53,14 @@ pub fn history_by_id(id: u64, row: &[u8]) -> Vec<u8> {
     key(tag::HISTORY_BY_ID, &[id], row)
 }
 
+pub fn handover(ino: InodeNo, name: &[u8]) -> Vec<u8> {
+    key(tag::HANDOVER, &[ino.get()], name)
+}
+
+pub fn handover_by_age(since_s: u64, ino: InodeNo, name: &[u8]) -> Vec<u8> {
+    key(tag::HANDOVER_BY_AGE, &[since_s, ino.get()], name)
+}
+
 pub fn release(id: u64) -> Vec<u8> {
     key(tag::RELEASE, &[id], &[])
 }

@@ -4,7 +4,7 @@
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::history;
 use crate::state::keys::tag;
-use crate::state::ops::history::{preserve, release, snapshots, versions};
+use crate::state::ops::history::{handovers, placement, preserve, release, snapshots, versions};
 use crate::state::ops::namespace::trash;
 use crate::state::rows::{OpResult, refused};
 use crate::state::usage::{self, accounting, policy};
@@ -40,6 +40,8 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
     match &step.op {
         Some(tree_step::Op::CountUsage(_)) => accounting::count_page(s)?,
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
+        Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
+        Some(tree_step::Op::PlaceVersions(_)) => placement::step(s)?,
         Some(tree_step::Op::PurgeTrash(op)) => return trash::purge(s, op, None),
         None => return refused(ErrorCode::ErrorNotSupported, "a command this master does not know"),
     }

@@ -1,6 +1,6 @@
 //! Tree queries: usage, storage forms, and paged lists of snapshots, versions, trash entries and quotas.
 
-use crate::state::access::scope;
+use crate::state::access::{scope, version_scope};
 use crate::state::feature_level;
 use crate::state::history;
 use crate::state::history::keys::{history_by_id, listed, listed_by};
@@ -49,7 +49,7 @@ pub fn answer(
             refused(ErrorCode::ErrorNotSupported, "the path is inside a snapshot")
         }
         Ok(Topic::Usage) => request.usage(),
-        Ok(Topic::Snapshots) => request.snapshots(),
+        Ok(Topic::Snapshots) => request.snapshots(root),
         Ok(Topic::ExclusiveBytes) => {
             let mut report = request.exclusive_bytes()?;
             report.snapshots.extend(request.postponed_lock(cluster)?);
@@ -137,12 +137,15 @@ impl Request<'_> {
         Ok(report)
     }
 
-    fn snapshots(&self) -> OpResult<TreeReport> {
+    fn snapshots(&self, root: InodeNo) -> OpResult<TreeReport> {
         self.require_readable()?;
         let page = snapshots::list(self.tx, &self.rest(listed_by(self.inode.ino())), PAGE)?;
         let mut report = after(&page, |row| listed(self.hash_key, row));
-        report.snapshots =
-            page.into_iter().map(|row| snapshots::describe(self.tx, row)).collect::<Result<_, _>>()?;
+        for row in page {
+            if version_scope::is_visible(self.tx, root, Some(self.cred), &self.inode, &row)? {
+                report.snapshots.push(snapshots::describe(self.tx, row)?);
+            }
+        }
         report.schedule = usage::row(self.tx, self.inode.ino())?.schedule;
         Ok(report)
     }

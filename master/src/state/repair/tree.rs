@@ -37,6 +37,11 @@ pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             s.tx.put_inode(&owner);
             format!("snapshot {id} is indexed again")
         }
+        (tag::HANDOVER_BY_AGE, Some(_)) => {
+            s.tx.put(key.to_vec(), Vec::new());
+            s.tree().has_handovers = true;
+            "a handover of versions is indexed again".to_owned()
+        }
         (tag::HISTORY_BY_ID, Some(id)) => {
             // An index row without its history row stays: it is the only evidence that the snapshot is
             // damaged.

@@ -4,6 +4,7 @@
 //! extent, so garbage collection, compaction, repair and key rotation need no knowledge of snapshots. A
 //! holder gets the slices that one inode had at one snapshot, which cannot overlap.
 
+use super::placement;
 use crate::state::context::ApplyContext;
 use crate::state::history::as_of::{AsOf, NOW};
 use crate::state::history::coverage;
@@ -76,6 +77,10 @@ pub fn rows(s: &mut ApplyContext<'_>, changes: &Changes) -> OpResult<()> {
             let snapshot = coverage::newest(&s.tx, owner, 0..NOW)?.unwrap_or(0);
             let holder = if snapshot == inode.coverage.snapshot { inode.coverage.holder } else { 0 };
             inode.coverage = Coverage { epoch, snapshot, holder };
+        }
+
+        if rows.iter().any(|key| key[0] == tag::SLICE) {
+            placement::before_overwrite(s, &inode)?;
         }
 
         let id = inode.coverage.snapshot;

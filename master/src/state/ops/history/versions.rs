@@ -1,9 +1,10 @@
 //! File versions: numbered snapshots of one file, of which the newest `Attr.versions` are kept.
 
-use super::snapshots;
+use super::{handovers, placement, snapshots};
+use crate::state::access::version_scope;
 use crate::state::context::{ApplyContext, Caller};
-use crate::state::history::coverage;
 use crate::state::history::keys::{listed, listed_by};
+use crate::state::history::{content, coverage};
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
@@ -12,12 +13,41 @@ use dfs_proto::v1::{Attr, Coverage, ErrorCode, SnapshotRow};
 use std::io;
 
 /// A file's versions, oldest first.
-fn list(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
+pub(super) fn list(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
     if file.is_file() && file.attr.versions > 0 {
         snapshots::list(&s.tx, &listed_by(file.ino()), usize::MAX)
     } else {
         Ok(Vec::new())
     }
+}
+
+pub(super) fn newest(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Option<SnapshotRow>> {
+    let (first, end) = listed_by(file.ino());
+    let Some((last, _)) = s.tx.last(&first, &end)? else { return Ok(None) };
+    Ok(snapshots::list(&s.tx, &(last, end), 1)?.pop())
+}
+
+/// Gives versions to a file, under these numbers.
+pub(super) fn reassign(s: &mut ApplyContext<'_>, file: &Inode, versions: Vec<(u64, SnapshotRow)>) {
+    for (_, row) in &versions {
+        s.tx.delete(listed(&s.hash_key, row));
+    }
+    for (number, row) in versions {
+        snapshots::put(s, &SnapshotRow { owner: file.attr.ino, number, ..row });
+    }
+}
+
+/// Gives each of two files the versions of the other.
+pub(super) fn exchange(s: &mut ApplyContext<'_>, one: &Inode, other: &Inode) -> io::Result<()> {
+    let rows = [list(s, one)?, list(s, other)?].concat();
+    for row in &rows {
+        s.tx.delete(listed(&s.hash_key, row));
+    }
+    for row in rows {
+        let owner = if row.owner == one.attr.ino { other.attr.ino } else { one.attr.ino };
+        snapshots::put(s, &SnapshotRow { owner, ..row });
+    }
+    Ok(())
 }
 
 /// Deletes all but the newest `count` versions.
@@ -30,13 +60,17 @@ fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
 
 /// The same after a new version. While an alert pauses the expiry of history, only the limit for all files
 /// applies.
-fn expire(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
+pub(super) fn expire(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
     trim(s, file, if s.cluster.pauses_expiry() { count.max(KEEP_MAX) } else { count })
 }
 
-/// Deletes up to `limit` versions, and returns how many.
+/// Deletes up to `limit` versions of a file that is being freed, and returns how many.
 pub fn remove_some(s: &mut ApplyContext<'_>, file: &Inode, limit: usize) -> io::Result<usize> {
     let rows = list(s, file)?;
+    if rows.is_empty() || handovers::keeps_versions_of(s, file.ino())? {
+        return Ok(0);
+    }
+
     rows.iter().take(limit).for_each(|row| snapshots::remove(s, row));
     Ok(rows.len().min(limit))
 }
@@ -53,7 +87,7 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
     trim(s, &inode, count)?;
     inode.attr.versions = count;
     inode.changed(s.now);
-    keep_unless_kept(s, &mut inode)?;
+    keep_unless_kept(s, &mut inode, None)?;
     s.tx.put_inode(&inode);
     Ok(())
 }
@@ -62,46 +96,104 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
 /// survive this.
 pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<()> {
     let is_same = if before_restore { has_same_content } else { is_unchanged };
-    add_version(s, &mut file, is_same)?;
+    keep(s, &mut file, is_same, None)?;
     expire(s, &file, file.attr.versions + u32::from(before_restore))?;
     s.tx.put_inode(&file);
     Ok(())
 }
 
-/// Keeps content that no close has kept. The caller writes the inode.
-pub fn keep_unless_kept(s: &mut ApplyContext<'_>, file: &mut Inode) -> io::Result<()> {
+/// A file was truncated without being open. An empty version never displaces the only other one.
+pub(super) fn truncated(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
+    let mut file = s.tx.inode(ino)?;
+    let is_wanted = file.attr.size > 0 || file.attr.versions > 1;
+    if is_wanted && keep(s, &mut file, is_unchanged, None)? {
+        expire(s, &file, file.attr.versions)?;
+    }
+    s.tx.put_inode(&file);
+    Ok(())
+}
+
+/// Keeps content that no close has kept. `left`: the directory in which the file has just lost a name. The
+/// caller writes the inode.
+pub(super) fn keep_unless_kept(
+    s: &mut ApplyContext<'_>,
+    file: &mut Inode,
+    left: Option<InodeNo>,
+) -> io::Result<()> {
     if file.attr.size == 0 {
         return Ok(());
     }
-    add_version(s, file, has_same_content)?;
-    expire(s, file, file.attr.versions)
+
+    let is_added = keep(s, file, has_same_content, left)?;
+    if is_added || !s.contains_tenants() {
+        expire(s, file, file.attr.versions)?;
+    }
+    Ok(())
 }
 
 fn is_unchanged(kept: &Attr, now: &Attr) -> bool {
     (kept.version, kept.ctime) == (now.version, now.ctime)
 }
 
-fn has_same_content(kept: &Attr, now: &Attr) -> bool {
+pub(super) fn has_same_content(kept: &Attr, now: &Attr) -> bool {
     (kept.mtime, kept.size) == (now.mtime, now.size)
 }
 
-fn add_version(
+/// Makes the file's content its newest version. Returns whether that adds one.
+fn keep(
     s: &mut ApplyContext<'_>,
     file: &mut Inode,
     is_same: fn(&Attr, &Attr) -> bool,
-) -> io::Result<()> {
-    let is_versioned = file.is_file() && file.attr.versions > 0 && file.attr.nlink > 0;
+    left: Option<InodeNo>,
+) -> io::Result<bool> {
+    let is_versioned = file.is_file() && file.attr.versions > 0 && (file.attr.nlink > 0 || left.is_some());
     if !is_versioned {
-        return Ok(());
+        return Ok(false);
     }
 
-    let newest = list(s, file)?.pop().unwrap_or_default();
-    let number = newest.number + 1;
-    let is_already_kept = newest.root == file.attr.ino
-        && snapshots::describe(&s.tx, newest)?.attr.is_some_and(|kept| is_same(&kept, &file.attr));
-    if is_already_kept {
-        return Ok(());
+    let newest = newest(s, file)?.unwrap_or_default();
+    if s.contains_tenants() && content::is_current(&s.tx, &newest, file)? {
+        // rsync sets the time, the owner and the mode after the close.
+        let shown = |attr: Attr| (attr.mtime, attr.uid, attr.gid, attr.mode);
+        if shown(content::attr(&s.tx, &newest)?) == shown(file.attr) {
+            placement::update(s, newest, file, left)?;
+        } else {
+            renew(s, file, &newest, newest.number, left)?;
+        }
+        return Ok(false);
     }
+
+    let is_already_kept =
+        newest.root == file.attr.ino && is_same(&content::attr(&s.tx, &newest)?, &file.attr);
+    if is_already_kept {
+        return Ok(false);
+    }
+
+    let version = SnapshotRow { number: newest.number + 1, created: Some(s.now), ..SnapshotRow::default() };
+    add(s, file, version, left)?;
+    Ok(true)
+}
+
+/// Replaces a version by one of a file that has the same data.
+pub(super) fn renew(
+    s: &mut ApplyContext<'_>,
+    file: &mut Inode,
+    old: &SnapshotRow,
+    number: u64,
+    left: Option<InodeNo>,
+) -> io::Result<()> {
+    snapshots::remove(s, old);
+    add(s, file, SnapshotRow { number, created: old.created, ..SnapshotRow::default() }, left)
+}
+
+/// `version` has its number and its date.
+fn add(
+    s: &mut ApplyContext<'_>,
+    file: &mut Inode,
+    version: SnapshotRow,
+    left: Option<InodeNo>,
+) -> io::Result<()> {
+    let places = if s.contains_tenants() { version_scope::places(&s.tx, file, left)? } else { Vec::new() };
 
     let tree = s.tree();
     tree.last_snapshot += 1;
@@ -110,50 +202,6 @@ fn add_version(
     let id = tree.last_snapshot;
     let ino = file.attr.ino;
     file.coverage = Coverage { epoch: coverage::epoch(tree), snapshot: id, holder: 0 };
-    snapshots::put(
-        s,
-        &SnapshotRow { id, root: ino, owner: ino, number, created: Some(s.now), ..SnapshotRow::default() },
-    );
-    Ok(())
-}
-
-/// Editors save by renaming a new file over the old one, so the new file continues the old one's versions. A
-/// file that moves into a directory with versions adopts its policy. The caller writes `moved`.
-pub fn renamed(
-    s: &mut ApplyContext<'_>,
-    by: &Caller<'_>,
-    moved: &mut Inode,
-    into: Option<InodeNo>,
-    replaced: Option<&Inode>,
-) -> OpResult<()> {
-    if !moved.is_file() || s.cluster.tree.is_none() {
-        return Ok(());
-    }
-
-    let had_policy = moved.attr.versions > 0;
-    if let Some(dir) = into.filter(|_| !had_policy) {
-        moved.attr.versions = s.tx.inode(dir)?.attr.versions;
-    }
-
-    // A file with other names would show the old versions in other places.
-    let has_one_name = moved.attr.nlink == 1;
-    if let Some(replaced) =
-        replaced.filter(|old| old.attr.versions > 0 && old.attr.nlink == 0 && has_one_name)
-        && permissions::permits(&s.tx, by.cred, replaced, permissions::READ)?
-    {
-        let rows = [list(s, replaced)?, list(s, moved)?].concat();
-        for row in &rows {
-            s.tx.delete(listed(&s.hash_key, row));
-        }
-        for (number, row) in (rows.first().map_or(1, |row| row.number)..).zip(rows) {
-            snapshots::put(s, &SnapshotRow { owner: moved.attr.ino, number, ..row });
-        }
-        moved.attr.versions = moved.attr.versions.max(replaced.attr.versions);
-        expire(s, moved, moved.attr.versions)?;
-    }
-
-    if !had_policy {
-        keep_unless_kept(s, moved)?;
-    }
+    snapshots::put(s, &SnapshotRow { id, root: ino, owner: ino, places, ..version });
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::create;
 use super::remove::lose_name;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
 use crate::state::kv::Tx;
-use crate::state::ops::history::versions;
+use crate::state::ops::history::{placement, succession};
 use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
@@ -71,8 +71,12 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     }
 
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
+    for file in std::iter::once(&ends.moved).chain(&ends.target) {
+        placement::before_move(s, file)?;
+    }
+
     if op.exchange {
-        return exchange(s, op, ends);
+        return exchange(s, by, op, ends);
     }
 
     let whiteout = if op.whiteout { Some(create::whiteout(s, by, &from)?) } else { None };
@@ -157,7 +161,7 @@ fn check_permissions(
     }
 }
 
-fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
+fn exchange(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
     let Ends { from, to, mut moved, target } = ends;
     let Some(mut target) = target else { return Err(ErrorCode::ErrorNotFound.into()) };
     s.unindex(moved.ino(), from, &op.name);
@@ -181,6 +185,8 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
             dir.modified(now);
         })?;
     }
+
+    succession::exchanged(s, by, op, &mut moved, &mut target)?;
 
     // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the
     // parents' rows.
@@ -244,7 +250,7 @@ fn replace(
         lose_name(s, target, to, &op.new_name)?;
         s.tx.put_inode(target);
     }
-    versions::renamed(s, by, &mut moved, (from != to).then_some(to), target.as_ref())?;
+    succession::renamed(s, by, op, &mut moved, target.as_ref())?;
 
     let replaced = target.map(|target| target.attr);
     if moved.is_dir() {
