@@ -12,11 +12,17 @@ pub(super) struct Metrics {
     env: Env,
     read_bytes: Counter,
     written_bytes: Counter,
+    pub(super) versions_not_kept: Counter,
 }
 
 impl Metrics {
     pub(super) const fn new(env: Env) -> Self {
-        Self { env, read_bytes: Counter::new(), written_bytes: Counter::new() }
+        Self {
+            env,
+            read_bytes: Counter::new(),
+            written_bytes: Counter::new(),
+            versions_not_kept: Counter::new(),
+        }
     }
 }
 
@@ -94,6 +100,11 @@ impl Source for ClientSource {
                 "mount_write_conflicts",
                 "Files whose written data conflicted after an outage",
                 saves.conflicts.get(),
+            ),
+            (
+                "mount_versions_not_kept",
+                "Closes that could not keep a version",
+                metrics.versions_not_kept.get(),
             ),
             ("mount_write_conflicts_saved", "Saved copies of conflicting data", saves.saved.get()),
             (

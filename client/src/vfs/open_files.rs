@@ -51,6 +51,8 @@ pub struct OpenFile {
     pub(super) uid: u32,
     /// Whether a write through it has cleared privileges yet.
     pub(super) has_cleared_privileges: AtomicBool,
+    /// Its O_TRUNC has emptied a file with versions, and none has been kept since.
+    pub(super) has_emptied: AtomicBool,
     /// Reading through it does not update the access time.
     pub(super) noatime: AtomicBool,
     pub(super) state: Arc<FileState>,
@@ -70,6 +72,7 @@ impl OpenFile {
             flags,
             uid,
             has_cleared_privileges: AtomicBool::new(false),
+            has_emptied: AtomicBool::new(false),
             noatime: AtomicBool::new(false),
             state,
             read_state: ReadState::default(),

@@ -86,6 +86,8 @@ struct Operand {
 #[derive(Clone, Default)]
 pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
+    /// Takes no other lock.
+    pub last_handover: Arc<Mutex<Option<super::ops::history::Handover>>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
     /// The sizes of the files that were linked or moved, and the growth of resized ones, since the last such
@@ -272,6 +274,7 @@ impl ClientState {
         if directory {
             order.0.idle_leases.take(InodeNo(victim.ino));
         }
+        self.note_handover(parent, &victim);
         self.apply_local_unlink(&victim, has_data, now);
         self.follow(&victim, has_data, place);
         Some(())
@@ -346,6 +349,7 @@ impl ClientState {
 
         let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, has_data)?;
         self.session.leases().renamed(InodeNo(moved.ino));
+        self.note_handover(parent, &moved);
         if parent == new_parent {
             from.size -= u64::from(replaced.is_some());
             from.modified(now);
@@ -663,7 +667,7 @@ impl ClientState {
     /// The attributes of a write-leased directory whose entries `cred` may certainly change.
     fn changeable_dir(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
         let (attr, _) = self.cache.attr(dir).filter(|_| self.session.leases().may_write(dir))?;
-        attr.surely_lets_change_names(cred).then_some(attr)
+        (attr.surely_lets_change_names(cred) && !self.may_inherit_policy(&attr)).then_some(attr)
     }
 
     /// The attributes of a write-leased, cached inode that has no uncommitted data.

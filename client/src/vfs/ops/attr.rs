@@ -193,17 +193,23 @@ impl Client {
     ///
     /// # Errors
     /// ErrorNotPermitted, ErrorAccess, ErrorFileTooBig, ErrorInvalid, and those of a flush.
-    pub async fn setattr(&self, cred: &Cred, mut change: v1::SetAttr) -> FsResult<Attr> {
+    pub async fn setattr(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {
+        let inner = &self.inner;
+        let ino = InodeNo(change.ino);
+        let keeps_emptied = || inner.cache.last_attr(ino).is_some_and(|attr| inner.keeps_emptied(attr));
+        if change.size.is_some_and(|size| size > 0 || keeps_emptied()) {
+            inner.mark_modified(ino);
+        }
+        self.change_attr(cred, change).await
+    }
+
+    /// As [`Client::setattr`], but the next close keeps no version for it.
+    pub(super) async fn change_attr(&self, cred: &Cred, mut change: v1::SetAttr) -> FsResult<Attr> {
         let ino = InodeNo(change.ino);
         if change.size.is_some() && change.by_handle {
             // The masters let any caller that has the file open for writing truncate it.
             self.inner.attr_now(ino).await?;
             self.inner.check_mutable(ino, 0).await?;
-        }
-
-        // A shell closes a duplicate descriptor between O_TRUNC and the first write. That is no version.
-        if change.size > Some(0) {
-            self.inner.mark_modified(ino);
         }
 
         let reduced = self.inner.without_size(&change).unwrap_or(change);

@@ -3,6 +3,7 @@
 pub(super) mod attr;
 pub(super) mod dir;
 pub(super) mod file;
+pub(super) mod history;
 pub(super) mod journals;
 pub(super) mod locks;
 pub(super) mod lost_locks;

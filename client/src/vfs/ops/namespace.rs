@@ -393,6 +393,7 @@ impl ClientState {
                 let time = attr.as_ref().and_then(|attr| attr.ctime);
                 self.cache.dir_changed(parent, time, -1, -i32::from(directory));
                 if let Some(attr) = attr {
+                    self.note_handover(parent, &attr);
                     self.learn_linked(&finished.ticket, &attr);
                 }
                 Ok(())
@@ -439,6 +440,7 @@ impl ClientState {
         }
 
         for attr in [renamed.moved, renamed.replaced].into_iter().flatten() {
+            self.note_handover(old.0, &attr);
             self.learn_linked(ticket, &attr);
         }
     }

@@ -1,7 +1,7 @@
 //! Tree operations: snapshots, versions, trash, quotas and usage.
 
 use crate::cache::Touched;
-use crate::vfs::{Client, ClientState, OpenFile, own_cred, unexpected};
+use crate::vfs::{Client, ClientState, unexpected};
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Cred, ErrorCode, TreeReport, answer, query, tree_change};
@@ -100,23 +100,6 @@ impl Client {
         all.snapshots.sort_by_key(|snapshot| (snapshot.number, snapshot.attr.map(|attr| attr.ino)));
         all.trash.sort_by_key(|entry| entry.key.map(|key| key.number));
         Ok(all)
-    }
-
-    /// Keeps the content of a file that is being closed, if it was written and its policy asks for versions.
-    pub(super) async fn keep_version(&self, file: &OpenFile) -> FsResult<()> {
-        let is_due = (file.flags.write || file.flags.append)
-            && file.state.keeps_versions.load(Ordering::Relaxed)
-            && file.state.modified.swap(false, Ordering::Relaxed);
-        // A failed flush keeps its error for the close that follows.
-        if is_due && self.inner.flush_if_dirty(file.ino).await.is_ok() {
-            Box::pin(self.change_tree(
-                &own_cred(),
-                file.ino,
-                tree_change::Op::KeepVersion(v1::KeepVersion::default()),
-            ))
-            .await?;
-        }
-        Ok(())
     }
 }
 

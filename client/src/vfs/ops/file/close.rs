@@ -57,10 +57,7 @@ impl Client {
         }
 
         let inner = &self.inner;
-        if let Err(error) = self.keep_version(file).await {
-            inner.deliver(file.ino, Err(error), report);
-            return;
-        }
+        self.keep_version(file).await;
 
         let may_leave = !inner.config.flush_on_close
             && !file.state.is_near_quota()
@@ -156,9 +153,7 @@ impl Client {
     /// When the session is broken for good.
     pub async fn release(&self, file: Arc<OpenFile>) -> FsResult<()> {
         // Not every caller closes a file before it releases it.
-        if let Err(error) = self.keep_version(&file).await {
-            tracing::warn!(ino = %file.ino, %error, "a version of a file was not kept");
-        }
+        self.keep_last_version(&file).await;
 
         let inner = &self.inner;
         let ino = file.ino;

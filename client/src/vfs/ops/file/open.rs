@@ -113,6 +113,7 @@ impl Client {
             file.state.keeps_versions.store(attr.versions > 0, Ordering::Relaxed);
         }
         if flags.truncate {
+            file.has_emptied.store(inner.keeps_emptied(attr), Ordering::Relaxed);
             if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {
                 self.release(file).await?;
                 return Err(error.into());
@@ -131,7 +132,7 @@ impl Client {
             return Ok(());
         }
         self.inner.lease_for_overwrite(cred, ino).await?;
-        self.setattr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
+        self.change_attr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
     }
 }
 

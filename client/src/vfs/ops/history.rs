@@ -1,0 +1,112 @@
+//! History as a mount needs it: a version at each close, and the root of a mounted snapshot.
+
+use super::resolve::process_cred;
+use crate::vfs::{Client, ClientState, OpenFile, own_cred, unexpected};
+use bytes::Bytes;
+use dfs_proto::tree::{BLOCKS_XATTR, HANDOVER_SECONDS};
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, ErrorCode, answer, query, tree_change};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// A file with versions has left its name, and the next file there may get its policy.
+#[derive(Clone, Copy)]
+pub(in crate::vfs) struct Handover {
+    dir: InodeNo,
+    versions: u32,
+    until: Duration,
+}
+
+impl Client {
+    /// The root of a directory's snapshot, and the upper halves of the snapshot's inode numbers, each with
+    /// that of the live inodes. The lower halves are equal.
+    ///
+    /// # Errors
+    /// As [`Client::query_tree`].
+    #[doc(hidden)]
+    pub async fn snapshot_root(&self, dir: InodeNo, name: &[u8]) -> FsResult<(InodeNo, Vec<(u64, u64)>)> {
+        let cred = &process_cred();
+        let snapshots = self.query_tree(cred, dir, Topic::Snapshots, &[]).await?.snapshots;
+        let Some(root) = snapshots.iter().find(|snapshot| snapshot.name == name).and_then(|found| found.attr)
+        else {
+            return Err(FsError::new(ErrorCode::ErrorNotFound, "the directory has no snapshot of this name"));
+        };
+
+        let query = v1::GetXattr { ino: root.ino, name: Bytes::from_static(BLOCKS_XATTR) };
+        let blocks = match self.inner.master.query(cred, query::Op::GetXattr(query)).await {
+            Ok(answer::Body::Data(data)) => {
+                let pairs = data.as_chunks().0.iter().map(|pair| u64::from_be_bytes(*pair));
+                pairs.map(|pair| (pair >> 32, pair & u64::from(u32::MAX))).collect()
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            // A master of release 0.2.0. Most clusters have only one block.
+            Err(error) if matches!(error.code, ErrorCode::ErrorNoData | ErrorCode::ErrorNotSupported) => {
+                vec![(root.ino >> 32, dir.get() >> 32)]
+            }
+            Err(error) => return Err(error),
+        };
+        Ok((InodeNo(root.ino), blocks))
+    }
+
+    /// Keeps the content of a file that is being closed, if it was written and its policy asks for versions.
+    pub(super) async fn keep_version(&self, file: &OpenFile) {
+        let is_due = (file.flags.write || file.flags.append)
+            && file.state.keeps_versions.load(Ordering::Relaxed)
+            && file.state.modified.swap(false, Ordering::Relaxed);
+        if is_due {
+            file.has_emptied.store(false, Ordering::Relaxed);
+            Box::pin(self.request_version(file.ino)).await;
+        }
+    }
+
+    /// The same at the last close, where O_TRUNC without a write counts too. A shell closes a duplicate
+    /// descriptor between O_TRUNC and the first write, so no earlier close can tell.
+    pub(super) async fn keep_last_version(&self, file: &OpenFile) {
+        self.keep_version(file).await;
+
+        let inner = &self.inner;
+        let is_empty = || inner.cache.last_attr(file.ino).is_some_and(|attr| inner.overlaid(attr).size == 0);
+        if file.has_emptied.swap(false, Ordering::Relaxed) && is_empty() {
+            Box::pin(self.request_version(file.ino)).await;
+        }
+    }
+
+    /// The data is stored even if no version is, so the program gets no error.
+    async fn request_version(&self, ino: InodeNo) {
+        // A failed flush keeps its error for the close that follows.
+        if self.inner.flush_if_dirty(ino).await.is_err() {
+            return;
+        }
+
+        let keep = tree_change::Op::KeepVersion(v1::KeepVersion::default());
+        if let Err(error) = self.change_tree(&own_cred(), ino, keep).await {
+            self.inner.metrics.versions_not_kept.add(1);
+            tracing::warn!(%ino, %error, "a version of a file was not kept");
+        }
+    }
+}
+
+impl ClientState {
+    pub(in crate::vfs) fn note_handover(&self, dir: InodeNo, file: &v1::Attr) {
+        if file.versions > 0 && file.kind() == v1::Kind::File {
+            let until = self.session.leases().now() + Duration::from_secs(HANDOVER_SECONDS);
+            *self.async_meta.last_handover.lock() = Some(Handover { dir, versions: file.versions, until });
+        }
+    }
+
+    /// Whether a new file may keep more versions than its directory says, which only the master knows.
+    pub(in crate::vfs) fn may_inherit_policy(&self, dir: &v1::Attr) -> bool {
+        let last = *self.async_meta.last_handover.lock();
+        last.is_some_and(|last| {
+            last.dir.get() == dir.ino
+                && last.versions > dir.versions
+                && self.session.leases().now() < last.until
+        })
+    }
+
+    /// Whether a truncation to 0 makes a version. An empty version never displaces the only other one.
+    pub(super) fn keeps_emptied(&self, attr: v1::Attr) -> bool {
+        attr.versions > 1 && self.overlaid(attr).size > 0
+    }
+}
