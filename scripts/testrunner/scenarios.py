@@ -56,6 +56,8 @@ EXTRA_PACKAGES = {
     "gateway/webdav": {"litmus": "litmus"},
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
     "gateway/console": {"chromium": "chromium"},
+    "history/snapshot_mounts": {"restic": "restic"},
+    "history/versions": {"vim": "vim", "git": "git"},
     "history/wrong_clock": {"faketime": "faketime"},
     "monitoring/monitor": {"tmux": "tmux"},
     "monitoring/prometheus": {"promtool": "prometheus"},

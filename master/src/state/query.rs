@@ -254,6 +254,12 @@ fn read_link(tx: &Tx<'_>, ino: InodeNo) -> OpResult<Body> {
 
 fn get_xattr(tx: &Tx<'_>, cred: &Cred, op: &v1::GetXattr) -> OpResult<Body> {
     let inode = tx.inode(InodeNo(op.ino))?;
+    if op.name == dfs_proto::tree::BLOCKS_XATTR
+        && let Some(blocks) = views::blocks_xattr(tx, inode.ino())?
+    {
+        return Ok(Body::Data(blocks.into()));
+    }
+
     xattr::may_read(tx, cred, &inode, &op.name)?;
     match xattr::value(tx, &inode, &op.name)? {
         Some(value) => Ok(Body::Data(value.into())),

@@ -154,7 +154,7 @@ impl Responder<ReplyEntry> {
                 let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
-                let generation = Generation(attr.generation);
+                let generation = Generation(fs.inodes.ids.generation(&attr));
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
                     fs.inodes.forget(ino, 1);
                 }

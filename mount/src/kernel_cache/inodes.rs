@@ -5,6 +5,7 @@
 
 use super::aliases::AliasTable;
 use super::names::{NameReply, NameTable};
+use super::node_ids::NodeIds;
 use crate::id_map::IdMap;
 use bytes::Bytes;
 use dfs_client::leases::Term;
@@ -26,6 +27,7 @@ const REPLY_STORED_WITHIN: Duration = Duration::from_millis(250);
 pub struct InodeTable {
     root: InodeNo,
     began: Instant,
+    pub ids: NodeIds,
     pub names: NameTable,
     pub aliases: AliasTable,
     shards: Vec<Mutex<IdMap<InodeNo, InodeEntry>>>,
@@ -142,6 +144,7 @@ impl InodeTable {
         let inodes = Self {
             root,
             began: Instant::now(),
+            ids: NodeIds::default(),
             names: NameTable::default(),
             aliases: AliasTable::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
@@ -154,7 +157,7 @@ impl InodeTable {
     /// The inode of a kernel node id.
     #[must_use]
     pub fn inode(&self, node: fuser::INodeNo) -> InodeNo {
-        if node.0 == FUSE_ROOT { self.root } else { InodeNo(node.0) }
+        if node.0 == FUSE_ROOT { self.root } else { self.ids.inode(node.0) }
     }
 
     /// The kernel's number of an inode.
@@ -168,7 +171,8 @@ impl InodeTable {
         } else if ino.get() == FUSE_ROOT {
             Err(FsError::new(ErrorCode::ErrorStale, "outside of the mounted directory"))
         } else {
-            Ok(fuser::INodeNo(ino.get()))
+            let exhausted = || FsError::new(ErrorCode::ErrorOverflow, "no inode number is left: mount again");
+            self.ids.node(ino).map(fuser::INodeNo).ok_or_else(exhausted)
         }
     }
 

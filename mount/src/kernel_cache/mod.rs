@@ -8,5 +8,6 @@ pub mod dir_cache;
 pub mod inflight_io;
 pub mod inodes;
 pub mod names;
+pub mod node_ids;
 pub mod notify;
 pub mod walks;

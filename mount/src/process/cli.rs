@@ -22,6 +22,7 @@ const AFTER_HELP: &str = "\
 Options of -o (separated by commas):
   ro, rw                 Mount read-only, or read-write (default)
   subdir=/PATH           Mount this directory of the cluster instead of its root
+  snapshot=NAME          Mount this snapshot of the directory: read-only, with the live inode numbers
   masters=H:P+H:P        The masters' addresses
   config=FILE            The settings file (default: /etc/dfs/client.toml)
   credential=FILE        The credential, as --credential

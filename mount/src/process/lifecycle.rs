@@ -352,7 +352,15 @@ impl MountProcess {
     }
 
     fn start(&self, request: &MountRequest) -> Result<ActiveMount, Failure> {
-        let root = self.root(&request.options)?;
+        let dir = self.root(&request.options)?;
+        let (root, blocks) = match &request.options.snapshot {
+            Some(name) => self
+                .runtime
+                .block_on(self.client.snapshot_root(dir, name.as_bytes()))
+                .map_err(|error| Failure::operation(format!("snapshot={name}: {error}")))?,
+            None => (dir, Vec::new()),
+        };
+
         let pid_file = match &request.pid_file {
             Some(path) => Some(
                 PidFile::create(path.clone())
@@ -369,6 +377,7 @@ impl MountProcess {
 
         let fs = self.file_system(root, &request.options);
         let shared = fs.shared();
+        shared.inodes.ids.show_as_live(blocks);
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = self.mount(fs, &request.options, config).map_err(|error| {
             let hint = match error.kind() {

@@ -40,6 +40,8 @@ pub struct Options {
     pub source: Option<String>,
     /// The directory of the cluster that becomes the root of the mount, absolute; `None`: its root.
     pub subdir: Option<String>,
+    /// The snapshot of that directory to mount in its place.
+    pub snapshot: Option<String>,
     /// Whether other users than the mounting one may enter; `None`: if root mounts.
     pub allow_other: Option<bool>,
     /// `None`: as in the settings.
@@ -141,6 +143,9 @@ impl Options {
             }
             list = rest;
         }
+
+        // Whatever the order: mount(8) passes `rw` by default.
+        self.read_only |= self.snapshot.is_some();
         Ok(())
     }
 
@@ -214,8 +219,9 @@ impl Options {
                 self.reject_unless_sloppy(option, OptionError::StrictAtime)?;
             }
             "remount" => self.remount = true,
-            "subdir" | "masters" | "config" | "credential" | "write_memory" | "read_cache" | "timeout"
-            | "metrics" | "operation_timeout" | "context" | "fscontext" | "defcontext" | "rootcontext" => {
+            "subdir" | "snapshot" | "masters" | "config" | "credential" | "write_memory" | "read_cache"
+            | "timeout" | "metrics" | "operation_timeout" | "context" | "fscontext" | "defcontext"
+            | "rootcontext" => {
                 return Err(OptionError::MissingValue(option.to_owned()));
             }
             ignored if IGNORED.contains(&ignored) => {}
@@ -236,6 +242,8 @@ impl Options {
                 let path = value.trim_end_matches('/');
                 self.subdir = (!path.is_empty()).then(|| path.to_owned());
             }
+            "snapshot" if value.is_empty() => return Err(OptionError::MissingValue(key.to_owned())),
+            "snapshot" => self.snapshot = Some(value.to_owned()),
             // fstab separates options by commas, so addresses are separated by '+' here.
             "masters" => self.masters = Some(value.replace('+', ",")),
             "config" => self.config = Some(PathBuf::from(value)),
@@ -379,6 +387,7 @@ mod tests {
             ("strictatime", "access times are kept as relatime does"),
             ("subdir=a", "'a' is not an absolute path"),
             ("subdir", "option 'subdir' needs a value"),
+            ("snapshot=", "option 'snapshot' needs a value"),
             ("write_memory=1KiB", "at least 1MiB"),
             ("read_cache=apples", "option 'read_cache'"),
             ("timeout=soon", "option 'timeout': 'soon' is not a number of seconds"),

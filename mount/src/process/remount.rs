@@ -58,6 +58,7 @@ fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'
         (options.operation_timeout.flatten().is_some(), "timeout"),
         (options.masters != of_source.masters, "masters"),
         (options.subdir != of_source.subdir, "subdir"),
+        (options.snapshot.is_some(), "snapshot"),
         (options.config.is_some(), "config"),
         (options.credential.is_some(), "credential"),
         (options.metrics.is_some(), "metrics"),

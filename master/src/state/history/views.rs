@@ -82,6 +82,13 @@ pub(in crate::state) fn origin(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Option<(
     }
 }
 
+/// The value of [`dfs_proto::tree::BLOCKS_XATTR`]. None: the inode is in no snapshot.
+pub(in crate::state) fn blocks_xattr(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Option<Vec<u8>>> {
+    Ok(origin(tx, ino)?.map(|(row, _)| {
+        row.blocks.iter().flat_map(|block| (number_in(&row, block << 32) | block).to_be_bytes()).collect()
+    }))
+}
+
 /// A read-only store: the rows of a transaction, and those of all views. A range of a view must stay within
 /// one inode.
 pub(in crate::state) struct Views<'t>(pub &'t Tx<'t>);

@@ -412,7 +412,7 @@ impl MountState {
     ) -> Result<ListedEntry<'a>, FsError> {
         let node = self.inodes.node(InodeNo(entry.ino))?;
         let attr = match attr {
-            Some((attr, ttl)) => Some((self.kernel_attr(attr)?, attr.generation, *ttl)),
+            Some((attr, ttl)) => Some((self.kernel_attr(attr)?, self.inodes.ids.generation(attr), *ttl)),
             None => None,
         };
         let name = OsStr::from_bytes(&entry.name);

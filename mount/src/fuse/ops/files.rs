@@ -170,7 +170,7 @@ impl MountState {
                 let ttl = if entry.created { ttl } else { Duration::ZERO };
                 self.record_entry_reply(caller.thread, &entry.attr, ttl, ttl);
 
-                let generation = Generation(entry.attr.generation);
+                let generation = Generation(self.inodes.ids.generation(&entry.attr));
                 if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, open_mode)) {
                     self.inodes.forget(ino, 1);
                     self.close_unused(handle).await;

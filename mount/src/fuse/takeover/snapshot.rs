@@ -63,6 +63,7 @@ impl MountState {
             journals: self.client.save_journals(),
             connection: self.connection.get().copied(),
             root: self.inodes.root().get(),
+            node_ids: Some(self.inodes.ids.save()),
             inodes: self.inodes.save().into_iter().map(encode_inode).collect(),
             files,
             next_file_handle,
@@ -100,6 +101,7 @@ impl MountState {
     /// Fills the tables of a new mount state, whose client was restored from the same snapshot.
     pub fn restore(&self, saved: MountSnapshot) {
         self.client.restore_journals(&saved.journals);
+        self.inodes.ids.restore(saved.node_ids, saved.inodes.iter().map(|inode| inode.ino));
         self.inodes.restore(saved.inodes.into_iter().map(decode_inode).collect());
         let files = saved.files.into_iter().map(|file| (file.handle, self.restore_file(file)));
         self.files.restore(files, saved.next_file_handle);
