@@ -16,15 +16,15 @@ use std::collections::BTreeMap;
 type Dump = BTreeMap<String, (Attr, Vec<u64>, Option<Vec<u8>>)>;
 
 impl World {
-    fn change_tree(&self, ino: u64, change: Change) -> FsResult<v1::TreeReport> {
+    pub(super) fn change_tree(&self, ino: u64, change: Change) -> FsResult<v1::TreeReport> {
         self.mutate(&root(), change.on(InodeNo(ino))).map(report_of)
     }
 
-    fn step(&self, step: Step) {
+    pub(super) fn step(&self, step: Step) {
         self.system(system::Op::TreeStep(v1::TreeStep { op: Some(step) })).unwrap();
     }
 
-    fn pages(&self, ino: u64, topic: Topic, name: &str) -> Vec<v1::TreeReport> {
+    pub(super) fn pages(&self, ino: u64, topic: Topic, name: &str) -> Vec<v1::TreeReport> {
         let page = |cursor| {
             let query = v1::TreeQuery { ino, topic: topic.into(), name: name.to_owned().into(), cursor };
             report_of(self.ask(&root(), v1::query::Op::Tree(query)).unwrap())
@@ -40,9 +40,12 @@ impl World {
     }
 
     /// Finishes the background work.
-    fn settle(&self) {
+    pub(super) fn settle(&self) {
         while self.row().tree.is_none_or(|tree| tree.uncounted.is_some()) {
             self.step(Step::CountUsage(v1::CountUsage {}));
+        }
+        while self.row().tree.is_some_and(|tree| tree.has_handovers) {
+            self.step(Step::ExpireHandovers(v1::ExpireHandovers::default()));
         }
         self.reap_all();
         while release::is_pending(&self.kv).unwrap() {

@@ -8,6 +8,7 @@ mod model;
 mod steps;
 mod tiers;
 mod time;
+mod versions;
 
 use super::*;
 

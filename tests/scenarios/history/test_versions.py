@@ -1,0 +1,102 @@
+"""Versions under real programs, across restores, and for confined identities."""
+
+import os
+
+import pytest
+
+from harness.basics import run, wait_for
+from harness.local import LocalCluster
+
+pytestmark = pytest.mark.needs("vim", "git", "rsync")
+
+# Each gives `f` the content of $SOURCE.
+SAVES = {
+    "shell": "cat $SOURCE >f",
+    "vim": 'vim -Nes -u NONE -i NONE "+set backupskip= backupcopy=no" "+s/.*/$(cat $SOURCE)/" +wq f',
+    "kept-backup": "mv f f~; cp $SOURCE f",
+    "install": "install $SOURCE f",
+    "git": "export GIT_DIR=$SOURCE.git GIT_WORK_TREE=.; git init -q;"
+    " git update-index --add --cacheinfo 100644,$(git hash-object -w $SOURCE),f; git checkout-index -f f",
+    "office": "cp $SOURCE WRD1.tmp; mv f WRL1.tmp; mv WRD1.tmp f; rm WRL1.tmp",
+    "rsync": "rsync -aI $SOURCE f",
+}
+
+
+class VersionedCluster(LocalCluster):
+    def contents(self, path, *identity):
+        numbers = [version["number"] for version in self.json(*identity, "versions", "ls", path)]
+        return [self.dfs(*identity, "versions", "cat", path, number).stdout.strip() for number in numbers]
+
+    def write(self, path, *texts):
+        file = self.top / path
+        file.parent.mkdir(parents=True, exist_ok=True)
+        for text in texts:
+            file.write_text(text)
+        return file
+
+
+@pytest.fixture
+def cluster(sandbox):
+    cluster = VersionedCluster(sandbox).up()
+    yield cluster
+    cluster.dfs("fsck")
+
+
+def test_each_save_adds_one_version(cluster):
+    source = cluster.work / "source"
+    for trash, versioned in (("1h", ""), ("off", "/f")):
+        cluster.dfs("set", "--trash", trash, "/")
+        for name, script in SAVES.items():
+            directory = f"{trash}-{name}"
+            file = cluster.write(f"{directory}/f", "0\n")
+            cluster.dfs("set", "--versions", 9, f"/{directory}{versioned}")
+            for text in "12":
+                source.write_text(f"{text}\n")
+                run("sh", "-ec", script, cwd=file.parent, env=os.environ | {"SOURCE": str(source)})
+
+            assert cluster.contents(f"/{directory}/f") == ["0", "1", "2"], directory
+            assert cluster.dfs("versions", "cat", f"/{directory}/f").stdout == "1\n", directory
+
+
+def test_truncations_and_restores_lose_no_version(cluster):
+    cluster.dfs("set", "--versions", 9, "/")
+    file = cluster.write("d/f", "first")
+    os.truncate(file, 3)
+    run("sh", "-c", ": >f", cwd=file.parent)
+    wait_for("the last close keeps a version", lambda: cluster.contents("/d/f") == ["first", "fir", ""])
+
+    with open(file, "ab", buffering=0) as log:
+        log.write(b"unclosed")
+        log.truncate(0)
+        log.write(b"last")
+    kept = ["first", "fir", "", "unclosed", "last"]
+    assert cluster.contents("/d/f") == kept
+
+    run("rm", "-r", file.parent)
+    run("sync", cluster.top)
+    cluster.dfs("trash", "restore", "/d")
+    assert cluster.contents("/d/f") == kept
+
+    cluster.dfs("snapshot", "create", "/", "s")
+    file.write_text("later")
+    run("rm", "-r", file.parent)
+    cluster.dfs("snapshot", "restore", "/", "s")
+    assert cluster.contents("/d/f") == [*kept, "later", "last"]
+
+
+def test_drafts_stay_outside_the_scope_that_a_file_enters(cluster):
+    cluster.dfs("set", "--versions", 9, "/")
+    (cluster.top / "drafts").mkdir(0o700)
+    (cluster.top / "web").mkdir()
+    pages = ("moved", "linked", "site/page")
+    for page in pages:
+        cluster.write(f"drafts/{page}", "internal", "published")
+    run("sh", "-ec", "mv drafts/moved drafts/site web; ln drafts/linked web", cwd=cluster.top)
+
+    cluster.dfs("access", "create", "path", "--path", "/web", "--out", cluster.work / "path")
+    cluster.dfs("access", "create", "user", "--user", "33:33", "--out", cluster.work / "user")
+    for page in pages:
+        cluster.write(f"web/{page}", "edited")
+        assert cluster.contents(f"/web/{page}") == ["internal", "published", "edited"]
+        for identity, path in (("path", f"/{page}"), ("user", f"/web/{page}")):
+            assert cluster.contents(path, "--credential", cluster.work / identity) == ["published", "edited"]
