@@ -9,6 +9,7 @@ use crate::backup::state::Backups;
 use crate::backup::tier_upkeep::TierUpkeep;
 use crate::chunks::compact::{self, Compactions, Compactor};
 use crate::chunks::convert::{Converter, Examiner};
+use crate::chunks::dead_bytes::{CutChunks, DeadByteCounter};
 use crate::chunks::defragment::Defragmenter;
 use crate::chunks::gc::GarbageCollector;
 use crate::chunks::maintenance::MaintenanceUpkeep;
@@ -137,6 +138,7 @@ impl Term for Subsystems {
         let namespace = || Arc::clone(&self.namespace);
         let chunks = || Arc::clone(&self.chunks);
         let reencryptor = Arc::new(Reencryptor::new(chunks()));
+        let cut_chunks = Arc::new(CutChunks::default());
         let (empty_chunks, found_empty) = watch::channel(BTreeSet::new());
 
         jobs.spawn(Timekeeper::new(Arc::clone(&self.leader.master)));
@@ -153,6 +155,7 @@ impl Term for Subsystems {
         jobs.spawn(DrainWatch(chunks()));
         jobs.spawn(MaintenanceUpkeep::new(chunks()));
         jobs.spawn(GarbageCollector::new(chunks(), found_empty));
+        jobs.spawn(DeadByteCounter { manager: chunks(), queue: Arc::clone(&cut_chunks) });
         jobs.spawn(Compactor {
             manager: chunks(),
             queue: Arc::clone(&self.compactions),
@@ -167,6 +170,7 @@ impl Term for Subsystems {
         jobs.spawn(ChunkScanner {
             manager: chunks(),
             compactions: Arc::clone(&self.compactions),
+            cut_chunks,
             empty_chunks,
         });
         jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));

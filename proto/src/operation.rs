@@ -366,6 +366,10 @@ impl system::Op {
             Self::TierStep(_) | Self::ReserveChunk(v1::ReserveChunk { fragments: 1.. }) => {
                 (Cost::Bounded, Some(FORMS))
             }
+            Self::CountDead(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a count of dead bytes")),
+            Self::Relocate(op) if op.moves.iter().any(|one| one.part.is_some()) => {
+                (Cost::ManyRows, feature(FeatureLevel::V7, "splitting an extent"))
+            }
             Self::Relocate(v1::Relocate { new: Some(v1::NewChunk { form: Some(_), .. }), .. }) => {
                 (Cost::ManyRows, Some(FORMS))
             }

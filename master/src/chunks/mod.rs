@@ -8,6 +8,7 @@
 pub(crate) mod allocate;
 pub mod compact;
 pub(crate) mod convert;
+pub mod dead_bytes;
 pub mod defragment;
 pub(crate) mod gc;
 pub(crate) mod host_loss;

@@ -49,6 +49,7 @@ pub use check::{Check, Findings, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::automatic_backups;
+pub use ops::chunks::compact::by_extent as moves_by_extent;
 pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
 pub use ops::history::{handovers, placement, release, snapshots};
@@ -312,6 +313,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::SetWishes(op)) => replication_factor::set(s, op),
         Some(system::Op::Reviewed(op)) => replication_factor::complete(s, op),
         Some(system::Op::Relocate(op)) => compact::relocate(s, op),
+        Some(system::Op::CountDead(op)) => data::dead_bytes::count(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
         Some(system::Op::TreeStep(op)) => ops::tree::step(s, op).map(system_answer::Body::Tree),
         Some(system::Op::AuditStep(op)) => audit::step(s, op),

@@ -1,6 +1,7 @@
 //! Storage forms: erasure coding and cloud tiers (docs/design/forms.md).
 
 pub mod backups;
+mod dead_bytes;
 mod form;
 pub mod locator;
 mod tier;

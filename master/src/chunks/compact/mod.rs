@@ -3,7 +3,7 @@
 pub mod plan;
 mod run;
 
-pub(crate) use run::{Compactions, Compactor, commit, release_all};
+pub(crate) use run::{Compactions, Compactor, add_extents, commit, release_all};
 use std::time::Duration;
 
 /// For how long compaction skips its idle time after a purge for space.

@@ -10,9 +10,10 @@ use crate::chunks::placement::{Candidate, Health, Holder, Placement};
 use dfs_proto::limits::{COMPACT_PATIENCE, COMPACT_RESTS_DOUBLED, GATHER_PIECES_MAX, GATHER_SOURCES_MAX};
 use dfs_proto::v1::Form;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{ChunkState, ExtentRow, GatherPiece, Move};
+use dfs_proto::v1::{ByteRange, ChunkState, ExtentRow, GatherPiece, Move};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, NodeId};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 /// The most queued chunks. The chunk scanner finds the overflow again.
@@ -223,36 +224,38 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// Adds an extent of the source with index `source`. False: the recipe is full.
+    /// Adds parts of an extent of the source with index `source`. False: the recipe is full.
     pub fn add(
         &mut self,
         source: u32,
         chunk: ChunkId,
-        at: ByteOffset,
-        extent: &ExtentRow,
+        (at, extent): (ByteOffset, &ExtentRow),
+        parts: &[Range<u64>],
         limit: ByteLen,
     ) -> bool {
-        let fits = self.length == 0 || self.length + extent.length <= limit.get();
-        if !fits || self.pieces.len() >= GATHER_PIECES_MAX {
+        let sum: u64 = parts.iter().map(|part| part.end - part.start).sum();
+        let fits = self.length == 0 || self.length + sum <= limit.get();
+        if !fits || self.pieces.len() + parts.len() > GATHER_PIECES_MAX {
             return false;
         }
 
-        self.pieces.push(GatherPiece {
-            source,
-            offset: at.get(),
-            length: extent.length,
-            ino: extent.first_ino,
-            file_offset: extent.first_offset,
-        });
-
-        self.moves.push(Move {
-            chunk: chunk.get(),
-            extent: at.get(),
-            length: extent.length,
-            to_offset: self.length,
-        });
-
-        self.length += extent.length;
+        for &Range { start, end } in parts {
+            self.pieces.push(GatherPiece {
+                source,
+                offset: at.get() + start,
+                length: end - start,
+                ino: extent.first_ino,
+                file_offset: extent.first_offset + (start - parts[0].start),
+            });
+            self.moves.push(Move {
+                chunk: chunk.get(),
+                extent: at.get(),
+                length: extent.length,
+                to_offset: self.length,
+                part: (sum < extent.length).then_some(ByteRange { start, end }),
+            });
+            self.length += end - start;
+        }
         true
     }
 }
@@ -402,17 +405,22 @@ mod tests {
     #[test]
     fn a_recipe_lays_extents_one_after_the_other_up_to_its_limit() {
         let mut recipe = Recipe::default();
-        let row = |length| ExtentRow { length, has_first: true, first_ino: 9, first_offset: 3, others: 0 };
+        let row = ExtentRow { length: 60, first_ino: 9, first_offset: 3, ..ExtentRow::default() };
+        let extent = (ByteOffset(50), &row);
+        let parts = [5..15, 30..60];
         let limit = ByteLen(100);
-        assert!(recipe.add(0, ChunkId(1), ByteOffset(50), &row(60), limit));
-        assert!(recipe.add(1, ChunkId(2), ByteOffset(0), &row(40), limit));
-        assert!(!recipe.add(1, ChunkId(2), ByteOffset(70), &row(1), limit));
-        assert_eq!((recipe.length, recipe.pieces.len()), (100, 2));
-        assert_eq!(recipe.moves[1], Move { chunk: 2, extent: 0, length: 40, to_offset: 60 });
+        assert!(recipe.add(0, ChunkId(1), extent, std::slice::from_ref(&(0..60)), limit));
+        assert!(recipe.add(1, ChunkId(2), extent, &parts, limit));
+        assert!(!recipe.add(2, ChunkId(3), extent, &parts, limit));
+        assert_eq!((recipe.length, recipe.pieces.len()), (100, 3));
+
+        let part = Some(ByteRange { start: 30, end: 60 });
+        assert_eq!(recipe.moves[0].part, None);
+        assert_eq!(recipe.moves[2], Move { chunk: 2, extent: 50, length: 60, to_offset: 70, part });
         assert_eq!(
-            recipe.pieces[0],
-            GatherPiece { source: 0, offset: 50, length: 60, ino: 9, file_offset: 3 }
+            recipe.pieces[2],
+            GatherPiece { source: 1, offset: 80, length: 30, ino: 9, file_offset: 28 }
         );
-        assert!(Recipe::default().add(0, ChunkId(1), ByteOffset(0), &row(101), limit), "one always fits");
+        assert!(Recipe::default().add(0, ChunkId(1), extent, &parts, ByteLen(1)), "one always fits");
     }
 }

@@ -8,6 +8,7 @@
 //! chunk.
 
 use super::plan::{self, Recipe, Waiting};
+use crate::chunks::dead_bytes;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::reencrypt::Reencryptor;
@@ -18,7 +19,7 @@ use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
-use dfs_proto::v1::{self, ChunkState, Move, system};
+use dfs_proto::v1::{self, ChunkState, ExtentRow, Move, system};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -304,10 +305,8 @@ async fn collect_extents(manager: &ChunkManager, sources: &[ChunkState]) -> std:
         let mut from = ByteOffset(0);
         loop {
             let page = state::extents(&*kv, id, from, PAGE)?;
-            for (at, extent) in &page {
-                if !recipe.add(source, id, *at, extent, limit) {
-                    return Ok(recipe);
-                }
+            if !add_extents(manager, &mut recipe, (source, chunk), &page, limit).await? {
+                return Ok(recipe);
             }
             let Some((at, last)) = page.last().filter(|_| page.len() == PAGE) else { break };
             from = *at + ByteLen(last.length);
@@ -318,13 +317,49 @@ async fn collect_extents(manager: &ChunkManager, sources: &[ChunkState]) -> std:
     Ok(recipe)
 }
 
+/// Adds the used parts of extents of the source with this index. False: the recipe is full.
+pub async fn add_extents(
+    manager: &ChunkManager,
+    recipe: &mut Recipe,
+    (source, chunk): (u32, &ChunkState),
+    extents: &[(ByteOffset, ExtentRow)],
+    limit: ByteLen,
+) -> std::io::Result<bool> {
+    let kv = manager.kv();
+    let id = ChunkId(chunk.chunk);
+    let may_split = dead_bytes::counts_dead_bytes(manager);
+    for (at, extent) in extents {
+        let parts = if may_split && (extent.dead > 0 || chunk.uncounted_bytes() > 0) {
+            dead_bytes::used_parts(&*kv, id, *at, extent).await?
+        } else {
+            std::iter::once(0..extent.length).collect()
+        };
+        if !recipe.add(source, id, (*at, extent), &parts, limit) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The moves for the next command. The parts of an extent stay together.
+fn next_command(moves: &[Move]) -> &[Move] {
+    let mut count = 0;
+    for extent in state::moves_by_extent(moves) {
+        if count > 0 && count + extent.len() > MOVES_PER_COMMAND {
+            break;
+        }
+        count += extent.len();
+    }
+    &moves[..count]
+}
+
 /// Points the files at a complete new chunk. False: the state machine refused the chunk, which is given up.
 pub async fn commit(
     manager: &ChunkManager,
     new_chunk: RewrittenChunk<'_>,
     moves: &[Move],
 ) -> Result<bool, NotLeading> {
-    let first_moves = &moves[..moves.len().min(MOVES_PER_COMMAND)];
+    let first_moves = next_command(moves);
     if !relocate(manager, new_chunk.id, Some(new_chunk.description.clone()), first_moves).await? {
         return new_chunk.abandon().await.map(|()| false);
     }
@@ -349,7 +384,7 @@ async fn relocate(
     Ok(false)
 }
 
-/// Proposes moves until every extent has moved or is gone.
+/// Proposes moves until every extent has moved or is gone, or only users remain that were not copied.
 async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Result<(), NotLeading> {
     for _ in 0..PASSES {
         let kv = manager.kv();
@@ -371,11 +406,19 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
             return Ok(());
         }
 
-        for step in left.chunks(MOVES_PER_COMMAND) {
+        let joined = || replicas::read(manager, to).map(|target| target.joined);
+        let joined_before = joined();
+        let mut left = &left[..];
+        while !left.is_empty() {
+            let step = next_command(left);
+            left = &left[step.len()..];
             tokio::time::sleep(PAUSE).await;
             if !relocate(manager, to, None, step).await? {
                 return Ok(());
             }
+        }
+        if joined() == joined_before {
+            break;
         }
     }
 

@@ -42,7 +42,7 @@ impl PeriodicJob for Examiner {
             let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
             let mut due = BTreeMap::new();
             visit_due(manager, &chunk, |_, extent, form| {
-                *due.entry(Class::of(&chunk, form)).or_default() += extent.length;
+                *due.entry(Class::of(&chunk, form)).or_default() += extent.live();
             })
             .await?;
 

@@ -13,7 +13,7 @@ use crate::chunks::{host_loss, placement};
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
-use dfs_proto::limits::RECORD_MAX;
+use dfs_proto::limits::{GATHER_PIECES_MAX, RECORD_MAX};
 use dfs_proto::v1::{ChunkState, Form, NewChunk, TiersRow};
 use dfs_proto::{ByteLen, NodeId};
 use futures::StreamExt;
@@ -191,12 +191,14 @@ async fn collect_extents(
 
         let source = sources.len() as u32;
         let limit = ByteLen(sources.first().unwrap_or(&chunk).live.max(manager.leader.chunk_size));
+        let mut due = Vec::new();
         examine::visit_due(manager, &chunk, |at, extent, form| {
-            if form == batch.class.target {
-                recipe.add(source, *id, at, extent, limit);
+            if form == batch.class.target && due.len() < GATHER_PIECES_MAX {
+                due.push((at, *extent));
             }
         })
         .await?;
+        compact::add_extents(manager, &mut recipe, (source, &chunk), &due, limit).await?;
         sources.push(chunk);
     }
 

@@ -8,14 +8,14 @@
 //! The last command points the files at the offsets that are chosen here, and the old chunks become garbage.
 //! Whatever the layout moves without copying it is therefore lost. Three rules prevent that:
 //!
-//! 1. An extent is copied whole, as one envelope. The slice through which it was found may use only a part of
-//!    it, and a clone or a snapshot the rest.
+//! 1. All that a move names is copied, as one envelope: the whole extent, or the move's part. The slice
+//!    through which the extent was found may use less, and a clone or a snapshot the rest.
 //! 2. An extent that is not copied gets no move. It stays in its chunk, which the scanner finds again.
 //! 3. Offsets count stored bytes, with the overhead of each envelope.
 //!
 //! `run.rs` reads the state and copies the data.
 
-use dfs_proto::encryption::{RECORD_PLAINTEXT, stored_len};
+use dfs_proto::encryption::{RECORD_PLAINTEXT, plain_len, stored_len};
 use dfs_proto::limits::CHUNK_SIZE_MAX;
 use dfs_proto::v1::{ExtentRow, Move, Run, SliceRow};
 use dfs_proto::{ByteOffset, ChunkId};
@@ -41,9 +41,19 @@ impl Layout {
 
     /// Adds an extent with its [`whole_extent`], and returns its move. None: it stays where it is.
     pub fn add_extent(&mut self, extent: &Move, data: Option<SliceRow>) -> Option<Move> {
+        let whole = data?;
+        debug_assert_eq!((whole.chunk, whole.chunk_offset), (extent.chunk, extent.extent));
+        let plaintext = |stored| if whole.envelope.is_some() { plain_len(stored) } else { stored };
+        let data = extent.part.map_or(whole, |part| SliceRow {
+            chunk_offset: whole.chunk_offset + plaintext(part.start),
+            length: plaintext(part.end - part.start),
+            ..whole
+        });
+
         // With the overhead, the extents of one plaintext chunk may exceed the largest chunk.
-        let data = data.filter(|data| self.length + stored_len(data.length) <= CHUNK_SIZE_MAX)?;
-        debug_assert_eq!((data.chunk, data.chunk_offset), (extent.chunk, extent.extent));
+        if self.length + stored_len(data.length) > CHUNK_SIZE_MAX {
+            return None;
+        }
         Some(Move { to_offset: self.add_envelope(vec![data]), ..*extent })
     }
 
@@ -105,7 +115,7 @@ mod tests {
 
     #[test]
     fn an_extent_that_is_gone_or_does_not_fit_is_not_moved() {
-        let extent = Move { chunk: 1, extent: 100, length: 7, to_offset: 999 };
+        let extent = Move { chunk: 1, extent: 100, length: 7, to_offset: 999, part: None };
         let half = CHUNK_SIZE_MAX / 2;
         let mut layout = Layout::default();
         let offsets = [Some(half), None, Some(half), Some(7)]

@@ -4,6 +4,7 @@
 use super::dead_daemons::DeadDaemons;
 use super::plan::{ScanSummary, count, count_stripe, needs_another};
 use crate::chunks::compact::Compactions;
+use crate::chunks::dead_bytes::CutChunks;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::repair::targets::MoveTargets;
@@ -32,6 +33,7 @@ const SCANNED: Total = Total("scanned_chunks");
 pub struct ChunkScanner {
     pub manager: Arc<ChunkManager>,
     pub compactions: Arc<Compactions>,
+    pub cut_chunks: Arc<CutChunks>,
     /// For garbage collection: the sealed chunks that never held a byte.
     pub empty_chunks: watch::Sender<BTreeSet<ChunkId>>,
 }
@@ -82,6 +84,7 @@ impl ChunkScanner {
         loop {
             let page = state::chunks(&*self.manager.kv(), after, PAGE)?;
             self.scan_page(scan, &page);
+            self.cut_chunks.note(&self.manager, &page);
             SCANNED.add(page.len());
 
             let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };

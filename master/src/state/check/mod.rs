@@ -290,7 +290,7 @@ impl Found {
 
     /// The live bytes of a chunk.
     fn live(&self, chunk: u64) -> u64 {
-        self.extents.range((chunk, 0)..=(chunk, u64::MAX)).map(|(_, extent)| extent.length).sum()
+        self.extents.range((chunk, 0)..=(chunk, u64::MAX)).map(|(_, extent)| extent.live()).sum()
     }
 
     /// How many files, chunks and live bytes there are.

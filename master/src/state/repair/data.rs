@@ -71,8 +71,8 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
         return Ok(None);
     }
 
-    let more = length - old.map_or(0, |old| old.length);
-    s.tx.put_row(key, &ExtentRow { length, ..old.unwrap_or_default() });
+    let more = length - old.map_or(0, |old| old.live());
+    s.tx.put_row(key, &ExtentRow { length, dead: 0, ..old.unwrap_or_default() });
     chunk.live = chunk.live.saturating_add(more);
     s.cluster.live_bytes = s.cluster.live_bytes.saturating_add(more);
     s.tx.delete(keys::idle(id));
@@ -114,11 +114,11 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
     let has_first = old.has_first && uses(s, old.first_ino, old.first_offset)?;
     if !has_first && others == 0 && op.unused {
         s.tx.delete(key);
-        uncount(s, id, old.length)?;
+        uncount(s, id, old.live())?;
         return Ok(Some(format!("the extent at {at} of chunk {id}, which nothing uses, is removed")));
     }
 
-    let mut new = ExtentRow { length: old.length, has_first, others, ..ExtentRow::default() };
+    let mut new = ExtentRow { length: old.length, dead: old.dead, has_first, others, ..ExtentRow::default() };
     if has_first {
         new.first_ino = old.first_ino;
         new.first_offset = old.first_offset;
@@ -147,7 +147,7 @@ fn uncount(s: &mut ApplyContext<'_>, id: ChunkId, length: u64) -> OpResult<()> {
 /// Computes the live bytes of a chunk from its extents.
 pub fn live(s: &ApplyContext<'_>, id: ChunkId) -> OpResult<u64> {
     let all = keys::extents(id, ByteOffset(0), ByteOffset(u64::MAX));
-    let lengths = s.tx.collect(&all, usize::MAX, |key, value| Ok(decode::<ExtentRow>(key, value)?.length))?;
+    let lengths = s.tx.collect(&all, usize::MAX, |key, value| Ok(decode::<ExtentRow>(key, value)?.live()))?;
     Ok(lengths.into_iter().sum())
 }
 

@@ -464,7 +464,8 @@ fn extents_and_their_users() {
     s.w.repair();
     s.w.check();
 
-    let row = ExtentRow { length: 5, has_first: true, first_ino: s.file, first_offset: 0, others: 0 };
+    let row =
+        ExtentRow { length: 5, has_first: true, first_ino: s.file, first_offset: 0, others: 0, dead: 0 };
     s.w.put_raw(keys::extent(ChunkId(s.idle), ByteOffset(3)), Some(row.encode_to_vec()));
     s.w.repair();
     s.w.check();

@@ -254,7 +254,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
     let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
     let to = list.chunks[0];
     let relocate = |extent, new| {
-        let moves = vec![v1::Move { chunk, extent, length: 100, to_offset: extent }];
+        let moves = vec![v1::Move { chunk, extent, length: 100, to_offset: extent, part: None }];
         w.system(system::Op::Relocate(v1::Relocate { to, new, moves })).unwrap();
         w.check();
     };
@@ -553,7 +553,7 @@ proptest! {
                     // The first piece of each file, wherever it is: each is an extent of ten bytes.
                     let chunk = chunks[file % 2];
                     let extent = file as u64 * 30;
-                    let moves = vec![v1::Move { chunk, extent, length: 10, to_offset: extent }];
+                    let moves = vec![v1::Move { chunk, extent, length: 10, to_offset: extent, part: None }];
                     let op = system::Op::Relocate(v1::Relocate { to, new: None, moves });
                     let body = Some(command::Body::System(v1::System { op: Some(op) }));
                     return v1::Command { now: Some(w.now()), body, ..Default::default() };

@@ -10,20 +10,24 @@
 //! the old chunk exists, and a client that finds it gone fetches the slices again. An extent that lost its
 //! last user since the copy is skipped. Extents of a sealed chunk never change or reappear, so it suffices to
 //! check that the extent exists.
+//!
+//! Of an extent with dead bytes only the used parts are copied, and each becomes an extent of the new chunk.
+//! A user moves only if it lies within a part, so a part that the leader has missed costs no data.
 
 use super::lifecycle::{check_nodes, existing};
 use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::ops::chunks::forms;
-use crate::state::ops::data::replication_factor;
 use crate::state::ops::data::slices::{self, note_idle};
+use crate::state::ops::data::{dead_bytes, replication_factor};
 use crate::state::rows::{OpResult, corrupt, number, refused};
-use dfs_proto::encryption::{plain_len, stored_len};
+use dfs_proto::encryption::{UNIT, plain_len, stored_len};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ChunkState, Envelope, ErrorCode, ExtentRow, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId};
+use std::collections::BTreeSet;
 
 /// Reserves numbers for a chunk that daemons are about to build, and for its fragments. Returns the chunk's.
 pub fn reserve(s: &mut ApplyContext<'_>, op: &v1::ReserveChunk) -> OpResult<Body> {
@@ -67,18 +71,23 @@ pub fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseChunks) -> OpResult<Bod
 
 /// Moves extents, up to [`REAP_ROWS_MAX`] users in total. The leader proposes the rest again.
 pub fn relocate(s: &mut ApplyContext<'_>, op: &v1::Relocate) -> OpResult<Body> {
-    if op.moves.len() > REAP_ROWS_MAX {
+    if by_extent(&op.moves).count() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many extents in one command");
     }
     let mut target = open_target(s, op.to, op.new.as_ref())?;
     let mut budget = REAP_ROWS_MAX;
-    for extent in &op.moves {
-        budget -= move_extent(s, &mut target, extent, budget)?;
+    for moves in by_extent(&op.moves) {
+        budget -= move_extent(s, &mut target, moves, budget)?;
         if budget == 0 {
             break;
         }
     }
     Ok(put_target(s, target, op.new.is_some()))
+}
+
+/// The moves of each extent: one for the whole, or one for each part.
+pub fn by_extent(moves: &[v1::Move]) -> impl Iterator<Item = &[v1::Move]> {
+    moves.chunk_by(|one, next| next.part.is_some() && (one.chunk, one.extent) == (next.chunk, next.extent))
 }
 
 /// Returns the chunk that slices move into. With `new`, creates it from its reserved number.
@@ -127,6 +136,8 @@ fn create_target(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> O
         // raises this one.
         wanted_replicas: if s.tracks_replication { 1 } else { new.replicas },
         joined: 0,
+        cut_bytes: 0,
+        counted_cut_bytes: s.contains_tenants().then_some(0),
         data_key: new.data_key,
         form: new.form,
         owner: new.owner,
@@ -163,9 +174,10 @@ pub fn place_in(
 fn move_extent(
     s: &mut ApplyContext<'_>,
     target: &mut ChunkState,
-    op: &v1::Move,
+    moves: &[v1::Move],
     budget: usize,
 ) -> OpResult<usize> {
+    let op = &moves[0];
     let from = ChunkId(op.chunk);
     let extent = ByteOffset(op.extent);
     let key = keys::extent(from, extent);
@@ -179,14 +191,13 @@ fn move_extent(
         return refused(ErrorCode::ErrorConflict, text);
     }
 
-    let plaintext = if source.data_key == 0 { op.length } else { plain_len(op.length) };
-    let reencrypted =
-        (source.data_key != target.data_key).then(|| Envelope::at(target.chunk, op.to_offset, plaintext));
-    let to = ByteOffset(op.to_offset);
-    let length = ByteLen(if reencrypted.is_some() { stored_len(plaintext) } else { op.length });
-    place_in(s, target, to, length)?;
-    target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
-    replication_factor::count(s, target);
+    let mut placed = BTreeSet::new();
+    let mut place = |s: &mut ApplyContext<'_>, target: &mut ChunkState, op: &v1::Move| -> OpResult<()> {
+        if placed.insert(op.to_offset) { place_copy(s, (&source, &row), target, op) } else { Ok(()) }
+    };
+    if op.part.is_none() {
+        place(s, target, op)?;
+    }
 
     let first = row.has_first.then_some((InodeNo(row.first_ino), ByteOffset(row.first_offset)));
     let further =
@@ -205,17 +216,84 @@ fn move_extent(
             return refused(ErrorCode::ErrorConflict, text);
         }
 
-        let new = SliceRow {
-            chunk: target.chunk,
-            chunk_offset: to.get() + (old.chunk_offset - extent.get()),
-            length: old.length,
-            extent: to.get(),
-            envelope: reencrypted.or(old.envelope.map(|envelope| Envelope { start: to.get(), ..envelope })),
-        };
+        let Some(op) = move_of(moves, &old) else { continue };
+        place(s, target, op)?;
+
+        let new = moved_slice(&old, &source, target, op);
         slices::add_user(s, &new, *ino, *at)?;
         s.tx.put_row(slice_key, &new);
         slices::remove_user(s, &old, *ino, *at)?;
     }
 
     Ok(users.len())
+}
+
+/// The move that has copied all bytes of a slice.
+fn move_of<'m>(moves: &'m [v1::Move], slice: &SliceRow) -> Option<&'m v1::Move> {
+    if moves[0].part.is_none() {
+        return moves.first();
+    }
+    let used = slice.used_range();
+    let start = used.start.checked_sub(slice.extent)?;
+    let end = used.end - slice.extent;
+    let op = moves.get(moves.partition_point(|op| op.copied().end <= start))?;
+    (op.copied().start <= start && end <= op.copied().end).then_some(op)
+}
+
+/// The file bytes in so many stored bytes of an extent.
+fn plaintext(chunk: &ChunkState, stored: u64) -> u64 {
+    if chunk.data_key == 0 { stored } else { plain_len(stored) }
+}
+
+/// Creates the extent for the copy of an extent or a part.
+fn place_copy(
+    s: &mut ApplyContext<'_>,
+    (source, extent): (&ChunkState, &ExtentRow),
+    target: &mut ChunkState,
+    op: &v1::Move,
+) -> OpResult<()> {
+    let copied = op.copied();
+    let is_boundary =
+        |at: u64| source.data_key == 0 || at == extent.length || at.is_multiple_of(stored_len(UNIT));
+    if copied.end > extent.length || !is_boundary(copied.start) || !is_boundary(copied.end) {
+        return refused(
+            ErrorCode::ErrorInvalid,
+            "a part that leaves its extent or divides an encrypted unit",
+        );
+    }
+
+    let stored = copied.end - copied.start;
+    let length =
+        if source.data_key == target.data_key { stored } else { stored_len(plaintext(source, stored)) };
+    place_in(s, target, ByteOffset(op.to_offset), ByteLen(length))?;
+    target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
+    replication_factor::count(s, target);
+
+    // Bytes may have died since the leader chose what to copy.
+    if extent.dead > 0 || source.uncounted_bytes() > 0 {
+        dead_bytes::add_cut(s, target, length);
+    }
+    Ok(())
+}
+
+/// The slice with the same bytes in the copy.
+fn moved_slice(old: &SliceRow, source: &ChunkState, target: &ChunkState, op: &v1::Move) -> SliceRow {
+    let copied = op.copied();
+    let start = op.extent + plaintext(source, copied.start);
+    let length = plaintext(source, copied.end - copied.start);
+
+    let envelope = if source.data_key == target.data_key {
+        let units =
+            old.envelope.map(|whole| if op.part.is_some() { whole.covering(start, length).0 } else { whole });
+        units.map(|units| Envelope { start: op.to_offset, ..units })
+    } else {
+        Some(Envelope::at(target.chunk, op.to_offset, length))
+    };
+    SliceRow {
+        chunk: target.chunk,
+        chunk_offset: op.to_offset + (old.chunk_offset - start),
+        length: old.length,
+        extent: op.to_offset,
+        envelope,
+    }
 }

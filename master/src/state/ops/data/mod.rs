@@ -1,6 +1,7 @@
 //! File data operations: commit, truncate, fallocate and copy_file_range. All of them change only the slice
 //! map.
 
+pub(crate) mod dead_bytes;
 pub(crate) mod prepared;
 pub(crate) mod replication_factor;
 pub(crate) mod slices;
@@ -12,6 +13,7 @@ use crate::state::kv::Tx;
 use crate::state::rows::{Inode, OpResult, corrupt, decode, refused};
 use crate::state::{keys, past, write_quorum};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::encryption::stored_len;
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
@@ -181,6 +183,10 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
     }
 
     chunk.committed = chunk.committed.max(slice.record_end);
+    if let Some(envelope) = slice.envelope {
+        // The rest of the envelope was overwritten before the commit.
+        dead_bytes::add_cut(s, &mut chunk, stored_len(envelope.length.saturating_sub(slice.length)));
+    }
     replication_factor::join(s, &mut chunk, inode);
     s.tx.put_chunk(&chunk);
 

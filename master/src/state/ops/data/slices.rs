@@ -7,10 +7,10 @@
 //! ```
 //!
 //! A slice lies inside one extent. An extent counts its users, which are slices; it goes, and its bytes stop
-//! being live, with the last of them. Cutting a hole into a slice makes it two users, so an extent is live as
-//! a whole or not at all.
+//! being live, with the last of them. Cutting a hole into a slice makes it two users. What dies inside an
+//! extent is only noted here, and counted later (`dead_bytes.rs`).
 
-use super::replication_factor;
+use super::{dead_bytes, replication_factor};
 use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::kv::Tx;
@@ -82,7 +82,8 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
     for slice in overlapping(&s.tx, ino, from, to, usize::MAX)? {
         let at = slice.0;
         let slice_end = end(&slice);
-        gone += slice.1.length.min(slice_end.min(to).get() - at.max(from).get());
+        let cut = slice.1.length.min(slice_end.min(to).get() - at.max(from).get());
+        gone += cut;
         inode.preallocation.unmapped(&(at.max(from).get()..slice_end.min(to).get()));
 
         if slice_end > to {
@@ -94,9 +95,10 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
 
         if at < from {
             s.tx.put_row(keys::slice(ino, at), &part(&slice, at, from));
+            dead_bytes::note_cut(s, &slice.1, cut)?;
         } else {
             s.tx.delete(keys::slice(ino, at));
-            remove_user(s, &slice.1, ino, at)?;
+            release(s, &slice.1, ino, at, cut)?;
         }
     }
 
@@ -164,8 +166,8 @@ pub fn extent_before(
 }
 
 /// Extends a slice and its extent with bytes that directly follow it in both file and chunk, if no other
-/// slice uses the extent. A million small appends thus do not need a million rows. An extent is live as a
-/// whole, so it grows only up to the maximum record length. Returns whether it extended the slice. The file
+/// slice uses the extent. A million small appends thus do not need a million rows. An extent
+/// grows only up to the maximum record length. Returns whether it extended the slice. The file
 /// range must be a hole, and the chunk bytes must be new.
 pub fn extend(
     s: &mut ApplyContext<'_>,
@@ -242,6 +244,17 @@ pub fn remove_user(
     ino: InodeNo,
     at: ByteOffset,
 ) -> io::Result<()> {
+    release(s, slice, ino, at, slice.length)
+}
+
+/// Removes a user. `cut`: its bytes that no other slice has taken over.
+fn release(
+    s: &mut ApplyContext<'_>,
+    slice: &SliceRow,
+    ino: InodeNo,
+    at: ByteOffset,
+    cut: u64,
+) -> io::Result<()> {
     let (key, mut extent) = extent_of(s, slice)?;
     if extent.has_first && (extent.first_ino, extent.first_offset) == (ino.get(), at.get()) {
         extent.has_first = false;
@@ -256,15 +269,15 @@ pub fn remove_user(
 
     if extent.has_first || extent.others > 0 {
         s.tx.put_row(key, &extent);
-        return Ok(());
+        return dead_bytes::note_cut(s, slice, cut);
     }
 
     s.tx.delete(key);
     let id = ChunkId(slice.chunk);
     let mut chunk =
         s.tx.find_chunk(id)?.ok_or_else(|| corrupt(&keys::chunk(id), "an extent without its chunk"))?;
-    chunk.live -= extent.length;
-    s.cluster.live_bytes -= extent.length;
+    chunk.live -= extent.live();
+    s.cluster.live_bytes -= extent.live();
     s.tx.put_chunk(&chunk);
     note_idle(s, &chunk);
     Ok(())

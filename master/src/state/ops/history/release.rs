@@ -145,6 +145,6 @@ impl Heirs {
                 return Ok(0);
             }
         }
-        Ok(extent.length)
+        Ok(extent.live())
     }
 }

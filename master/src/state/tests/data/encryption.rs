@@ -4,7 +4,7 @@ use super::*;
 use dfs_proto::v1::{CommitSlice, Envelope};
 use dfs_proto::{ByteOffset, FeatureLevel};
 
-fn set_keys(w: &World, version: u64, ids: &[u32]) -> FsResult<system_answer::Body> {
+pub(super) fn set_keys(w: &World, version: u64, ids: &[u32]) -> FsResult<system_answer::Body> {
     let keys = ids.iter().map(|&id| v1::WrappedKey { id, ..Default::default() }).collect();
     let keyring = Some(v1::KeyringRow { version, wrapping_key: 1, keys });
     w.system(system::Op::SetKeyring(v1::SetKeyring { keyring }))
@@ -31,7 +31,7 @@ fn rewrite(w: &World, ino: u64, data_key: u32, to_offset: u64) -> FsResult<u64> 
     w.system(system::Op::Relocate(v1::Relocate {
         to,
         new,
-        moves: vec![v1::Move { chunk, extent, length, to_offset }],
+        moves: vec![v1::Move { chunk, extent, length, to_offset, part: None }],
     }))?;
     w.check();
     Ok(to)

@@ -133,7 +133,7 @@ fn an_extent_of_many_users_moves_in_steps() {
     });
 
     for (left, live) in [(2, 2), (0, 2)] {
-        let moves = vec![v1::Move { chunk: old, extent: 0, length: 2, to_offset: 0 }];
+        let moves = vec![v1::Move { chunk: old, extent: 0, length: 2, to_offset: 0, part: None }];
         w.system(system::Op::Relocate(v1::Relocate { to, new: new.take(), moves })).unwrap();
         w.check();
         let live_of = |chunk| chunk_state(&w.kv, ChunkId(chunk)).unwrap().unwrap().live;

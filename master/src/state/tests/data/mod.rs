@@ -1,6 +1,7 @@
 //! Tests of file data, and their shared helpers.
 
 mod commits;
+mod dead_bytes;
 mod encryption;
 mod history;
 mod lifecycle;

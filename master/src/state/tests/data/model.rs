@@ -320,6 +320,7 @@ impl Files {
                 extent: at.get(),
                 length: row.length,
                 to_offset: length,
+                part: None,
             });
             length += row.length;
         }
@@ -612,7 +613,7 @@ fn what_is_compacted_moves_with_all_its_users_and_the_old_chunk_becomes_idle() {
     let relocate = |to, moved: v1::Move| {
         code(files.w.system(system::Op::Relocate(v1::Relocate { to, new: None, moves: vec![moved] })))
     };
-    let own = v1::Move { chunk: to, extent: 0, length: 50, to_offset: 50 };
+    let own = v1::Move { chunk: to, extent: 0, length: 50, to_offset: 50, part: None };
     assert_eq!(relocate(to, own), ErrorCode::ErrorConflict);
     assert_eq!(relocate(old, v1::Move { length: 49, to_offset: 0, ..own }), ErrorCode::ErrorConflict);
     assert_eq!(relocate(old, v1::Move { to_offset: 51, ..own }), ErrorCode::ErrorConflict);
