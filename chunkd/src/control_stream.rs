@@ -16,6 +16,7 @@ use crate::data_dir::term_fence::TermFence;
 use crate::replication::copy::Copier;
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
+use crate::store::dirs::Limit;
 use crate::store::load::LoadMeter;
 use crate::store::queue::ChunkCommand;
 use dfs_env::Env;
@@ -445,11 +446,15 @@ impl ControlStream {
     async fn heartbeat(&self, seq: u64, meter: &mut LoadMeter) -> v1::NodeFrame {
         self.store.refresh().await;
         let totals = self.store.0.dirs.totals();
+        let beyond_free =
+            |limit| self.store.0.dirs.totals_within(limit).free_bytes.saturating_sub(totals.free_bytes);
         let heartbeat = v1::Heartbeat {
             seq,
             total_bytes: totals.total_bytes,
             used_bytes: totals.used_bytes,
             free_bytes: totals.free_bytes,
+            headroom_bytes: beyond_free(Limit::Headroom),
+            rescue_bytes: beyond_free(Limit::Rescue),
             chunks: self.store.count(),
             dirs: self.store.0.dirs.report(),
             tiers: self.copier.forms.tiers.take_reports(),
@@ -535,7 +540,9 @@ impl ControlStream {
             Some(v1::order::Op::Copy(copy)) => copy.chunk,
             Some(v1::order::Op::Verify(verify)) => verify.chunk,
             Some(v1::order::Op::Gather(rewrite)) => rewrite.chunk,
-            Some(v1::order::Op::Encode(_) | v1::order::Op::Upload(_)) | None => 0,
+            Some(v1::order::Op::Encode(_) | v1::order::Op::Upload(_) | v1::order::Op::Headroom(_)) | None => {
+                0
+            }
         };
 
         let discards = matches!(&order.op, Some(v1::order::Op::Seal(seal)) if seal.length == 0);
@@ -573,6 +580,10 @@ impl ControlStream {
             Some(Op::Gather(rewrite)) => return self.copier.rewrite_chunk(rewrite).await.map(response),
             Some(Op::Encode(encode)) => return Box::pin(self.copier.encode(encode)).await,
             Some(Op::Upload(upload)) => return Box::pin(self.copier.upload(upload)).await,
+            Some(Op::Headroom(headroom)) => {
+                self.store.0.dirs.allow_headroom(ChunkId(headroom.chunk));
+                return Ok(v1::OrderDone::default());
+            }
             Some(Op::Verify(verify)) => return self.store.verify(ChunkId(verify.chunk)).await.map(response),
             None => {
                 return Err(FsError::new(

@@ -15,6 +15,7 @@ use crate::chunks::gc::GarbageCollector;
 use crate::chunks::maintenance::MaintenanceUpkeep;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
+use crate::chunks::recovery::SpaceRecovery;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::repair::Repairer;
 use crate::chunks::repair::drain::DrainWatch;
@@ -156,6 +157,7 @@ impl Term for Subsystems {
         jobs.spawn(MaintenanceUpkeep::new(chunks()));
         jobs.spawn(GarbageCollector::new(chunks(), found_empty));
         jobs.spawn(DeadByteCounter { manager: chunks(), queue: Arc::clone(&cut_chunks) });
+        jobs.spawn(SpaceRecovery::new(chunks()));
         jobs.spawn(Compactor {
             manager: chunks(),
             queue: Arc::clone(&self.compactions),

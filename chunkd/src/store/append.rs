@@ -152,7 +152,7 @@ impl Chunk {
         // Zeroes that stand there already are accounted for.
         match (state.position + bytes).saturating_sub(state.file_bytes) {
             0 => Ok(()),
-            more => self.shared.dirs.admit(dir, more),
+            more => self.shared.dirs.admit_for(self.id, dir, more),
         }
     }
 
@@ -318,7 +318,7 @@ impl Chunk {
         loop {
             let dir = self.shared.dirs.place()?;
             if let Some(bytes) = required_bytes {
-                self.shared.dirs.admit(&dir, bytes)?;
+                self.shared.dirs.admit_for(self.id, &dir, bytes)?;
             }
 
             let call = dir.changes.begin();

@@ -6,6 +6,7 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +16,36 @@ use tokio::sync::Semaphore;
 /// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than
 /// the timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
 pub const PATIENCE_MS: u64 = 1_500;
+
+/// The most of its capacity that a daemon keeps for compaction, and the most by which a rescue exceeds it.
+const HEADROOM_MAX: u64 = 256 << 20;
+/// Many more chunks than a leader builds at once.
+const HEADROOM_CHUNKS: usize = 256;
+
+/// How far a daemon may be filled. Compaction needs space before it frees any.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    Usual,
+    /// The whole capacity, and a quarter of the reserve.
+    Headroom,
+    /// Also beyond the capacity, for a daemon whose headroom is taken or smaller than a chunk.
+    Rescue,
+}
+
+impl Limit {
+    fn usable(self, capacity: u64) -> u64 {
+        match self {
+            // One MiB in 32.
+            Self::Usual => capacity - (capacity / (32 << 20) * (1 << 20)).min(HEADROOM_MAX),
+            Self::Headroom => capacity,
+            Self::Rescue => capacity.saturating_add(capacity.min(HEADROOM_MAX)),
+        }
+    }
+
+    fn kept_free(self, reserve: u64) -> u64 {
+        if self == Self::Usual { reserve } else { reserve - reserve / 4 }
+    }
+}
 
 /// One data directory.
 pub struct DataDir {
@@ -49,6 +80,8 @@ pub struct Dirs {
     capacity_bytes: Option<u64>,
     /// Bytes of each file system that are left to others.
     reserve_bytes: u64,
+    /// The latest chunks that may exceed the usual limit. A leaf lock.
+    headroom_chunks: Mutex<VecDeque<ChunkId>>,
     /// How long a disk may make no progress before the requests that wait for it fail.
     pub patience: Duration,
 }
@@ -162,7 +195,7 @@ impl Dirs {
     #[must_use]
     pub fn new(env: Env, all: Vec<Arc<DataDir>>, capacity_bytes: Option<u64>, reserve_bytes: u64) -> Self {
         let patience = Duration::from_millis(PATIENCE_MS);
-        Self { env, all, capacity_bytes, reserve_bytes, patience }
+        Self { env, all, capacity_bytes, reserve_bytes, headroom_chunks: Mutex::default(), patience }
     }
 
     /// With another patience.
@@ -227,13 +260,35 @@ impl Dirs {
     /// # Errors
     /// ERROR_NO_SPACE.
     pub fn admit(&self, dir: &DataDir, bytes: u64) -> FsResult<()> {
+        self.admit_within(dir, bytes, Limit::Usual)
+    }
+
+    /// As [`Self::admit`], for a chunk that may be allowed to use the headroom.
+    ///
+    /// # Errors
+    /// ERROR_NO_SPACE.
+    pub fn admit_for(&self, chunk: ChunkId, dir: &DataDir, bytes: u64) -> FsResult<()> {
+        self.admit(dir, bytes).or_else(|full| {
+            let is_allowed = self.headroom_chunks.lock().contains(&chunk);
+            if is_allowed { self.admit_within(dir, bytes, Limit::Rescue) } else { Err(full) }
+        })
+    }
+
+    /// Lets a chunk that will replace larger ones use the headroom.
+    pub fn allow_headroom(&self, chunk: ChunkId) {
+        let mut chunks = self.headroom_chunks.lock();
+        chunks.push_front(chunk);
+        chunks.truncate(HEADROOM_CHUNKS);
+    }
+
+    fn admit_within(&self, dir: &DataDir, bytes: u64, limit: Limit) -> FsResult<()> {
         if let Some(capacity) = self.capacity_bytes
-            && self.used_bytes() + bytes > capacity
+            && self.used_bytes() + bytes > limit.usable(capacity)
         {
             let text = format!("the daemon's capacity of {capacity} bytes is used up");
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
-        if dir.estimate.lock().free_bytes < self.reserve_bytes.saturating_add(bytes) {
+        if dir.estimate.lock().free_bytes < limit.kept_free(self.reserve_bytes).saturating_add(bytes) {
             let text = format!("{} has less than its reserve free", dir.path.display());
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
@@ -247,18 +302,24 @@ impl Dirs {
     /// Space of all directories in use.
     #[must_use]
     pub fn totals(&self) -> Totals {
+        self.totals_within(Limit::Usual)
+    }
+
+    #[must_use]
+    pub fn totals_within(&self, limit: Limit) -> Totals {
         let mut totals = Totals { used_bytes: self.used_bytes(), ..Totals::default() };
         for dir in &self.all {
             let estimate = dir.estimate.lock();
             let is_usable = estimate.failed.is_none() && !dir.hangs() && !dir.is_unread();
             if is_usable {
                 totals.total_bytes += estimate.total_bytes;
-                totals.free_bytes += estimate.free_bytes.saturating_sub(self.reserve_bytes);
+                totals.free_bytes += estimate.free_bytes.saturating_sub(limit.kept_free(self.reserve_bytes));
             }
         }
         if let Some(capacity) = self.capacity_bytes {
             totals.total_bytes = totals.total_bytes.min(capacity);
-            totals.free_bytes = totals.free_bytes.min(capacity.saturating_sub(totals.used_bytes));
+            totals.free_bytes =
+                totals.free_bytes.min(limit.usable(capacity).saturating_sub(totals.used_bytes));
         }
         totals
     }
@@ -316,6 +377,18 @@ mod tests {
         dirs.all[1].account(800, 0);
         assert_eq!(dirs.admit(&dirs.all[0], 401).expect_err("capacity").code, ErrorCode::ErrorNoSpace);
         assert_eq!(dirs.totals(), Totals { total_bytes: 1200, used_bytes: 800, free_bytes: 400 });
+    }
+
+    #[test]
+    fn only_an_allowed_chunk_uses_the_headroom() {
+        for (capacity, most) in [(None, 925), (Some(400), 800)] {
+            let dirs = dirs(capacity);
+            let fits = |chunk, bytes| dirs.admit_for(ChunkId(chunk), &dirs.all[0], bytes).is_ok();
+            dirs.allow_headroom(ChunkId(7));
+            assert_eq!([fits(7, most), fits(7, most + 1), fits(8, most)], [true, false, false]);
+        }
+        assert_eq!(Limit::Usual.usable(100 << 20), 97 << 20);
+        assert_eq!(Limit::Usual.usable(1 << 40), (1 << 40) - HEADROOM_MAX);
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl StoreContext {
             Some((dir, _)) => dir,
             None => self.dirs.place()?,
         };
-        self.dirs.admit(&dir, length)?;
+        self.dirs.admit_for(id, &dir, length)?;
 
         if !self.drafts.lock().insert(id) {
             return Err(FsError::new(ErrorCode::ErrorBusy, format!("chunk {id}: it is being copied here")));
@@ -170,7 +170,7 @@ impl StagedReplica {
 
         if !parts.is_empty() {
             let bytes = self.position - from;
-            self.shared.dirs.admit(&self.dir, bytes)?;
+            self.shared.dirs.admit_for(self.header.chunk, &self.dir, bytes)?;
             let _call = self.dir.changes.begin();
             self.file.write_vectored_at(&parts, from).map_err(|error| self.disk_failed("writing", error))?;
             durable::stream_through_cache(&*self.file, &self.path, &(from..self.position));

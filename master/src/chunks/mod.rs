@@ -18,6 +18,7 @@ pub(crate) mod manager;
 pub(crate) mod nodes;
 pub mod placement;
 pub(crate) mod reconcile;
+pub(crate) mod recovery;
 pub(crate) mod reencrypt;
 pub mod repair;
 pub(crate) mod replicas;

@@ -9,7 +9,8 @@
 
 use super::manager::ChunkManager;
 use super::nodes::{OrderError, PendingReplicas, hex};
-use super::placement::{Health, Holder};
+use super::placement::{Candidate, Health, Holder};
+use super::recovery::plan::UrgentChunks;
 use super::replicas::record_replica_error;
 use super::task_queue::Task;
 use super::{compact, repair, stripe, write_quorum};
@@ -17,21 +18,22 @@ use crate::leader::context::cause_of;
 use crate::leader::job::record_error;
 use crate::leader::{LeaderError, NotLeading};
 use dfs_env::defect::{self, Defect};
-use dfs_proto::limits::GATHER_PIECE_MS;
+use dfs_proto::limits::{GATHER_PIECE_MS, SEAL_WAIT_MS};
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// What the jobs that rewrite chunks must agree on. Both locks are leaf locks.
+/// What the jobs that rewrite chunks must agree on. All its locks are leaf locks.
 #[derive(Default)]
 pub struct Rewrites {
     /// The chunks that are being built, compacted or converted.
     busy: Mutex<BTreeSet<ChunkId>>,
     /// Until this time since boot, data is rewritten even if it is still changing.
     expedited_until: Mutex<Duration>,
+    urgent: Mutex<UrgentChunks>,
     pub(super) wake_compactor: Notify,
 }
 
@@ -51,6 +53,16 @@ impl Rewrites {
 
     pub fn busy_chunks(&self) -> u64 {
         self.busy.lock().len() as u64
+    }
+
+    /// The chunks that are to be compacted for space.
+    pub fn urgent(&self) -> MutexGuard<'_, UrgentChunks> {
+        self.urgent.lock()
+    }
+
+    pub fn are_urgent(&self, chunks: &[ChunkState]) -> bool {
+        let urgent = self.urgent();
+        chunks.iter().all(|chunk| urgent.contains(ChunkId(chunk.chunk)))
     }
 
     /// Waives the idle time until `until`.
@@ -151,6 +163,7 @@ pub async fn reserve<'t>(
     let nodes = nodes.iter().map(|node| node.get()).collect();
     reserve_placed(
         manager,
+        spec.sources,
         v1::NewChunk {
             length: spec.length,
             nodes,
@@ -164,10 +177,11 @@ pub async fn reserve<'t>(
 }
 
 /// Reserves the ids of a new chunk whose daemons are chosen.
-pub async fn reserve_placed(
-    manager: &ChunkManager,
+pub async fn reserve_placed<'t>(
+    manager: &'t ChunkManager,
+    sources: &[ChunkState],
     new: v1::NewChunk,
-) -> Result<RewrittenChunk<'_>, RewriteError> {
+) -> Result<RewrittenChunk<'t>, RewriteError> {
     let pending =
         manager.nodes.begin_replicas(new.nodes.iter().copied().map(NodeId)).ok_or(RewriteError::NoPlace)?;
 
@@ -183,7 +197,42 @@ pub async fn reserve_placed(
             }
         };
     manager.rewrites.hold(id);
-    Ok(RewrittenChunk { manager, id, description: new, _pending: pending })
+
+    let new_chunk = RewrittenChunk { manager, id, description: new, _pending: pending };
+    let headroom = headroom_for(manager, sources);
+    let files: Vec<_> = new_chunk.files().filter(|(node, _)| headroom.contains_key(node)).collect();
+    for (node, chunk) in files {
+        let op = order::Op::Headroom(v1::HeadroomOrder { chunk: chunk.get() });
+        // If the daemon then lacks the space, the build fails and reports it.
+        if let Err(error) =
+            repair::order_within(manager, node, &op, Duration::from_millis(SEAL_WAIT_MS)).await
+        {
+            tracing::debug!(%chunk, node = hex(node), %error, "a chunk got no headroom");
+        }
+    }
+    Ok(new_chunk)
+}
+
+/// The headroom that a copy of urgent chunks may use: that of the daemons which will drop all of them.
+fn headroom_for(manager: &ChunkManager, sources: &[ChunkState]) -> BTreeMap<NodeId, u64> {
+    let holders_of = |chunk: &ChunkState| {
+        let urgent = manager.rewrites.urgent();
+        urgent.0.get(&ChunkId(chunk.chunk)).map(|one| one.source.holders.clone()).unwrap_or_default()
+    };
+    let common = sources.iter().map(holders_of).reduce(|one, other| &one & &other).unwrap_or_default();
+    let headroom = |node| Some((node, manager.nodes.read_heartbeat(node, |beat| beat.rescue_bytes)?));
+    common.into_iter().filter_map(headroom).filter(|(_, bytes)| *bytes > 0).collect()
+}
+
+/// The daemons for a copy of these chunks, with all the space that it may use. `least`: what it needs in one
+/// directory.
+pub fn candidates(manager: &ChunkManager, sources: &[ChunkState], least: ByteLen) -> Vec<Candidate> {
+    let headroom = headroom_for(manager, sources);
+    let mut candidates = manager.nodes.candidates_for(if headroom.is_empty() { least } else { ByteLen(0) });
+    for candidate in &mut candidates {
+        candidate.free = ByteLen(candidate.free.get() + headroom.get(&candidate.node).unwrap_or(&0));
+    }
+    candidates
 }
 
 impl RewrittenChunk<'_> {
@@ -252,7 +301,7 @@ fn choose_daemons(manager: &ChunkManager, spec: &ChunkSpec<'_>) -> Option<Vec<No
         &ChunkState { wanted_replicas: spec.replicas, ..first.clone() },
         &manager.nodes.holders(first),
         spec.sources.iter().map(good).max().unwrap_or(0),
-        &manager.nodes.candidates(),
+        &candidates(manager, spec.sources, ByteLen(0)),
         &*manager.placement,
         ByteLen(spec.length),
         &mut random,

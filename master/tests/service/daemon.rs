@@ -160,6 +160,7 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
         order::Op::Encode(_) | order::Op::Upload(_) => {
             unreachable!("no test here sets such a policy")
         }
+        order::Op::Headroom(_) => unreachable!("this daemon reports no headroom"),
         order::Op::Fence(fence) => {
             done.epoch = fence.epoch;
             done.length = memory.lengths.get(&fence.chunk).copied().unwrap_or(0);

@@ -24,7 +24,7 @@ use dfs_proto::{ByteLen, ByteOffset, ChunkId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ impl Compactions {
         let after = rewrites.required_idle_time(now, after);
         let inner = self.inner();
         let mut due = inner.waiting.due(now, after);
-        due.retain(|chunk| !rewrites.is_busy(*chunk));
+        due.retain(|chunk| !rewrites.is_busy(*chunk) && !rewrites.urgent().contains(*chunk));
         due
     }
 
@@ -106,6 +106,7 @@ impl Compactions {
         let mut inner = self.inner();
         inner.copied -= live_bytes(sources);
         for id in sources.iter().map(|chunk| ChunkId(chunk.chunk)) {
+            rewrites.urgent().note_attempt(id, now);
             rewrites.release(id);
             match outcome {
                 Outcome::Compacted => inner.waiting.forget(id),
@@ -139,6 +140,29 @@ pub struct Compactor {
 }
 
 impl Compactor {
+    /// Urgent chunks on the same daemons. One that has been tried before goes alone: it may lack bytes.
+    fn select_urgent(&self) -> Option<Vec<ChunkState>> {
+        let manager = &*self.manager;
+        let due = manager.rewrites.urgent().due(manager.now());
+        let mut waiting =
+            due.into_iter().filter(|(id, _)| !manager.rewrites.is_busy(*id)).filter_map(|(id, was_tried)| {
+                let chunk = replicas::read(manager, id)?;
+                (chunk.live > 0 && chunk.form.is_none()).then_some((chunk, was_tried))
+            });
+        let (first, goes_alone) = waiting.next()?;
+
+        let class = |chunk: &ChunkState| (BTreeSet::from_iter(chunk.nodes.clone()), chunk.attained_form());
+        let wanted = class(&first);
+        let alike = waiting.filter(|(chunk, was_tried)| !goes_alone && !was_tried && class(chunk) == wanted);
+        let chunks = std::iter::once(first).chain(alike.map(|(chunk, _)| chunk)).collect();
+
+        // Their space was checked when they became urgent.
+        let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &[], ByteLen(0));
+        sources.iter().for_each(|chunk| manager.rewrites.hold(ChunkId(chunk.chunk)));
+        self.queue.inner().copied += live_bytes(&sources);
+        Some(sources)
+    }
+
     /// The sources of the next compaction.
     fn select_sources(&self) -> Option<Vec<ChunkState>> {
         let manager = &*self.manager;
@@ -258,7 +282,7 @@ impl BackgroundJob for Compactor {
             }
 
             while running.len() < COMPACTIONS_AT_ONCE
-                && let Some(sources) = self.select_sources()
+                && let Some(sources) = self.select_urgent().or_else(|| self.select_sources())
             {
                 running.push(self.compact(sources));
             }

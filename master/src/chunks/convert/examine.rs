@@ -77,13 +77,15 @@ pub(super) async fn visit_due(
         .cast_signed()
         .max(cluster.now.map_or(0, |now| now.seconds));
     let mut policies = Policies::new(tiers::read(&*kv)?, now_s);
-    let moves_all =
-        chunk.form.is_some() && (is_sparse(chunk) || manager.conversions.queue().damaged.contains(&id));
+    let is_urgent = manager.rewrites.urgent().contains(id);
+    let moves_all = chunk.form.is_some()
+        && (is_sparse(chunk) || is_urgent || manager.conversions.queue().damaged.contains(&id));
 
     loop {
         let page = state::extents(&*kv, id, from, PAGE)?;
         for (at, extent) in &page {
-            let form = policies.of_extent(&*kv, chunk, *at, extent)?;
+            // Another form may need more space than the old chunk gives back.
+            let form = if is_urgent { chunk.form() } else { policies.of_extent(&*kv, chunk, *at, extent)? };
             if moves_all || form != chunk.form() {
                 visit(*at, extent, form);
             }

@@ -15,9 +15,10 @@ use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, forms::tiers, retention};
 use dfs_proto::limits::{GATHER_PIECES_MAX, RECORD_MAX};
 use dfs_proto::v1::{ChunkState, Form, NewChunk, TiersRow};
-use dfs_proto::{ByteLen, NodeId};
+use dfs_proto::{ByteLen, ChunkId, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,13 +66,23 @@ impl BackgroundJob for Converter {
 }
 
 fn take_batch(manager: &ChunkManager) -> Option<Batch> {
-    let batch = manager.conversions.queue().next_batch(
-        manager.now(),
-        manager.leader.master.settings.compact_after,
-        manager.leader.chunk_size,
-        |tier| manager.tiers.is_reachable(tier),
-        |chunk| manager.rewrites.is_busy(chunk),
-    )?;
+    let next = |delay, is_excluded: &dyn Fn(ChunkId) -> bool| {
+        manager.conversions.queue().next_batch(
+            manager.now(),
+            delay,
+            manager.leader.chunk_size,
+            |tier| manager.tiers.is_reachable(tier),
+            |chunk| manager.rewrites.is_busy(chunk) || is_excluded(chunk),
+        )
+    };
+
+    // An urgent chunk goes first, and alone: it may use the headroom only of its own daemons.
+    let urgent = manager.rewrites.urgent().ids();
+    let first = OnceCell::new();
+    let is_other = |chunk| !urgent.contains(&chunk) || *first.get_or_init(|| chunk) != chunk;
+    let batch = if urgent.is_empty() { None } else { next(Duration::ZERO, &is_other) };
+    let batch = batch
+        .or_else(|| next(manager.leader.master.settings.compact_after, &|chunk| urgent.contains(&chunk)))?;
     batch.chunks.iter().for_each(|chunk| manager.rewrites.hold(*chunk));
     Some(batch)
 }
@@ -96,7 +107,10 @@ async fn run_batch(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
         tokio::time::sleep(TICK).await;
     }
     manager.conversions.queue().end(&batch, result, manager.now());
-    batch.chunks.iter().for_each(|chunk| manager.rewrites.release(*chunk));
+    for chunk in &batch.chunks {
+        manager.rewrites.urgent().note_attempt(*chunk, manager.now());
+        manager.rewrites.release(*chunk);
+    }
     Ok(())
 }
 
@@ -120,7 +134,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
         owner: owner_for_upload(manager, upkeep, target.tier).await?,
         former_form: None,
     };
-    let new_chunk = rewrite::reserve_placed(manager, new).await.map_err(|error| match error {
+    let new_chunk = rewrite::reserve_placed(manager, &sources, new).await.map_err(|error| match error {
         RewriteError::NotLeading(lost) => lost.into(),
         _ => ConvertError::NoChunkId,
     })?;
@@ -211,10 +225,11 @@ fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<V
     let master = &manager.leader.master;
     let length = target.fragment_len(spec.length);
     // A full cluster depends on compaction, so that is exempt.
-    let is_compaction = spec.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction);
+    let is_compaction = manager.rewrites.are_urgent(spec.sources)
+        || spec.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction);
     let keeps_deleted = master.settings.keep_deleted > master.settings.session_ttl;
     let is_held = !is_compaction && (keeps_deleted || !retention::holds(&*manager.kv())?.is_empty());
-    let mut candidates = manager.nodes.candidates_for(ByteLen(length));
+    let mut candidates = rewrite::candidates(manager, spec.sources, ByteLen(length));
     candidates.retain(|one| {
         let has_room = one.free.get() >= length + RECORD_MAX as u64;
         let is_too_full = is_held && one.fill() > FILL_MAX_WHILE_HELD;

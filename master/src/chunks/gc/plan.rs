@@ -7,12 +7,16 @@ use dfs_proto::v1::{self, ChunkState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
+/// The grace period of a chunk that was compacted for space. A slower reader fetches the layout again.
+const URGENT_GRACE: Duration = Duration::from_secs(1);
+
 /// How long idle chunks are kept.
 pub(super) struct Delays {
     pub session_ttl: Duration,
     pub keep_deleted: Duration,
     /// Chunks that never held a byte. No backup refers to them, so `keep_deleted` does not apply.
     pub empty_chunks: BTreeSet<ChunkId>,
+    pub urgent_chunks: BTreeSet<ChunkId>,
 }
 
 impl Delays {
@@ -21,6 +25,9 @@ impl Delays {
     }
 
     fn of(&self, chunk: ChunkId) -> Duration {
+        if self.urgent_chunks.contains(&chunk) {
+            return URGENT_GRACE.max(self.keep_deleted);
+        }
         if self.empty_chunks.contains(&chunk) { self.session_ttl } else { self.usual() }
     }
 }
@@ -108,6 +115,7 @@ mod tests {
             session_ttl: Duration::from_millis(20),
             keep_deleted: Duration::from_millis(50),
             empty_chunks: [empty, fencing].into(),
+            urgent_chunks: BTreeSet::new(),
         };
         let due_after = |ms| {
             let now = (start + Duration::from_millis(ms), Duration::ZERO);

@@ -71,6 +71,7 @@ impl GarbageCollector {
             session_ttl: master.settings.session_ttl,
             keep_deleted: master.settings.keep_deleted,
             empty_chunks: self.empty_chunks.borrow().clone(),
+            urgent_chunks: manager.rewrites.urgent().ids(),
         };
         let nearly_due = delays.usual().saturating_sub(SPACE_WAIT);
 

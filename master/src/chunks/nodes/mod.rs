@@ -576,6 +576,11 @@ impl Nodes {
         node.health(now)
     }
 
+    /// Reads a daemon's last heartbeat, under the table's lock.
+    pub fn read_heartbeat<T>(&self, node: NodeId, read: impl FnOnce(&Heartbeat) -> T) -> Option<T> {
+        self.table().nodes.get(&node)?.heartbeat.as_ref().map(read)
+    }
+
     /// Space of the daemons that are not dead.
     pub fn space(&self) -> Space {
         let now = self.clock.boot();
