@@ -232,6 +232,8 @@ pub const COMPACT_RESTS_DOUBLED: u32 = 6;
 /// disk.
 pub const GATHER_PIECE_MS: u64 = 5;
 pub const GATHER_SOURCES_MAX: usize = 64;
+/// From feature level 7, for defragmentation: a part of a large file may be spread over all its chunks.
+pub const DEFRAGMENT_SOURCES_MAX: usize = 4096;
 pub const GATHER_PIECES_MAX: usize = 65_536;
 pub const MOVES_PER_COMMAND: usize = 512;
 /// Neighbouring pieces of a file, each shorter than `DEFRAGMENT_BELOW`, are made one if there are at least so

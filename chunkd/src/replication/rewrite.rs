@@ -13,12 +13,19 @@ use dfs_proto::address::node_at;
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
-    COMPACTION_BESIDE, FETCH_PROGRESS_MS, FETCH_TOKEN_MS, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RECORD_MAX,
+    CHECKSUM_UNIT, COMPACTION_BESIDE, DEFRAGMENT_SOURCES_MAX, FETCH_PROGRESS_MS, FETCH_TOKEN_MS,
+    GATHER_PIECES_MAX, RECORD_MAX,
 };
 use dfs_proto::storage::locator;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Scattered pieces are read in the order of their sources, so many bytes at a time. That saves seeks, and
+/// loading the same indexes again and again.
+const SORTED_BYTES: usize = 16 << 20;
+/// Each wait takes a tick of the timer, so one for every small piece would keep the rate far below its limit.
+const WAITS_PER_SECOND: u64 = 100;
 
 /// Bytes of one record of the new chunk, and where they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +123,7 @@ impl Records {
 fn check(order: &v1::GatherOrder) -> FsResult<()> {
     let bad =
         |text: &str| Err(FsError::new(ErrorCode::ErrorInvalid, format!("chunk {}: {text}", order.chunk)));
-    if order.sources.len() > GATHER_SOURCES_MAX || order.pieces.len() > GATHER_PIECES_MAX {
+    if order.sources.len() > DEFRAGMENT_SOURCES_MAX || order.pieces.len() > GATHER_PIECES_MAX {
         return bad("too many sources or pieces in one rewrite command");
     }
 
@@ -146,12 +153,11 @@ pub async fn run_validated<T>(
     tokio::time::timeout(wait, work).await.map_err(late)?
 }
 
-/// The remote sources of a rewrite, per chunk: open streams, at most as many as a command names, and the
-/// sources that failed.
+/// The remote sources of a rewrite: a stream to each daemon, and how often each has failed.
 #[derive(Default)]
 pub struct Readers {
-    open: BTreeMap<(u64, String), ReadStream>,
-    failed: BTreeSet<(u64, String)>,
+    open: BTreeMap<String, ReadStream>,
+    failed: BTreeMap<String, u64>,
 }
 
 impl Copier {
@@ -188,31 +194,65 @@ impl Copier {
 
     async fn copy_pieces(&self, draft: &StagedHandle, order: &v1::GatherOrder) -> FsResult<()> {
         let parts: Vec<Part> = parts(&order.pieces).collect();
+        let is_scattered = !parts.is_sorted_by_key(|part| (part.source, part.offset));
+        let window = if is_scattered { SORTED_BYTES } else { RECORD_MAX };
         let mut left = &parts[..];
         let mut readers = Readers::default();
         let mut records = Records::new(draft.length());
         let own_throttle = Throttle::default();
+        let throttle = if order.is_conversion { &own_throttle } else { &self.rewrite_throttle };
 
         while !left.is_empty() {
-            let (count, length) = leading_run(left);
-            let (now, later) = left.split_at(count);
+            let mut length = 0;
+            let fitting = left.iter().take_while(|part| {
+                length += part.length;
+                length <= window
+            });
+            let (now, later) = left.split_at(fitting.count());
             left = later;
 
-            let source = &order.sources[now[0].source];
-            let bytes = self.read_source(source, &mut readers, now[0].offset, length).await?;
-            let mut at = 0;
-            for part in now {
-                records.push(part, bytes.slice(at..at + part.length));
-                at += part.length;
+            let payloads = self.read_parts(order, now, &mut readers, throttle).await?;
+            for (part, payload) in now.iter().zip(payloads) {
+                records.push(part, payload);
             }
-
             if left.is_empty() {
                 records.end();
             }
             if !records.done.is_empty() {
-                let done = std::mem::take(&mut records.done);
-                self.add(draft, done).await?;
+                self.add(draft, std::mem::take(&mut records.done)).await?;
             }
+        }
+
+        Ok(())
+    }
+
+    /// The bytes of each part, within the bandwidth limit.
+    async fn read_parts(
+        &self,
+        order: &v1::GatherOrder,
+        parts: &[Part],
+        readers: &mut Readers,
+        throttle: &Throttle,
+    ) -> FsResult<Vec<Bytes>> {
+        let mut places: Vec<usize> = (0..parts.len()).collect();
+        places.sort_by_key(|place| (parts[*place].source, parts[*place].offset));
+        let sorted: Vec<Part> = places.iter().map(|place| parts[*place]).collect();
+
+        let mut payloads = vec![Bytes::new(); parts.len()];
+        let mut done = 0;
+        let mut unthrottled = 0;
+        while let Some(first) = sorted.get(done) {
+            let (count, length) = leading_run(&sorted[done..]);
+            let mut bytes =
+                self.read_source(&order.sources[first.source], readers, first.offset, length).await?;
+            if length < CHECKSUM_UNIT {
+                // A short piece would keep the buffer of its whole units.
+                bytes = Bytes::copy_from_slice(&bytes);
+            }
+            for place in &places[done..done + count] {
+                payloads[*place] = bytes.split_to(parts[*place].length);
+            }
+            done += count;
 
             let limit = match order.bytes_per_second {
                 limit if order.is_conversion || !self.store.should_throttle() => limit,
@@ -220,12 +260,12 @@ impl Copier {
                 0 => COMPACTION_BESIDE,
                 limit => limit.min(COMPACTION_BESIDE),
             };
-
-            let throttle = if order.is_conversion { &own_throttle } else { &self.rewrite_throttle };
-            throttle.pass(length as u64, limit).await;
+            unthrottled += length as u64;
+            if unthrottled >= limit / WAITS_PER_SECOND || done == parts.len() {
+                throttle.pass(std::mem::take(&mut unthrottled), limit).await;
+            }
         }
-
-        Ok(())
+        Ok(payloads)
     }
 
     /// Bytes of a chunk: from here, else from the first of the others that has them.
@@ -258,15 +298,14 @@ impl Copier {
         // Each failure may cost seconds, and there may be very many pieces: those that failed before are
         // asked last.
         let mut addresses: Vec<&String> = source.addresses.iter().collect();
-        addresses.sort_by_key(|address| readers.failed.contains(&(source.chunk, (*address).clone())));
+        addresses.sort_by_key(|address| readers.failed.get(*address));
 
         for address in addresses {
-            let key = (source.chunk, address.clone());
-            let was_open = readers.open.contains_key(&key);
+            let was_open = readers.open.contains_key(address);
             let mut read = self.read_from_peer(address, source, &mut readers.open, offset, length).await;
             if read.is_err() && was_open {
                 // A token that has expired, a daemon that was started again: a new stream may do.
-                readers.open.remove(&key);
+                readers.open.remove(address);
                 read = self.read_from_peer(address, source, &mut readers.open, offset, length).await;
             }
 
@@ -274,8 +313,8 @@ impl Copier {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     tracing::info!(%chunk, source = address, %error, "a source of a rewrite failed");
-                    readers.open.remove(&key);
-                    readers.failed.insert(key);
+                    readers.open.remove(address);
+                    *readers.failed.entry(address.clone()).or_default() += 1;
                     cause = Some(error.during(address));
                 }
             }
@@ -296,7 +335,7 @@ impl Copier {
         &self,
         address: &str,
         source: &v1::GatherSource,
-        readers: &mut BTreeMap<(u64, String), ReadStream>,
+        readers: &mut BTreeMap<String, ReadStream>,
         offset: u64,
         length: usize,
     ) -> FsResult<Bytes> {
@@ -314,15 +353,14 @@ impl Copier {
         &self,
         address: &str,
         source: &v1::GatherSource,
-        readers: &mut BTreeMap<(u64, String), ReadStream>,
+        readers: &mut BTreeMap<String, ReadStream>,
         offset: u64,
         length: usize,
     ) -> FsResult<Bytes> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let chunk = ChunkId(source.chunk);
-        let key = (source.chunk, address.to_owned());
         let reading = async {
-            let reader = match readers.entry(key) {
+            let reader = match readers.entry(address.to_owned()) {
                 std::collections::btree_map::Entry::Occupied(reader) => reader.into_mut(),
                 std::collections::btree_map::Entry::Vacant(place) => {
                     place.insert(ReadStream::open(read_stream::connect(&self.env, address).await?).await?)

@@ -1,5 +1,6 @@
 //! Defragmentation: rewrites the many small slices of a file as a few long ones.
 
+mod finder;
 pub mod plan;
 mod run;
 

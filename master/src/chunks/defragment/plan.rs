@@ -1,18 +1,18 @@
 //! Defragmentation policy: which files are defragmented, when, and from which pieces.
 //!
 //! Small random writes leave a file in many slices. The leader notices this when a client reads the file's
-//! layout. Once the file has been idle for a while, its slices are copied into a new chunk in file order and
-//! merged.
+//! layout, or when a chunk gets many short extents of it. Once the file has been idle for a while, its slices
+//! are copied into a new chunk in file order and merged.
 //!
 //! `run.rs` carries out the decisions.
 
 use dfs_proto::limits::{
     COMPACT_RESTS_DOUBLED, DEFRAGMENT_BELOW, DEFRAGMENT_MEAN, DEFRAGMENT_PATIENCE, DEFRAGMENT_PIECES,
-    GATHER_PIECES_MAX, GATHER_SOURCES_MAX, MOVES_PER_COMMAND, RECORD_MAX,
+    GATHER_PIECES_MAX, MOVES_PER_COMMAND, RECORD_MAX,
 };
 use dfs_proto::v1::{GatherPiece, Run, Slice, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, InodeNo};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ struct Seen {
     failures: u32,
     /// The version at which its defragmentation finished.
     done: Option<u64>,
+    /// A client has read its layout. Until then it is not worth racing a writer, or doubling a snapshot.
+    is_read: bool,
 }
 
 /// Files that looked fragmented.
@@ -51,8 +53,21 @@ struct Seen {
 pub struct Fragmented(BTreeMap<InodeNo, Seen>);
 
 impl Fragmented {
-    /// Records that a file looks fragmented at this version. `now`: time since boot.
+    /// Records that a reader found a file fragmented at this version. `now`: time since boot.
     pub fn note(&mut self, ino: InodeNo, version: u64, now: Duration) {
+        self.note_written(ino, version, now);
+        if let Some(seen) = self.0.get_mut(&ino).filter(|seen| !seen.is_read) {
+            *seen = Seen { is_read: true, done: None, since: now, backoff_until: Duration::ZERO, ..*seen };
+        }
+    }
+
+    #[must_use]
+    pub fn is_read(&self, ino: InodeNo) -> bool {
+        self.0.get(&ino).is_some_and(|seen| seen.is_read)
+    }
+
+    /// Records that a file was written in many small pieces.
+    pub fn note_written(&mut self, ino: InodeNo, version: u64, now: Duration) {
         if self.0.len() >= FILES_MAX && !self.0.contains_key(&ino) {
             return;
         }
@@ -64,6 +79,7 @@ impl Fragmented {
             backoff_until: Duration::ZERO,
             failures: 0,
             done: None,
+            is_read: false,
         };
 
         let seen = self.0.entry(ino).or_insert(fresh);
@@ -99,7 +115,8 @@ impl Fragmented {
             seen.version = version;
             seen.changed_at = now;
         }
-        let waited = seen.changed_at + after <= now || seen.since + after * DEFRAGMENT_PATIENCE <= now;
+        let is_overdue = seen.is_read && seen.since + after * DEFRAGMENT_PATIENCE <= now;
+        let waited = seen.changed_at + after <= now || is_overdue;
         waited && seen.backoff_until <= now
     }
 
@@ -139,12 +156,12 @@ struct Growing {
 
 impl Growing {
     /// Appends a slice if it directly follows the run and fits.
-    fn takes(&mut self, at: ByteOffset, slice: &SliceRow) -> bool {
+    fn takes(&mut self, at: ByteOffset, slice: &SliceRow, sources_max: usize) -> bool {
         let pieces = self.run.slices.len();
         let is_new = !self.chunks.contains(&slice.chunk);
         let fits = self.length + slice.length <= RECORD_MAX as u64
             && pieces < MOVES_PER_COMMAND
-            && self.chunks.len() + usize::from(is_new) <= GATHER_SOURCES_MAX;
+            && self.chunks.len() + usize::from(is_new) <= sources_max;
         if pieces > 0 && (self.run.file_offset + self.length != at.get() || !fits) {
             return false;
         }
@@ -168,18 +185,19 @@ impl Growing {
 pub fn runs(
     ino: InodeNo,
     slices: &[(ByteOffset, SliceRow)],
-    mut may_move: impl FnMut(&SliceRow) -> io::Result<bool>,
+    sources_max: usize,
+    mut may_move: impl FnMut(ByteOffset, &SliceRow) -> io::Result<bool>,
 ) -> io::Result<(Vec<Run>, ByteOffset)> {
     let mut runs = Vec::new();
     let mut growing = Growing::default();
     for (at, slice) in slices {
-        let moves = slice.length < DEFRAGMENT_BELOW && may_move(slice)?;
-        if moves && growing.takes(*at, slice) {
+        let moves = slice.length < DEFRAGMENT_BELOW && may_move(*at, slice)?;
+        if moves && growing.takes(*at, slice, sources_max) {
             continue;
         }
         runs.push(std::mem::take(&mut growing));
         if moves {
-            growing.takes(*at, slice);
+            growing.takes(*at, slice, sources_max);
         }
     }
 
@@ -199,6 +217,8 @@ pub fn runs(
 pub struct Plan {
     /// The chunks that hold its pieces.
     pub sources: Vec<u64>,
+    /// The index of each in `sources`.
+    indexes: BTreeMap<u64, u32>,
     pub pieces: Vec<GatherPiece>,
     pub runs: Vec<Run>,
     pub length: u64,
@@ -206,27 +226,26 @@ pub struct Plan {
 
 impl Plan {
     /// Adds a run. False: it does not fit.
-    pub fn add(&mut self, run: &Run, limit: ByteLen) -> bool {
+    pub fn add(&mut self, run: &Run, limit: ByteLen, sources_max: usize) -> bool {
         let length: u64 = run.slices.iter().map(|slice| slice.length).sum();
-        let mut sources = self.sources.clone();
-        for slice in &run.slices {
-            if !sources.contains(&slice.chunk) {
-                sources.push(slice.chunk);
-            }
-        }
+        let chunks = run.slices.iter().map(|slice| slice.chunk);
+        let new_sources: BTreeSet<u64> = chunks.filter(|chunk| !self.indexes.contains_key(chunk)).collect();
 
         if self.length + length > limit.get()
             || self.pieces.len() + run.slices.len() > GATHER_PIECES_MAX
-            || sources.len() > GATHER_SOURCES_MAX
+            || self.sources.len() + new_sources.len() > sources_max
         {
             return false;
         }
 
         let mut file_offset = run.file_offset;
         for slice in &run.slices {
-            let source = sources.iter().position(|chunk| *chunk == slice.chunk);
+            let source = *self.indexes.entry(slice.chunk).or_insert_with(|| {
+                self.sources.push(slice.chunk);
+                self.sources.len() as u32 - 1
+            });
             self.pieces.push(GatherPiece {
-                source: source.and_then(|at| u32::try_from(at).ok()).expect("it is one of them"),
+                source,
                 offset: slice.chunk_offset,
                 length: slice.length,
                 ino: run.ino,
@@ -235,7 +254,6 @@ impl Plan {
             file_offset += slice.length;
         }
 
-        self.sources = sources;
         self.runs.push(Run { to_offset: self.length, ..run.clone() });
         self.length += length;
         true
@@ -271,7 +289,7 @@ mod tests {
     }
 
     fn found(slices: &[(ByteOffset, SliceRow)]) -> (Vec<(u64, usize)>, u64) {
-        let (runs, next) = runs(INO, slices, |_| Ok(true)).expect("nothing is read");
+        let (runs, next) = runs(INO, slices, 64, |_, _| Ok(true)).expect("nothing is read");
         (runs.iter().map(|run| (run.file_offset, run.slices.len())).collect(), next.get())
     }
 
@@ -300,22 +318,34 @@ mod tests {
     #[test]
     fn what_cannot_move_ends_a_run() {
         let slices = file(&[10; 40]);
-        let (runs, _) = runs(INO, &slices, |slice| Ok(slice.chunk != 1)).expect("nothing is read");
+        let (runs, _) = runs(INO, &slices, 64, |_, slice| Ok(slice.chunk != 1)).expect("nothing is read");
         assert_eq!(runs, []);
     }
 
     #[test]
     fn a_plan_lays_runs_one_after_the_other_up_to_its_limit() {
         let slices = file(&[100; 20]);
-        let run = runs(INO, &slices, |_| Ok(true)).expect("nothing is read").0.remove(0);
+        let run = runs(INO, &slices, 64, |_, _| Ok(true)).expect("nothing is read").0.remove(0);
         let mut plan = Plan::default();
-        assert!(plan.add(&run, ByteLen(4500)) && plan.add(&run, ByteLen(4500)));
-        assert!(!plan.add(&run, ByteLen(4500)));
+        assert!(plan.add(&run, ByteLen(4500), 64) && plan.add(&run, ByteLen(4500), 64));
+        assert!(!plan.add(&run, ByteLen(4500), 64));
         assert_eq!((plan.length, plan.pieces.len(), plan.sources.len()), (4000, 40, 3));
         assert_eq!((plan.runs[0].to_offset, plan.runs[1].to_offset), (0, 2000));
         let piece = plan.pieces[21];
         assert_eq!((piece.ino, piece.file_offset, piece.length), (7, 100, 100));
         assert_eq!(plan.sources[piece.source as usize], slices[1].1.chunk);
+    }
+
+    #[test]
+    fn a_file_that_nobody_reads_is_due_only_once_idle() {
+        let mut files = Fragmented::default();
+        files.note_written(INO, 0, at(0));
+        assert!((0..1000).all(|second| !files.is_due(INO, second, at(second), AFTER)));
+        assert!(files.is_due(INO, 999, at(1009), AFTER));
+
+        files.done(INO, 999);
+        files.note(INO, 999, at(1010));
+        assert_eq!(files.waiting(), 1, "a reader also wants the slices that snapshots keep");
     }
 
     #[test]

@@ -1,22 +1,24 @@
 //! The defragmentation job: rewrites the slices of fragmented files into new chunks and points the files at
 //! them.
 //!
-//! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has
-//! gone.
+//! Only sealed chunks can be copied. The job seals the open chunks of a file with very many slices. Other
+//! recent data waits until its chunk is full or its writer has gone.
 
 use super::FragmentedFiles;
+use super::finder::Finder;
 use super::plan::{self, Plan};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::rewrite::{self, ChunkSpec, RewriteError};
+use crate::chunks::{dead_bytes, recovery, replicas};
 use crate::leader::context::cause_of;
 use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry};
-use crate::leader::{LeaderError, LeaderResult};
+use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
-use dfs_proto::limits::MOVES_PER_COMMAND;
+use dfs_proto::limits::{DEFRAGMENT_SOURCES_MAX, GATHER_SOURCES_MAX, MOVES_PER_COMMAND, SEAL_WAIT_MS};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, Run, system, system_answer};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -137,7 +139,7 @@ impl Defragmenter {
             pass.replicas = replicas;
         }
         pass.files.insert(ino, (attr.version, Outcome::Complete));
-        self.plan_file(ino, pass).await?;
+        self.plan_file(ino, attr.version, pass).await?;
 
         if alone {
             pass.flush(self).await?;
@@ -146,26 +148,46 @@ impl Defragmenter {
     }
 
     /// Adds a file's worthwhile runs to the plan.
-    async fn plan_file(&self, ino: InodeNo, pass: &mut Pass) -> LeaderResult {
+    async fn plan_file(&self, ino: InodeNo, version: u64, pass: &mut Pass) -> LeaderResult {
         let manager = &*self.manager;
         let limit = ByteLen(manager.leader.chunk_size);
+        let has_level_7 = manager.leader.master.level()? >= FeatureLevel::V7;
+        let sources_max = if has_level_7 { DEFRAGMENT_SOURCES_MAX } else { GATHER_SOURCES_MAX };
+        let is_read = self.files.queue().is_read(ino);
+
         let mut from = ByteOffset(0);
         loop {
+            let is_idle = state::attr(&*manager.kv(), ino)?.is_some_and(|attr| attr.version == version);
+            if !(is_idle || is_read) || is_low_on_space(manager) {
+                pass.mark_incomplete(ino);
+                return Ok(());
+            }
+
             let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
             if page.is_empty() {
                 return Ok(());
             }
 
+            let kept =
+                if is_read { BTreeSet::new() } else { state::kept_by_snapshots(&*manager.kv(), ino, &page)? };
+            if is_idle && page.len() == PAGE {
+                let (possible, _) = plan::runs(ino, &page, sources_max, |at, _| Ok(!kept.contains(&at)))?;
+                seal_chunks_of(manager, &possible).await;
+            }
+
             let mut movable =
                 Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
-            let (runs, next) = plan::runs(ino, &page, |slice| movable.includes(slice))?;
+            let (runs, next) = plan::runs(ino, &page, sources_max, |at, slice| {
+                Ok(!kept.contains(&at) && movable.includes(slice)?)
+            })?;
             if movable.waits {
                 pass.mark_incomplete(ino);
             }
             for run in runs {
-                if !pass.plan.add(&run, limit) {
+                let run = Run { version: has_level_7.then_some(version), ..run };
+                if !pass.plan.add(&run, limit, sources_max) {
                     pass.flush(self).await?;
-                    pass.plan.add(&run, limit);
+                    pass.plan.add(&run, limit, sources_max);
                 }
             }
 
@@ -198,7 +220,11 @@ impl Defragmenter {
         let new_chunk = match new_chunk {
             Ok(new_chunk) => new_chunk,
             Err(RewriteError::NotLeading(lost)) => return Err(lost.into()),
-            Err(RewriteError::DataLost) => return Ok(Outcome::DataLost),
+            Err(RewriteError::DataLost) => {
+                let was_dropped =
+                    plan.sources.iter().any(|id| replicas::read(manager, ChunkId(*id)).is_none());
+                return Ok(if was_dropped { Outcome::Incomplete } else { Outcome::DataLost });
+            }
             Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(Outcome::Incomplete),
         };
 
@@ -249,8 +275,13 @@ impl BackgroundJob for Defragmenter {
 
     async fn run(self) {
         let mut pass = Pass::default();
+        let mut finder = Finder::default();
         loop {
             tokio::time::sleep(TICK).await;
+            if let Err(error) = finder.search(&self.manager, &self.files).await {
+                store_failed("looking for fragmented files", &error);
+            }
+
             let mut last = InodeNo(0);
             loop {
                 let next = self.files.queue().next(last);
@@ -276,6 +307,29 @@ impl BackgroundJob for Defragmenter {
             }
             pass.finish(&self);
         }
+    }
+}
+
+/// Copies take space long before the old chunks are empty, and writers need it more.
+fn is_low_on_space(manager: &ChunkManager) -> bool {
+    let space = manager.nodes.space();
+    space.free < recovery::plan::goal(space.chunks, space.free)
+}
+
+/// Seals the open chunks of these runs, and waits a moment for that. Their slices would break the runs up.
+async fn seal_chunks_of(manager: &ChunkManager, runs: &[Run]) {
+    let unsealed =
+        |id: u64| replicas::read(manager, ChunkId(id)).filter(|chunk| chunk.phase() != Phase::Sealed);
+    let mut chunks: BTreeSet<u64> =
+        runs.iter().flat_map(|run| &run.slices).map(|slice| slice.chunk).collect();
+    chunks.retain(|id| {
+        unsealed(*id)
+            .is_some_and(|chunk| chunk.phase() == Phase::Open && dead_bytes::seal_if_safe(manager, &chunk))
+    });
+
+    let deadline = manager.now() + Duration::from_millis(SEAL_WAIT_MS);
+    while chunks.iter().any(|id| unsealed(*id).is_some()) && manager.now() < deadline {
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

@@ -8,11 +8,15 @@
 //! ```
 //!
 //! As in compaction (`compact.rs`), neither the content nor the inode changes. The command lists the copied
-//! slices. If one of them differs, the file was written, truncated or moved since, and that run stays as it
-//! is.
+//! slices. If one of them differs, that run stays as it is, unless the file's version shows that only
+//! compaction has moved them.
 
 use super::compact::{open_target, place_in, put_target};
 use crate::state::context::ApplyContext;
+use crate::state::history::as_of::{AsOf, NOW};
+use crate::state::history::coverage;
+use crate::state::keys;
+use crate::state::kv::{Kv, Tx};
 use crate::state::ops::data::replication_factor;
 use crate::state::ops::data::slices::{self, Placed};
 use crate::state::rows::{OpResult, refused};
@@ -20,7 +24,9 @@ use dfs_proto::encryption::stored_len;
 use dfs_proto::limits::{FILE_SIZE_MAX, REAP_ROWS_MAX, RECORD_MAX};
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, SliceRow};
-use dfs_proto::{ByteLen, ByteOffset, InodeNo};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
+use std::collections::BTreeSet;
+use std::io;
 
 /// Replaces each run of slices with one slice in the target chunk.
 pub fn defragment(s: &mut ApplyContext<'_>, op: &v1::Defragment) -> OpResult<Body> {
@@ -51,7 +57,12 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(()) };
 
     let found = slices::overlapping(&s.tx, ino, from, from + length, run.slices.len() + 1)?;
-    if !consists_of(&found, from, &run.slices) {
+    let is_unwritten = run.version == Some(inode.attr.version);
+    let is_current = consists_of(&found, from, &run.slices, |row, slice| row == slice)
+        || (is_unwritten
+            && consists_of(&found, from, &run.slices, |row, slice| row.length == slice.length)
+            && may_leave(s, &found, target)?);
+    if !is_current {
         return Ok(());
     }
 
@@ -71,13 +82,51 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     )
 }
 
-/// Whether `found` is exactly `slices`, contiguous from `from`.
-fn consists_of(found: &[Placed], from: ByteOffset, slices: &[SliceRow]) -> bool {
+/// Whether `found` matches `slices`, contiguous from `from`.
+fn consists_of(
+    found: &[Placed],
+    from: ByteOffset,
+    slices: &[SliceRow],
+    matches: fn(&SliceRow, &SliceRow) -> bool,
+) -> bool {
     let mut at = from;
     found.len() == slices.len()
         && found.iter().zip(slices).all(|((place, row), slice)| {
-            let follows = *place == at && row == slice;
+            let follows = *place == at && matches(row, slice);
             at = at + ByteLen(slice.length);
             follows
         })
+}
+
+/// Whether the target protects slices as well as the chunks that they have moved to.
+fn may_leave(s: &ApplyContext<'_>, found: &[Placed], target: &ChunkState) -> io::Result<bool> {
+    for id in BTreeSet::from_iter(found.iter().map(|(_, row)| row.chunk)) {
+        let is_no_better = |chunk: ChunkState| {
+            chunk.form.is_none()
+                && chunk.data_key <= target.data_key
+                && chunk.nodes.len() <= target.nodes.len()
+        };
+        if id == target.chunk || !s.tx.find_chunk(ChunkId(id))?.is_some_and(is_no_better) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The offsets of those slices of a file that a snapshot or a version would keep beside their copies.
+///
+/// # Errors
+/// The store's.
+pub fn kept_by_snapshots(kv: &dyn Kv, ino: InodeNo, slices: &[Placed]) -> io::Result<BTreeSet<ByteOffset>> {
+    let tx = Tx::new(kv);
+    let mut kept = BTreeSet::new();
+    let Some(id) = coverage::newest(&tx, ino, 0..NOW)? else { return Ok(kept) };
+
+    let snapshot = AsOf { tx: &tx, id };
+    for (at, _) in slices {
+        if snapshot.history_row(&keys::slice(ino, *at))?.is_none() {
+            kept.insert(*at);
+        }
+    }
+    Ok(kept)
 }

@@ -106,3 +106,24 @@ fn a_part_of_an_envelope_consists_of_units_that_keep_their_origin() {
         Some(v1::Envelope { start: 50, ..v1::Envelope::at(chunk, start, UNIT + 100) })
     );
 }
+
+#[test]
+fn a_run_is_defragmented_after_a_compaction_but_not_after_a_write() {
+    for is_written in [false, true] {
+        let w = World::new();
+        let (ino, chunk) = punched(&w);
+        let version = Some(w.attr(ino).unwrap().version);
+        let run =
+            v1::Run { ino, file_offset: 10, to_offset: 0, slices: vec![slices_of(&w, ino)[0]], version };
+
+        move_parts(&w, chunk, &[(10, 20, 0)]).unwrap();
+        if is_written {
+            w.commit(ino, vec![w.writer().slice(10, 10)]).unwrap();
+        }
+
+        let (to, new) = reserve(&w);
+        w.system(system::Op::Defragment(v1::Defragment { to, new, runs: vec![run] })).unwrap();
+        assert_eq!(slices_of(&w, ino)[0].chunk == to, !is_written);
+        w.check();
+    }
+}

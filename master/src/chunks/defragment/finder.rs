@@ -1,0 +1,95 @@
+//! Finds fragmented files that nobody reads, from a sample of the extents of each chunk with many short ones.
+//!
+//! A new leader begins at the first chunk, so an election loses no file. Commits pay nothing for it.
+
+use super::FragmentedFiles;
+use crate::chunks::manager::ChunkManager;
+use crate::state;
+use dfs_proto::limits::{DEFRAGMENT_MEAN, DEFRAGMENT_PIECES};
+use dfs_proto::v1::ChunkState;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::{ByteOffset, ChunkId, InodeNo};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+/// The pause between two searches, and the new chunks that one reads.
+const REST: Duration = Duration::from_secs(3);
+const PAGE: usize = 1024;
+/// The new slices of a chunk that are worth a sample, and the extents in one.
+const SLICES_MIN: u64 = 256;
+const SAMPLE: usize = 512;
+/// The pause after a sample: clients go first.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// A chunk's length and its count of slices at its last sample.
+#[derive(Clone, Copy, Default)]
+struct Sampled {
+    committed: u64,
+    joined: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Finder {
+    last_chunk: u64,
+    /// The chunks up to that one which may still grow.
+    unsealed: BTreeMap<ChunkId, Sampled>,
+    rest_until: Duration,
+}
+
+impl Finder {
+    pub async fn search(&mut self, manager: &ChunkManager, files: &FragmentedFiles) -> io::Result<()> {
+        if manager.now() < self.rest_until {
+            return Ok(());
+        }
+
+        let kv = manager.kv();
+        for chunk in state::chunks(&*kv, ChunkId(self.last_chunk), PAGE)? {
+            self.last_chunk = chunk.chunk;
+            self.unsealed.insert(ChunkId(chunk.chunk), Sampled::default());
+        }
+
+        for (id, mut sampled) in std::mem::take(&mut self.unsealed) {
+            tokio::task::coop::consume_budget().await;
+            let Some(chunk) = state::chunk_state(&*kv, id)? else { continue };
+            let slices = chunk.joined.saturating_sub(sampled.joined);
+            if slices >= SLICES_MIN {
+                let are_short = chunk.committed.saturating_sub(sampled.committed) / slices <= DEFRAGMENT_MEAN;
+                if are_short && chunk.form.is_none() {
+                    sample(manager, files, &chunk, ByteOffset(sampled.committed))?;
+                    tokio::time::sleep(PAUSE).await;
+                }
+                sampled = Sampled { committed: chunk.committed, joined: chunk.joined };
+            }
+            if chunk.phase() != Phase::Sealed {
+                self.unsealed.insert(id, sampled);
+            }
+        }
+
+        self.rest_until = manager.now() + REST;
+        Ok(())
+    }
+}
+
+fn sample(
+    manager: &ChunkManager,
+    files: &FragmentedFiles,
+    chunk: &ChunkState,
+    from: ByteOffset,
+) -> io::Result<()> {
+    let kv = manager.kv();
+    let mut counts = BTreeMap::<InodeNo, usize>::new();
+    for (_, extent) in state::extents(&*kv, ChunkId(chunk.chunk), from, SAMPLE)? {
+        if extent.has_first && extent.length <= DEFRAGMENT_MEAN {
+            *counts.entry(InodeNo(extent.first_ino)).or_default() += 1;
+        }
+    }
+
+    let now = manager.now();
+    for (ino, _) in counts.into_iter().filter(|(_, count)| *count >= DEFRAGMENT_PIECES) {
+        if let Some(attr) = state::attr(&*kv, ino)? {
+            files.queue().note_written(ino, attr.version, now);
+        }
+    }
+    Ok(())
+}
