@@ -31,6 +31,8 @@ LOADS: dict[str, float] = {
     "cluster/rolling_restart": WAITING,
     "history/wrong_clock": WAITING,
     "callers/signals": WAITING,
+    "reclaiming/dead_bytes": WAITING,
+    "reclaiming/full": WAITING,
     "replication/maintenance": WAITING,
     "replication/min_replicas": WAITING,
     "monitoring/prometheus": WAITING,

@@ -72,6 +72,10 @@ impl Source {
         self.holders.iter().filter_map(|node| rooms.get(node).copied()).collect()
     }
 
+    pub fn is_on_low_daemon(&self, rooms: &Rooms) -> bool {
+        self.rooms(rooms).iter().any(|room| room.free < room.goal.max(2 * GAIN_MIN))
+    }
+
     /// Whether its daemons can take the copy at all.
     pub fn can_fit(&self, rooms: &Rooms) -> bool {
         let own = self.rooms(rooms);

@@ -92,7 +92,8 @@ impl PeriodicJob for SpaceRecovery {
         }
 
         // If automatic backups hold space, writers wait anyway, and must make those give way.
-        let found_bytes: u64 = self.survey.sources.iter().map(|source| source.dead).sum();
+        let helpful = self.survey.sources.iter().filter(|source| source.is_on_low_daemon(&rooms));
+        let found_bytes: u64 = helpful.map(|source| source.dead).sum();
         let can_free = pending_bytes + found_bytes + self.survey.uncounted_bytes >= GAIN_MIN;
         let is_delayed = keeps_deleted(&manager) || manager.space.reclaimable().bytes >= GAIN_MIN;
         if can_free && !is_delayed && !self.is_failing {
@@ -118,7 +119,8 @@ impl SpaceRecovery {
         Self { manager, survey: Survey::default(), failed: BTreeMap::new(), is_failing: false }
     }
 
-    /// Forgets the urgent chunks that are done or stuck, and charges the others. Returns what these will free.
+    /// Forgets the urgent chunks that are done or stuck, and charges the others. Returns what these will
+    /// free.
     fn follow_urgent(&mut self, rooms: &mut Rooms) -> io::Result<u64> {
         let manager = &*self.manager;
         let kv = manager.kv();

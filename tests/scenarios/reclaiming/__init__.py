@@ -1,0 +1,1 @@
+"""Space that comes back: dead bytes, full clusters and overwritten images."""

@@ -1,0 +1,69 @@
+"""Writes to full chunk daemons wait for compaction, which has space of its own."""
+
+import os
+
+import pytest
+
+from harness.basics import MIB, run, size
+from harness.calls import sync, write_synced
+
+# Only lack of space starts a compaction.
+SETTINGS = {"chunk_size": "4MiB", "compact_after_s": 3600}
+
+
+def write(cluster, numbers):
+    for number in numbers:
+        data = os.urandom(MIB)
+        write_synced(cluster.top / str(number), data)
+        cluster.expect(str(number), data)
+
+
+def remove(cluster, numbers):
+    for number in numbers:
+        (cluster.top / str(number)).unlink()
+        del cluster.digests[str(number)]
+    sync(cluster.top)
+
+
+def test_a_full_disk_with_sparse_chunks_takes_writes(sandbox, start):
+    sandbox.private_mounts()
+    disk = sandbox.work / "data/chunkd-1"
+    disk.mkdir(parents=True)
+    run("mount", "-t", "tmpfs", "-o", "size=64M", "tmpfs", disk)
+    sandbox.cleanup.callback(run, "umount", "--lazy", disk)
+
+    cluster = start(SETTINGS | {"replicas": 1}, {"reserve": "16MiB"}, chunkds=1)
+    write(cluster, range(40))
+    remove(cluster, (number for number in range(40) if number % 4))
+    write(cluster, range(40, 60))
+    cluster.compare()
+
+
+def test_a_cluster_that_is_four_fifths_live_keeps_working_until_it_is_full(start):
+    cluster = start(SETTINGS, {"capacity": "48MiB"})
+    write(cluster, range(38))
+    for turn in range(size(8, 2)):
+        # Each chunk stays three quarters live.
+        numbers = range(turn % 4, 38, 4)[: size(10, 7)]
+        remove(cluster, numbers)
+        write(cluster, numbers)
+
+    with pytest.raises(OSError, match="No space left"):
+        write(cluster, range(38, 48))
+    assert len(cluster.digests) >= 43
+    cluster.wait_used(3 * 48 * MIB)
+    cluster.compare()
+
+
+def test_coded_chunks_are_compacted_on_daemons_without_any_room(start):
+    cluster = start(SETTINGS | {"chunk_size": "8MiB"})
+    write(cluster, range(32))
+    cluster.set("--erasure", "2+1", "--after", 0, *(f"/{number}" for number in range(32)))
+    cluster.wait_used(3 * 17 * MIB)
+    for name in cluster.chunkds:
+        cluster.configure(name, {"capacity": "16MiB"})
+    cluster.restart(*cluster.chunkds)
+
+    remove(cluster, range(0, 32, 3))
+    write(cluster, [32])
+    cluster.compare()

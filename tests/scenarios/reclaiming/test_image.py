@@ -1,0 +1,46 @@
+"""A disk image that is overwritten at random settles by itself, although nobody reads or closes it."""
+
+import hashlib
+import os
+import random
+
+from harness.basics import MIB, size
+from harness.forms import digest
+
+BLOCK = 4096
+LENGTH = size(2048, 8) * MIB
+BLOCKS = LENGTH // BLOCK
+
+
+def block(serial):
+    return serial.to_bytes(8) * (BLOCK // 8)
+
+
+def test_an_image_that_is_overwritten_ten_times_settles_in_long_slices(start):
+    cluster = start({"replicas": 1, "compact_after_s": size(10, 1), "session_ttl_s": size(20, 4)}, chunkds=1)
+    choose = random.Random(1).randrange
+    serials = [0] * BLOCKS
+
+    def has_settled():
+        jobs = {job["name"]: job["progress"] for job in cluster.json("jobs")}
+        is_merged = jobs["defragmentation"]["merged_slices"] and not jobs["defragmentation"]["waiting_files"]
+        return is_merged and cluster.used() <= 2 * LENGTH
+
+    with open(cluster.top / "image", "wb", buffering=0) as image:
+        image.writelines([bytes(MIB)] * (LENGTH // MIB))
+        for serial in range(10 * BLOCKS):
+            if serial % (BLOCKS // 16) == 0:
+                os.fsync(image.fileno())
+            number = choose(BLOCKS)
+            os.pwrite(image.fileno(), block(serial), number * BLOCK)
+            serials[number] = serial
+        os.fsync(image.fileno())
+        cluster.wait_for("the image has settled", has_settled, size(900, 90), 1)
+
+    assert len(cluster.slices("/image")) <= LENGTH // (32 << 10)
+    expected = hashlib.sha1()
+    for serial in serials:
+        expected.update(block(serial))
+    with cluster.reader() as top:
+        assert digest(top / "image") == expected.digest()
+    cluster.fsck(10)
