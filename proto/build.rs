@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admin",
         "access",
         "tree",
+        "trash",
         "versions",
         "time",
         "audit",

@@ -375,6 +375,9 @@ impl system::Op {
             }
             Self::DormancyStep(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a dormant session")),
             Self::AuditStep(_) => (Cost::ManyRows, Some(AUDIT)),
+            Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::IndexTrash(_)) }) => {
+                (Cost::ManyRows, feature(FeatureLevel::V7, "the trash index"))
+            }
             Self::SetTime(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a step of the cluster time")),
             Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),
             Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),

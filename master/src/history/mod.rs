@@ -2,6 +2,7 @@
 
 mod schedule;
 mod trash_expiry;
+mod trash_index;
 mod upkeep;
 mod version_upkeep;
 
@@ -24,6 +25,7 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(version_upkeep::VersionUpkeep(Arc::clone(namespace)));
     jobs.spawn(trash_expiry::TrashExpiry::new(Arc::clone(namespace)));
     jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
+    jobs.spawn(trash_index::TrashIndexer(Arc::clone(namespace)));
 }
 
 /// Proposes one step, and then leaves as much time to other commands.

@@ -60,6 +60,7 @@
 //! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
 //! 30                                           DormancyClockRow
 //! 38                                           AutomaticBackupsRow
+//! 47   subject, number / 64, retention         8 bytes: a bitmap of the trash entries of a path or directory
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
 //! ```
@@ -109,6 +110,7 @@ pub mod tag {
     pub const HISTORY_BY_ID: u8 = 0x27;
     pub const RELEASE: u8 = 0x28;
     pub const TRASH: u8 = 0x29;
+    pub const TRASH_INDEX: u8 = 0x47;
     pub const AUDIT: u8 = 0x2a;
     pub const ALERTS: u8 = 0x2b;
     pub const TIERS: u8 = 0x2c;

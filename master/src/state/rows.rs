@@ -194,6 +194,8 @@ pub struct Inode {
     pub prepared: Option<v1::Commit>,
     /// See `history/coverage.rs`.
     pub coverage: v1::Coverage,
+    /// The entry through which its owner reaches it by number.
+    pub trash_key: Option<v1::TrashKey>,
     pub trash_entries: u64,
     /// Only its trash entries keep it.
     pub trashed: bool,
@@ -209,6 +211,7 @@ impl Inode {
             preallocation: Preallocation::default(),
             prepared: None,
             coverage: v1::Coverage::default(),
+            trash_key: None,
             trash_entries: 0,
             trashed: false,
         }
@@ -225,6 +228,7 @@ impl Inode {
             preallocation,
             prepared: row.prepared,
             coverage: row.coverage.unwrap_or_default(),
+            trash_key: row.trash_key,
             trash_entries: row.trash_entries,
             trashed: row.trashed,
         })
@@ -238,6 +242,7 @@ impl Inode {
             prepared: self.prepared.clone(),
             preallocation: self.preallocation.to_row(),
             coverage: Some(self.coverage).filter(|coverage| *coverage != v1::Coverage::default()),
+            trash_key: self.trash_key,
             trash_entries: self.trash_entries,
             trashed: self.trashed,
         }

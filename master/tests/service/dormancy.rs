@@ -129,7 +129,12 @@ async fn a_removed_file_and_the_locks_last_as_long_as_the_dormant_session() {
     let unheld = other.create("c", false).await.ino;
     for name in ["a", "c"] {
         other
-            .mutate(mutation::Op::Unlink(Unlink { parent: ROOT, name: name.into(), directory: false }))
+            .mutate(mutation::Op::Unlink(Unlink {
+                parent: ROOT,
+                name: name.into(),
+                directory: false,
+                removal: None,
+            }))
             .await;
     }
     until(async || !exists(&mut other, unheld).await).await;

@@ -17,7 +17,12 @@ fn chmod(ino: u64, mode: u32) -> mutation::Op {
 }
 
 fn unlink(name: &str) -> mutation::Op {
-    mutation::Op::Unlink(Unlink { parent: ROOT, name: name.to_owned().into(), directory: false })
+    mutation::Op::Unlink(Unlink {
+        parent: ROOT,
+        name: name.to_owned().into(),
+        directory: false,
+        removal: None,
+    })
 }
 
 /// A commit without bytes: what a flush of times and mode is.

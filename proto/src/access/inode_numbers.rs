@@ -93,6 +93,7 @@ impl answer::Body {
             | Self::Chunks(_)
             | Self::Lock(_)
             | Self::Copied(_)
+            | Self::Trash(_)
             | Self::Failure(_)
             | Self::Tree(_)
             | Self::Credit(_)

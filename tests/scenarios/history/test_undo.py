@@ -246,7 +246,9 @@ def test_removed_files_come_back_for_their_owners_and_overwrite_nothing(cluster,
     populate(a / "tree")
     before = describe(a / "tree", "ctime", "mtime")
     shutil.rmtree(a / "tree")
-    assert cluster.trash("/work", **UNPRIVILEGED) == ["/work/tree/sub/deep/small"]
+    # Only root's group could search `deep`.
+    assert cluster.trash("/work", **UNPRIVILEGED) == []
+    assert cluster.trash("/work", **UNPRIVILEGED | {"group": 0}) == ["/work/tree/sub/deep/small"]
 
     cluster.dfs("trash", "restore", "/work/tree")
     manifest.compare(before, describe(b / "tree"))

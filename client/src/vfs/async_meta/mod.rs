@@ -264,7 +264,7 @@ impl ClientState {
 
         let now = self.time_after(&[&dir, &victim]);
         let change =
-            v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory };
+            v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory, removal: None };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
         let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
         dir.loses_entry(directory, now);

@@ -381,7 +381,7 @@ impl ClientState {
         directory: bool,
     ) -> FsResult<()> {
         self.settle_owner(cred, parent, name).await;
-        let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory };
+        let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory, removal: None };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
         let (finished, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;

@@ -74,6 +74,7 @@ impl Client {
             topic: topic.into(),
             name: Bytes::copy_from_slice(name),
             cursor: Bytes::new(),
+            trash: None,
         };
 
         // `dfs stat` and `dfs df` do without this report.

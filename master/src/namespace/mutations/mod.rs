@@ -7,6 +7,7 @@ mod name_locks;
 pub(crate) mod name_queue;
 mod overtaken;
 mod steps;
+mod trash;
 
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
@@ -218,6 +219,10 @@ pub async fn mutate(
             | mutation::Op::ReserveInos(_),
         )
         | None => {}
+    }
+
+    if let Err(error) = trash::restrict(&link, &cred, &mut mutation) {
+        return Ok(Done::Reply(reply(seq, failed(error))));
     }
 
     let opening = creating.is_some();

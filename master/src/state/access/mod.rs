@@ -2,7 +2,9 @@
 //! session's scope (I13).
 
 pub(super) mod parent_index;
+pub(super) mod removed_paths;
 pub mod scope;
+pub mod trash_viewer;
 pub(super) mod version_scope;
 pub(super) mod view_scope;
 

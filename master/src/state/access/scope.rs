@@ -1,6 +1,7 @@
 //! Scopes: a confined session may address an inode by number only if a path from its root leads there (I13).
 
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
+use super::removed_paths;
 use crate::state::history::views;
 use crate::state::kv::{Kv, Tx};
 use crate::state::permissions::{self, EXEC};
@@ -35,7 +36,8 @@ pub fn locate(kv: &dyn Kv, scope: &Scope, ino: InodeNo) -> io::Result<Location> 
     views::read(kv, |kv| {
         let tx = Tx::new(kv);
         let Some(inode) = tx.find_inode(ino)? else { return Ok(Location::Missing) };
-        Ok(if contains(&tx, scope, &inode)? { Location::Inside } else { Location::Outside })
+        let is_inside = contains(&tx, scope, &inode)? && !removed_paths::hides_old_entry(&tx, scope, &inode)?;
+        Ok(if is_inside { Location::Inside } else { Location::Outside })
     })
 }
 
@@ -49,7 +51,7 @@ pub(in crate::state) fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> i
         return Ok(true);
     }
     if inode.attr.nlink == 0 {
-        return walk.contained(inode);
+        return Ok(walk.contained(inode)? && !removed_paths::hides_entry(tx, scope, inode)?);
     }
     if inode.is_dir() {
         return walk.reaches_root(InodeNo(inode.attr.parent));

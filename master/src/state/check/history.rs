@@ -78,6 +78,7 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
     let rows = &found.history;
     check_snapshots(found, cluster, violations);
     check_counters(found, cluster, violations);
+    found.trash_index.check(violations);
     for key in &rows.unindexed_handovers {
         violations.push(Subject::Row(key.clone()), "a handover of versions is not indexed");
     }

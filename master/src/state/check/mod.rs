@@ -8,6 +8,7 @@ mod history;
 mod namespace;
 mod parent_index;
 mod repairable_faults;
+mod trash_index;
 mod usage;
 
 use super::dedup::ended_sessions::second_of;
@@ -169,6 +170,7 @@ struct Found {
     pending_changes: BTreeSet<u64>,
     /// Prepared commits, by chunk and inode.
     prepared: BTreeSet<(u64, u64)>,
+    trash_index: trash_index::Differences,
     history: history::Rows,
     directories: BTreeMap<u64, v1::DirectoryRow>,
     policies: BTreeSet<u64>,
@@ -269,9 +271,14 @@ impl Found {
             }
             Some(tag::DIRECTORY) => drop(self.directories.insert(at(0)?, decode(key, value)?)),
             Some(tag::POLICY) => self.policies.extend([at(0)?]),
-            Some(tag::HANDOVER | tag::HANDOVER_BY_AGE | tag::SNAPSHOT..=tag::TRASH) => {
-                self.history.note(key, value)?
+            Some(tag::HANDOVER | tag::HANDOVER_BY_AGE | tag::SNAPSHOT..=tag::RELEASE) => {
+                self.history.note(key, value)?;
             }
+            Some(tag::TRASH) => {
+                self.history.note(key, value)?;
+                self.trash_index.note(self.cluster.as_ref(), key, value)?;
+            }
+            Some(tag::TRASH_INDEX) => self.trash_index.note(self.cluster.as_ref(), key, value)?,
             Some(tag::AUDIT) => self.audit.add(value).map(drop).map_err(io::Error::other)?,
             Some(tag::TIERS) => self.tiers = decode(key, value)?,
             Some(tag::OBJECT) => drop(self.objects.insert(key.to_vec(), decode(key, value)?)),

@@ -18,4 +18,5 @@ pub(super) mod as_of;
 pub(super) mod content;
 pub(super) mod coverage;
 pub(super) mod keys;
+pub mod trash;
 pub mod views;

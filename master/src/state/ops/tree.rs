@@ -40,6 +40,7 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
     match &step.op {
         Some(tree_step::Op::CountUsage(_)) => accounting::count_page(s)?,
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
+        Some(tree_step::Op::IndexTrash(_)) => history::trash::index::step(s)?,
         Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
         Some(tree_step::Op::PlaceVersions(_)) => placement::step(s)?,
         Some(tree_step::Op::PurgeTrash(op)) => return trash::purge(s, op, None),

@@ -2,21 +2,19 @@
 
 use crate::state::access::{scope, version_scope};
 use crate::state::feature_level;
-use crate::state::history;
 use crate::state::history::keys::{history_by_id, listed, listed_by};
 use crate::state::keys::{self, KeyRange, tag};
 use crate::state::kv::Tx;
 use crate::state::ops::history::release::Heirs;
 use crate::state::ops::history::snapshots;
-use crate::state::ops::namespace::trash;
+use crate::state::ops::namespace::trash_listing::Listing;
 use crate::state::ops::storage_report;
 use crate::state::permissions::{self, EXEC, READ};
 use crate::state::rows::{Inode, OpResult, refused};
 use crate::state::usage::{self, Directories, Totals};
 use crate::time::lock_end_ms;
-use bytes::Bytes;
 use dfs_proto::ByteOffset;
-use dfs_proto::tree::{FEATURE, InodeClass};
+use dfs_proto::tree::FEATURE;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Cred, ErrorCode, Scope, TreeReport, TreeState, TreeUsage};
 use dfs_proto::{FeatureLevel, InodeNo};
@@ -41,8 +39,7 @@ pub fn answer(
     (cred, root): (&Cred, InodeNo),
     query: &v1::TreeQuery,
 ) -> OpResult<TreeReport> {
-    feature_level::require(FeatureLevel::of(cluster.format), FeatureLevel::V4, FEATURE)?;
-    let tree = cluster.tree.as_ref().filter(|tree| tree.ready).ok_or_else(usage::still_counting)?;
+    let tree = ready_tree(cluster)?;
     let request = Request { tx, tree, hash_key, cred, inode: tx.inode(InodeNo(query.ino))?, query };
     match Topic::try_from(query.topic) {
         _ if !request.inode.ino().is_live() => {
@@ -62,6 +59,22 @@ pub fn answer(
             refused(ErrorCode::ErrorNotSupported, "this master does not support the query")
         }
     }
+}
+
+/// Answers a query with `trash` options.
+pub fn trash_page(
+    tx: &Tx<'_>,
+    cluster: &v1::ClusterRow,
+    hash_key: &[u8; 16],
+    (cred, base): (&Cred, InodeNo),
+    query: &v1::TreeQuery,
+) -> OpResult<v1::TrashPage> {
+    Ok(Listing { tx, tree: ready_tree(cluster)?, hash_key, cred, base, query }.page()?)
+}
+
+fn ready_tree(cluster: &v1::ClusterRow) -> OpResult<&TreeState> {
+    feature_level::require(FeatureLevel::of(cluster.format), FeatureLevel::V4, FEATURE)?;
+    Ok(cluster.tree.as_ref().filter(|tree| tree.ready).ok_or_else(usage::still_counting)?)
 }
 
 /// An empty report with the cursor that follows a page.
@@ -184,26 +197,9 @@ impl Request<'_> {
     }
 
     fn trash(&self, base: InodeNo) -> OpResult<TreeReport> {
-        let page = self.tx.collect(&self.rest(keys::table(tag::TRASH)), PAGE, trash::read_row)?;
-        let mut report = after(&page, |(key, _)| history::keys::trash(*key));
-        let is_wanted =
-            |path: &&[u8]| matches!(path.strip_prefix(&self.query.name[..]), Some([] | [b'/', ..]));
-        for (key, row) in page {
-            if let Some(path) = trash::path_below(&row, base).filter(is_wanted)
-                && let Some(inode) = self.tx.find_inode(InodeNo(row.ino))?
-                && trash::is_visible(self.tx, self.cred, base, &inode)?
-            {
-                let attr =
-                    self.tx.find_inode(InodeClass::Trash(inode.ino()).number())?.map(|shown| shown.attr);
-                report.trash.push(v1::TrashEntry {
-                    key: Some(key),
-                    path: Bytes::copy_from_slice(path),
-                    deleted: row.deleted,
-                    attr,
-                });
-            }
-        }
-
-        Ok(report)
+        let Self { tx, tree, hash_key, cred, query, .. } = *self;
+        let page = Listing { tx, tree, hash_key, cred, base, query }.page()?;
+        let trash = page.items.into_iter().filter_map(|item| item.entry).collect();
+        Ok(TreeReport { trash, next: page.next, ..TreeReport::default() })
     }
 }

@@ -37,6 +37,10 @@ pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             s.tx.put_inode(&owner);
             format!("snapshot {id} is indexed again")
         }
+        (tag::TRASH_INDEX, _) => {
+            crate::state::history::trash::index::repair(s, key)?;
+            "a row of the trash index is corrected".to_owned()
+        }
         (tag::HANDOVER_BY_AGE, Some(_)) => {
             s.tx.put(key.to_vec(), Vec::new());
             s.tree().has_handovers = true;

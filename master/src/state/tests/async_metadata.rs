@@ -109,7 +109,12 @@ fn an_entry_that_changed_meanwhile_is_not_modified() {
     let [a, b] = ["a", "b"].map(|name| w.make(&root(), ROOT, name, Kind::File, 0o644).unwrap().ino);
     let range = w.reserve(1);
     let unlink = |name: &str| {
-        mutation::Op::Unlink(v1::Unlink { parent: ROOT, name: name.to_owned().into(), directory: false })
+        mutation::Op::Unlink(v1::Unlink {
+            parent: ROOT,
+            name: name.to_owned().into(),
+            directory: false,
+            removal: None,
+        })
     };
 
     let rename = |from: &str, to: &str| {

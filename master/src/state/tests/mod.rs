@@ -144,7 +144,7 @@ impl World {
     }
 
     fn unlink(&self, cred: &Cred, parent: u64, name: &str, directory: bool) -> FsResult<Attr> {
-        let op = v1::Unlink { parent, name: name.to_owned().into(), directory };
+        let op = v1::Unlink { parent, name: name.to_owned().into(), directory, removal: None };
         self.mutate(cred, mutation::Op::Unlink(op)).map(|body| match body {
             answer::Body::Unlinked(unlinked) => unlinked.attr.unwrap(),
             other => panic!("{other:?}"),

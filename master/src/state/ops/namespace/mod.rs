@@ -7,4 +7,5 @@ pub(crate) mod remove;
 pub(crate) mod rename;
 mod storage_policy;
 pub mod trash;
+pub(crate) mod trash_listing;
 pub(crate) mod xattr;

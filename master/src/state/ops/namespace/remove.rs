@@ -37,21 +37,28 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
         _ => {}
     }
 
+    let deletion = trash::Deletion { by: by.cred, removal: op.removal, directory_mtime: parent.attr.mtime };
     let key = s.dentry_key(parent.ino(), &op.name);
     s.tx.delete(key);
     parent.attr.loses_entry(victim.is_dir(), s.now);
     s.tx.put_inode(&parent);
-    lose_name(s, &mut victim, parent.ino(), &op.name)?;
+    lose_name(s, &mut victim, parent.ino(), &op.name, &deletion)?;
     s.tx.put_inode(&victim);
     Ok(Body::Unlinked(v1::Unlinked { attr: Some(victim.attr) }))
 }
 
 /// Drops one link of the inode. The caller writes the inode.
-pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode, dir: InodeNo, name: &[u8]) -> OpResult<()> {
+pub fn lose_name(
+    s: &mut ApplyContext<'_>,
+    inode: &mut Inode,
+    dir: InodeNo,
+    name: &[u8],
+    deletion: &trash::Deletion<'_>,
+) -> OpResult<()> {
     if inode.attr.has_snapshots {
         return refused(ErrorCode::ErrorNotEmpty, "the directory has snapshots");
     }
-    trash::record(s, inode, dir, name)?;
+    trash::record(s, inode, dir, name, deletion)?;
     s.unindex(inode.ino(), dir, name);
     inode.attr.loses_name(s.now);
     if inode.attr.nlink == 0 {

@@ -3,6 +3,7 @@
 
 use super::create;
 use super::remove::lose_name;
+use super::trash::Deletion;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
 use crate::state::kv::Tx;
 use crate::state::ops::history::{placement, succession};
@@ -247,7 +248,7 @@ fn replace(
 
     let mut target = target;
     if let Some(target) = &mut target {
-        lose_name(s, target, to, &op.new_name)?;
+        lose_name(s, target, to, &op.new_name, &Deletion::by_rename(by.cred))?;
         s.tx.put_inode(target);
     }
     succession::renamed(s, by, op, &mut moved, target.as_ref())?;

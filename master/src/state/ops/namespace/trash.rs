@@ -10,21 +10,36 @@
 //! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and
 //! the next to expire.
 
-use crate::state::access::scope;
+use crate::state::access::{removed_paths, trash_viewer};
 use crate::state::context::ApplyContext;
 use crate::state::history::keys::trash;
+use crate::state::history::trash::index::{self, Bits};
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Kv, Tx};
 use crate::state::ops::namespace::orphan::{self, Orphan};
-use crate::state::rows::{Inode, OpResult, decode, number, refused};
+use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::tree::PURGE_MAX;
-use dfs_proto::v1::{Cred, ErrorCode, Scope, TrashKey, TrashKeys, TrashRow, TreeReport};
+use dfs_proto::v1::removal::Cause;
+use dfs_proto::v1::{Cred, ErrorCode, Removal, Timestamp, TrashKey, TrashKeys, TrashRow, TreeReport};
 use std::io;
 
-pub(in crate::state) fn read_row(key: &[u8], value: &[u8]) -> io::Result<(TrashKey, TrashRow)> {
-    Ok((TrashKey { retention_s: number(key, 0)?, number: number(key, 1)? }, decode(key, value)?))
+pub(in crate::state) use crate::state::history::trash::{path_below, read_row};
+
+/// How a name is removed.
+pub struct Deletion<'d> {
+    pub by: &'d Cred,
+    pub removal: Option<Removal>,
+    /// That of the name's directory before the removal.
+    pub directory_mtime: Option<Timestamp>,
+}
+
+impl<'d> Deletion<'d> {
+    /// A rename replaces the name.
+    pub(in crate::state) fn by_rename(by: &'d Cred) -> Self {
+        Self { by, removal: Some(Removal { id: 0, cause: Cause::Replaced.into() }), directory_mtime: None }
+    }
 }
 
 /// A page of entries from `from` on.
@@ -41,6 +56,7 @@ pub(in crate::state) fn record(
     inode: &mut Inode,
     dir: InodeNo,
     name: &[u8],
+    deletion: &Deletion<'_>,
 ) -> io::Result<()> {
     if !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_trash) {
         return Ok(());
@@ -56,17 +72,33 @@ pub(in crate::state) fn record(
     names.push(name);
 
     let ancestors = chain.iter().rev().map(|(dir, _)| dir.get()).collect();
-    let row =
-        TrashRow { ino: inode.attr.ino, path: names.join(&b'/').into(), ancestors, deleted: Some(s.now) };
-    if row.path.len() <= 2 * PATH_MAX {
-        let tree = s.tree();
-        tree.last_trash += 1;
-        tree.trash_entries += 1;
-        let key = trash(TrashKey { retention_s, number: tree.last_trash });
-        s.tx.put_row(key, &row);
-        inode.trash_entries += 1;
+    let path = names.join(&b'/').into();
+    let mut row =
+        TrashRow { ino: inode.attr.ino, path, ancestors, deleted: Some(s.now), ..TrashRow::default() };
+    if row.path.len() > 2 * PATH_MAX {
+        return Ok(());
     }
-    Ok(())
+
+    let tree = s.tree();
+    tree.last_trash += 1;
+    tree.trash_entries += 1;
+    let key = TrashKey { retention_s, number: tree.last_trash };
+
+    if s.contains_tenants() {
+        row.removal = deletion.removal;
+        row.directory_mtime = deletion.directory_mtime;
+        row.permissions = removed_paths::record(&s.tx, deletion.by, inode.attr.uid, &row.ancestors)?;
+
+        // A hard link in a closed directory must not hide a name that the owner could reach.
+        let was_open = row.permissions.as_ref().is_some_and(|path| path.closed.is_empty());
+        if was_open || inode.trash_key.is_none() || inode.trash_entries == 0 {
+            inode.trash_key = Some(key);
+        }
+    }
+
+    s.tx.put_row(trash(key), &row);
+    inode.trash_entries += 1;
+    index::insert(s, key, &row)
 }
 
 /// Keeps an orphan that has entries and is no longer open. Its row in the parent index stays, for scope
@@ -79,25 +111,7 @@ pub(in crate::state) fn retain(s: &mut ApplyContext<'_>, mut inode: Inode) {
     s.tree().trash_bytes += inode.mapped.get();
 }
 
-/// An entry's path relative to the directory `base`. None: it was not removed from there.
-pub(in crate::state) fn path_below(row: &TrashRow, base: InodeNo) -> Option<&[u8]> {
-    let depth = row.ancestors.iter().position(|dir| *dir == base.get())?;
-    let (start, _) = row.path.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(depth)?;
-    Some(&row.path[start..])
-}
-
-/// Whether a user may see an inode's entries below `base`. A file that still has names must have one there.
-pub(in crate::state) fn is_visible(
-    tx: &Tx<'_>,
-    cred: &Cred,
-    base: InodeNo,
-    inode: &Inode,
-) -> io::Result<bool> {
-    Ok((cred.is_root() || cred.uid == inode.attr.uid)
-        && (base == InodeNo::ROOT || scope::contains(tx, &Scope { root: base.get(), user: None }, inode)?))
-}
-
-/// Removes entries. `user`: only those that this user sees below this directory.
+/// Removes entries. `user`: only those that this user owns below this directory.
 pub(in crate::state) fn purge(
     s: &mut ApplyContext<'_>,
     op: &TrashKeys,
@@ -108,16 +122,22 @@ pub(in crate::state) fn purge(
     }
 
     let mut orphans = Vec::new();
-    for key in op.keys.iter().copied().map(trash) {
+    let mut purged = Bits::default();
+    for entry in op.keys.iter().copied() {
+        let key = trash(entry);
         let Some(row) = s.tx.row::<TrashRow>(&key)? else { continue };
         let inode = s.tx.find_inode(InodeNo(row.ino))?;
         if let (Some((cred, base)), Some(inode)) = (user, &inode)
-            && !(path_below(&row, base).is_some() && is_visible(&s.tx, cred, base, inode)?)
+            && !(path_below(&row, base).is_some() && trash_viewer::is_own(&s.tx, cred, base, inode)?)
         {
             continue;
         }
 
         s.tx.delete(key);
+        if let Some(index) = s.tree().trash_index {
+            purged.add(&index, &s.hash_key, entry, &row);
+        }
+
         let tree = s.tree();
         tree.trash_entries = tree.trash_entries.saturating_sub(1);
 
@@ -133,5 +153,6 @@ pub(in crate::state) fn purge(
         s.tx.put_inode(&inode);
     }
 
+    purged.clear(&mut s.tx)?;
     Ok(TreeReport { orphans, ..TreeReport::default() })
 }

@@ -26,7 +26,8 @@ impl World {
 
     pub(super) fn pages(&self, ino: u64, topic: Topic, name: &str) -> Vec<v1::TreeReport> {
         let page = |cursor| {
-            let query = v1::TreeQuery { ino, topic: topic.into(), name: name.to_owned().into(), cursor };
+            let query =
+                v1::TreeQuery { ino, topic: topic.into(), name: name.to_owned().into(), cursor, trash: None };
             report_of(self.ask(&root(), v1::query::Op::Tree(query)).unwrap())
         };
         std::iter::successors(Some(page(bytes::Bytes::new())), |last| {

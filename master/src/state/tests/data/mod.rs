@@ -9,6 +9,7 @@ mod model;
 mod steps;
 mod tiers;
 mod time;
+mod trash;
 mod versions;
 
 use super::*;
