@@ -76,6 +76,7 @@ pub use data::read::ShortCircuitReads;
 pub use data::{DataError, DataResult};
 pub use master::{Defaults, Master};
 pub use session::Fence;
+pub use vfs::removals::Removal;
 pub use vfs::{
     Client, Closing, Entry, HandleErrors, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind,
 };

@@ -522,11 +522,14 @@ async fn a_journal_stays_until_its_unsynced_database_is_stored() {
     outage.daemons(Passes::Nothing);
     write(ours, &database, 0, "new.").await;
 
-    ours.remove_journal(&journal, cred, *dir, b"db-journal").await.unwrap_err();
+    ours.remove_journal(&journal, cred, *dir, b"db-journal", Default::default()).await.unwrap_err();
     other.lookup(cred, *dir, b"db-journal").await.unwrap();
 
     outage.daemons(Passes::All);
-    eventually(async || ours.remove_journal(&journal, cred, *dir, b"db-journal").await.ok()).await;
+    eventually(async || {
+        ours.remove_journal(&journal, cred, *dir, b"db-journal", Default::default()).await.ok()
+    })
+    .await;
     outage.master(Passes::Nothing);
     assert_eq!(outage.read(other, database.ino).await, "new.");
 }

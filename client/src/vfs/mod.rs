@@ -17,6 +17,7 @@ mod open_files;
 mod ops;
 mod quota_credit;
 mod recovery;
+pub mod removals;
 mod removed_inodes;
 mod statahead;
 mod sync_mutation;

@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::state::MountState;
 use crate::kernel_cache::aliases::NameKey;
 use crate::procfs;
-use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags};
+use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags, Removal};
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsResult, InodeNo};
 use nix::errno::Errno;
@@ -27,6 +27,10 @@ fn is_thread_of(thread: u32, process: u32) -> bool {
 /// The same, but processes outside the pid namespace cannot be told apart.
 fn may_be_thread_of(thread: u32, process: u32) -> bool {
     if process == FOREIGN { thread == FOREIGN } else { is_thread_of(thread, process) }
+}
+
+fn share_process(thread: u32, other: u32) -> bool {
+    procfs::process_of(thread).is_some_and(|(process, _)| is_thread_of(other, process))
 }
 
 impl MountState {
@@ -201,14 +205,25 @@ impl MountState {
         }
     }
 
-    pub async fn unlink_unless_fenced(&self, caller: Caller, dir: InodeNo, name: &[u8]) -> FsResult<()> {
+    pub async fn unlink_unless_fenced(
+        &self,
+        caller: Caller,
+        dir: InodeNo,
+        name: &[u8],
+        removal: Removal,
+    ) -> FsResult<()> {
         let cred = caller.cred(self);
-        match self.journal(caller, &cred, dir, name).await? {
-            Some(journal) => Box::pin(self.client.remove_journal(&journal, &cred, dir, name)).await,
-            None => {
-                self.guard_names(caller, &[(dir, name)], pin!(self.client.unlink(&cred, dir, name))).await
-            }
-        }
+        let Some(journal) = self.journal(caller, &cred, dir, name).await? else {
+            let unlink = pin!(self.client.remove_in(removal, &cred, dir, name, false));
+            return self.guard_names(caller, &[(dir, name)], unlink).await;
+        };
+
+        // If `rm` removes it during a transaction, the restored database needs it.
+        let database = journal.fence.ino();
+        let commits = journal.is_rollback_journal()
+            && self.files.any(|file| file.open.ino == database && share_process(caller.thread, file.opener));
+        let removal = if commits { Removal::of_committed_journal() } else { removal };
+        Box::pin(self.client.remove_journal(&journal, &cred, dir, name, removal)).await
     }
 }
 

@@ -420,7 +420,7 @@ impl Filesystem for Dfs {
         // The kernel has checked the right to read it, and the master will with every page.
         let ino = self.inode(node);
         let fs = &self.0;
-        let (reader, mode) = fs.listings.open(ino, fs.client.edition(ino), fs.inodes.now());
+        let (reader, mode) = fs.open_listing(request.pid(), ino);
         let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(fs), reader));
         fs.atime.dir_opened(handle, flags.0);
 
@@ -447,6 +447,7 @@ impl Filesystem for Dfs {
             return reply.error(Errno::EBADF);
         };
         if offset == 0 {
+            self.0.track_listing(request.pid(), self.inode(node));
             self.0.record_listing(request.pid(), node, handle);
         }
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
@@ -467,6 +468,7 @@ impl Filesystem for Dfs {
             return reply.error(Errno::EBADF);
         };
         if offset == 0 {
+            self.0.track_listing(request.pid(), self.inode(node));
             self.0.record_listing(request.pid(), node, handle);
         }
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {

@@ -19,6 +19,7 @@ use crate::kernel_cache::notify::KernelNotifier;
 use crate::kernel_cache::walks::Walks;
 use crate::procfs;
 use dfs_client::Client;
+use dfs_client::vfs::removals::RemovalTracker;
 use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
@@ -105,6 +106,8 @@ pub struct MountState {
     pub size_recipients: SizeRecipients,
     /// The recent lookups of each thread, to detect rename races.
     pub walks: Walks,
+    /// Which unlinks belong together, for the trash.
+    pub removals: RemovalTracker,
     /// Directories that another client has moved, until the kernel has followed.
     pub relocations: Relocations,
     /// Recent attributes of directories on which the master grants no lease.
@@ -157,6 +160,7 @@ impl Dfs {
             requests: InflightIo::default(),
             size_recipients: SizeRecipients::default(),
             walks: Walks::default(),
+            removals: RemovalTracker::default(),
             relocations: Relocations::default(),
             shared_dirs: SharedDirs::default(),
             barrier: Mutex::default(),

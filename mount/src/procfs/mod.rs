@@ -3,10 +3,12 @@
 
 mod instance;
 mod mounts;
+mod process;
 mod rights;
 
 pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
+pub use process::process_of;
 pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
 
 use parking_lot::Mutex;

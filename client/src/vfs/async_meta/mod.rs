@@ -248,6 +248,7 @@ impl ClientState {
         parent: InodeNo,
         name: &[u8],
         directory: bool,
+        removal: Option<v1::Removal>,
     ) -> Option<()> {
         if !self.allows_async(cred) || !is_plain(name) {
             return None;
@@ -263,8 +264,12 @@ impl ClientState {
         }
 
         let now = self.time_after(&[&dir, &victim]);
-        let change =
-            v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory, removal: None };
+        let change = v1::Unlink {
+            parent: parent.get(),
+            name: bytes::Bytes::copy_from_slice(name),
+            directory,
+            removal,
+        };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
         let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
         dir.loses_entry(directory, now);

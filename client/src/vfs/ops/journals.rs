@@ -4,6 +4,7 @@
 //! back, nor change or remove that of the new holder. Nothing but its name ties a journal to its database.
 
 use crate::session::Fence;
+use crate::vfs::removals::Removal;
 use crate::vfs::{Client, OpenFile};
 use dfs_proto::v1::{Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
@@ -46,6 +47,12 @@ impl Journal {
     #[must_use]
     pub fn is_name(name: &[u8]) -> bool {
         split(name).is_some()
+    }
+
+    /// Whether SQLite commits a transaction by removing it.
+    #[must_use]
+    pub fn is_rollback_journal(&self) -> bool {
+        self.suffix == "-journal"
     }
 }
 
@@ -112,6 +119,7 @@ impl Client {
         cred: &Cred,
         dir: InodeNo,
         name: &[u8],
+        removal: Removal,
     ) -> FsResult<()> {
         let database = journal.fence.ino();
         if self.inner.buffers(database) {
@@ -120,7 +128,7 @@ impl Client {
         }
 
         self.inner.session.before_change(&[dir], true).await?;
-        journal.fence.guard(self.inner.remove_sync(cred, dir, name, false)).await
+        journal.fence.guard(self.inner.remove_sync(cred, dir, name, false, removal.0)).await
     }
 }
 

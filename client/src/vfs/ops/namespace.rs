@@ -1,6 +1,7 @@
 //! Namespace operations: create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
 
 use crate::cache::{Ticket, Touched};
+use crate::vfs::removals::Removal;
 use crate::vfs::{
     Client, ClientState, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected,
 };
@@ -147,7 +148,7 @@ impl Client {
     /// # Errors
     /// ErrorNotFound, ErrorIsDir, ErrorAccess, ErrorNotPermitted (sticky directory), and the session's.
     pub async fn unlink(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<()> {
-        self.inner.remove(cred, parent, name, false).await
+        self.inner.remove(cred, parent, name, false, None).await
     }
 
     /// Removes an empty directory.
@@ -155,15 +156,43 @@ impl Client {
     /// # Errors
     /// ErrorNotEmpty, and those of [`Client::unlink`].
     pub async fn rmdir(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<()> {
-        self.inner.remove(cred, parent, name, true).await
+        self.inner.remove(cred, parent, name, true, None).await
+    }
+
+    /// As [`Client::unlink`], or [`Client::rmdir`] for a `directory`, as part of a removal.
+    ///
+    /// # Errors
+    /// Those of these methods.
+    pub async fn remove_in(
+        &self,
+        removal: Removal,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+    ) -> FsResult<()> {
+        self.inner.remove(cred, parent, name, directory, removal.0).await
     }
 
     /// Does what [`Client::unlink`] does, or [`Client::rmdir`] for a `directory`, if that needs no waiting.
     /// None: call those methods.
     #[must_use]
     pub fn remove_at_once(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> Option<()> {
+        self.remove_at_once_in(Removal::default(), cred, parent, name, directory)
+    }
+
+    /// As [`Client::remove_at_once`], as part of a removal.
+    #[must_use]
+    pub fn remove_at_once_in(
+        &self,
+        removal: Removal,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+    ) -> Option<()> {
         check_name(name).ok().filter(|()| self.inner.session.lets_change(parent))?;
-        self.inner.remove_async(cred, parent, name, directory)
+        self.inner.remove_async(cred, parent, name, directory, removal.0)
     }
 
     /// Renames, replacing any inode that has the new name; with `exchange`, swaps two names. The moved file's
@@ -340,21 +369,28 @@ impl Client {
 }
 
 impl ClientState {
-    async fn remove(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
+    async fn remove(
+        &self,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+        removal: Option<v1::Removal>,
+    ) -> FsResult<()> {
         check_name(name)?;
         self.lease_contended_dir(cred, parent).await;
         self.session.before_change(&[parent], true).await?;
 
-        let mut removed = self.remove_async(cred, parent, name, directory);
+        let mut removed = self.remove_async(cred, parent, name, directory, removal);
         if removed.is_none() && self.lacks_entry(parent, name) && self.take_entries(parent).await {
-            removed = self.remove_async(cred, parent, name, directory);
+            removed = self.remove_async(cred, parent, name, directory, removal);
         }
         if removed.is_some() {
             return Ok(());
         }
 
         let began = self.session.leases().now();
-        let removed = self.remove_sync(cred, parent, name, directory).await;
+        let removed = self.remove_sync(cred, parent, name, directory, removal).await;
         self.missed_entry();
         self.changed_synchronously(parent, began).await;
         removed
@@ -379,9 +415,11 @@ impl ClientState {
         parent: InodeNo,
         name: &[u8],
         directory: bool,
+        removal: Option<v1::Removal>,
     ) -> FsResult<()> {
         self.settle_owner(cred, parent, name).await;
-        let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory, removal: None };
+        let change =
+            v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory, removal };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
         let (finished, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;

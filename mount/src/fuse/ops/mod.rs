@@ -9,6 +9,7 @@ pub mod lock_owners;
 pub mod locks;
 pub mod lookup;
 pub mod names;
+pub mod removals;
 pub mod rename_race;
 pub mod setattr;
 pub mod statfs;

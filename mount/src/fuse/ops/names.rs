@@ -43,11 +43,12 @@ impl Dfs {
         directory: bool,
         reply: ReplyEmpty,
     ) {
+        let removal = self.0.track_removal(request.pid(), parent, name, directory);
         let remove = |client: &Client, cred: &Cred| {
             if Journal::is_name(name) || self.0.fence_for_name(Caller::of(request), parent, name).is_some() {
                 return None;
             }
-            client.remove_at_once(cred, parent, name, directory)?;
+            client.remove_at_once_in(removal, cred, parent, name, directory)?;
             self.0.inodes.name_removed(parent, name);
             Some(())
         };
@@ -62,9 +63,9 @@ impl Dfs {
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let remove = async {
                 let removed = if directory {
-                    fs.client.rmdir(&caller.cred(&fs), parent, &name).await
+                    fs.client.remove_in(removal, &caller.cred(&fs), parent, &name, true).await
                 } else {
-                    fs.unlink_unless_fenced(caller, parent, &name).await
+                    fs.unlink_unless_fenced(caller, parent, &name, removal).await
                 };
                 fs.changed_by(caller.thread, [parent]);
                 removed
