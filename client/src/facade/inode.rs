@@ -78,7 +78,7 @@ impl Inode {
         let fs = self.fs.clone();
         let ino = self.ino();
         let name = name.to_vec();
-        to_completion(async move { fs.client.unlink(&fs.cred, ino, &name).await }).await
+        to_completion(async move { fs.client.remove_in(fs.removal, &fs.cred, ino, &name, false).await }).await
     }
 
     /// Opens a regular file for reading.

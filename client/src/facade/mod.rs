@@ -20,7 +20,7 @@ pub use inode::Inode;
 pub use lock::FileLock;
 pub use publish::TEMPORARY_PREFIX;
 
-use crate::{Client, ClientConfig, settings};
+use crate::{Client, ClientConfig, Removal, settings};
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind};
@@ -72,6 +72,7 @@ const READ_MAX: usize = 1 << 30;
 pub struct FileSystem {
     client: Client,
     cred: Arc<Cred>,
+    removal: Removal,
 }
 
 /// One name in a directory.
@@ -122,7 +123,7 @@ impl FileSystem {
     /// Uses the session of an existing client, acting as `cred`.
     #[must_use]
     pub fn from_client(client: Client, cred: Cred) -> Self {
-        Self { client, cred: Arc::new(cred) }
+        Self { client, cred: Arc::new(cred), removal: Removal::default() }
     }
 
     /// The same session, acting as another user. Sends nothing to the cluster.
@@ -233,11 +234,8 @@ impl FileSystem {
         let owned = path.as_ref().to_vec();
         let remove = to_completion(async move {
             let target = fs.locate(&owned).await?.ok_or_else(path::is_root)?;
-            if fs.lookup(&target).await?.kind() == Kind::Dir {
-                fs.client.rmdir(&fs.cred, target.dir, target.name).await
-            } else {
-                fs.client.unlink(&fs.cred, target.dir, target.name).await
-            }
+            let is_dir = fs.lookup(&target).await?.kind() == Kind::Dir;
+            fs.client.remove_in(fs.removal, &fs.cred, target.dir, target.name, is_dir).await
         });
         remove.await.map_err(at(path.as_ref()))
     }

@@ -1,7 +1,8 @@
 //! The facade's access to the trash, versions and snapshots.
 
 use super::{FileSystem, Inode, to_completion};
-use crate::history::{History, NewFiles, Restored, Selection, Target};
+use crate::Removal;
+use crate::history::{History, NewFiles, Restored, Selection, Target, TrashListing};
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Snapshot, TrashEntry};
@@ -23,6 +24,28 @@ impl FileSystem {
     /// The session's.
     pub async fn trash(&self, path: impl AsRef<[u8]>) -> FsResult<Vec<TrashEntry>> {
         self.history().trash(&trash_path(path.as_ref())).await
+    }
+
+    /// The same in pages.
+    pub fn list_trash(&self, path: impl AsRef<[u8]>) -> TrashListing {
+        self.history().list_trash(&trash_path(path.as_ref()))
+    }
+
+    /// The same session and user, for removing one tree. A restore from the trash brings back all that was
+    /// removed through the result, and no earlier deletions.
+    #[must_use]
+    pub fn for_tree_removal(&self) -> Self {
+        Self { removal: Removal::of_tree(), ..self.clone() }
+    }
+
+    /// Restores the directory whose trash entry has this number, with what was removed along with it.
+    ///
+    /// # Errors
+    /// As [`FileSystem::restore_trash`].
+    pub async fn restore_trash_tree(&self, path: impl AsRef<[u8]>, number: u64) -> FsResult<Restored> {
+        let fs = self.clone();
+        let path = trash_path(path.as_ref());
+        to_completion(async move { fs.history().restore_trash_tree(&path, &path, number).await }).await
     }
 
     /// Restores removed files to their paths, and overwrites nothing.

@@ -8,7 +8,7 @@ use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
 /// False: only root, or another owner, could have done it.
-fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
+pub(super) fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
     match result {
         Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(false),
         result => result.map(|_| true),
@@ -221,15 +221,26 @@ impl History<'_> {
         let owner_bits = if has_owner { 0 } else { PRIVILEGED };
         let group_bits = if has_group { 0 } else { (!source.mode & 0o007) << 3 };
         let denied = owner_bits | group_bits;
-        let rest = SetAttr {
-            mode: (source.kind() != Kind::Symlink).then_some(source.mode & !denied),
-            atime: source.atime,
-            mtime: source.mtime,
-            replicas: (source.replicas != live.replicas).then_some(source.replicas),
-            min_replicas: (source.min_replicas != live.min_replicas).then_some(source.min_replicas),
-            chunk_size: (source.chunk_size != live.chunk_size).then_some(source.chunk_size),
-            ..SetAttr::copying_form(source, live)
-        };
-        if_permitted(client.setattr(cred, rest).await).map(drop)
+        let mode = (source.kind() != Kind::Symlink).then_some(source.mode & !denied);
+        let rest = SetAttr { mode, atime: source.atime, mtime: source.mtime, ..unchanged };
+
+        // One at a time, because each may be beyond the bounds of a confined identity.
+        let form = SetAttr::copying_form(source, live);
+        let replicas = (source.replicas != live.replicas).then_some(source.replicas);
+        let min_replicas = (source.min_replicas != live.min_replicas).then_some(source.min_replicas);
+        let chunk_size = (source.chunk_size != live.chunk_size).then_some(source.chunk_size);
+        let changes = [
+            SetAttr { replicas, min_replicas, ..unchanged },
+            SetAttr { chunk_size, ..unchanged },
+            SetAttr { erasure: form.erasure, ..unchanged },
+            SetAttr { tier: form.tier, ..unchanged },
+            rest,
+        ];
+        for change in changes {
+            if change != unchanged {
+                if_permitted(client.setattr(cred, change).await)?;
+            }
+        }
+        Ok(())
     }
 }

@@ -6,12 +6,15 @@
 
 mod clone;
 mod diff;
+mod last_removal;
 mod snapshot;
 mod trash;
+mod trash_listing;
 
 pub use diff::Difference;
 pub use snapshot::NewFiles;
 pub use trash::Selection;
+pub use trash_listing::TrashListing;
 
 use crate::Client;
 use bytes::Bytes;

@@ -1,22 +1,21 @@
 //! Restoring from the trash: rebuilds removed paths, overwrites nothing, and purges the entries that it has
 //! restored.
 
+use super::clone::if_permitted;
+use super::last_removal::{self, Removed};
+use super::trash_listing::{TrashListing, parent_path};
 use super::{History, PARALLEL, Restored, Target, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::PURGE_MAX;
-use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, TrashEntry, TrashKey, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
-use std::collections::BTreeMap;
-
-/// A longer pause, in seconds, separates two removals of a tree's files.
-const GAP_SECONDS: i64 = 60;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Which entries at and below a path to restore. Of several with one path, the newest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// The last series of removals, without the files that were deleted on purpose before it.
+    /// The last removal, without the files that were deleted before it.
     Latest,
     /// Every path, whenever it was removed.
     All,
@@ -24,26 +23,28 @@ pub enum Selection {
     One(u64),
 }
 
-/// Selects among entries that are sorted by age. Also returns how many paths it has left out.
-fn select(entries: &[TrashEntry], selection: Selection) -> (BTreeMap<&[u8], &TrashEntry>, usize) {
-    fn by_path(entries: &[TrashEntry]) -> BTreeMap<&[u8], &TrashEntry> {
-        entries.iter().map(|entry| (&entry.path[..], entry)).collect()
+/// The newest of each path, from entries that are sorted by age. A directory gets the modification time that
+/// it had before the first of them left it.
+fn newest_by_path(entries: Vec<&Removed>) -> BTreeMap<Bytes, Removed> {
+    let mut mtimes = BTreeMap::new();
+    let mut newest = BTreeMap::new();
+    for entry in entries {
+        mtimes.entry(parent_path(&entry.path)).or_insert(entry.directory_mtime);
+
+        let mut restored = entry.clone();
+        let before_removal = mtimes.remove(&entry.path[..]).flatten().filter(|_| entry.is_dir());
+        restored.attr.mtime = before_removal.or(entry.attr.mtime);
+        newest.insert(entry.path.clone(), restored);
     }
+    newest
+}
 
-    let seconds = |entry: &TrashEntry| entry.deleted.map_or(0, |time| time.seconds);
-    let selected = match selection {
-        Selection::All => Some(entries),
-        Selection::Latest => {
-            entries.chunk_by(|older, newer| seconds(newer) - seconds(older) <= GAP_SECONDS).next_back()
-        }
-        Selection::One(number) => {
-            entries.chunks(1).find(|one| one[0].key.is_some_and(|key| key.number == number))
-        }
-    };
+async fn read_all(mut listing: TrashListing) -> FsResult<Vec<Removed>> {
+    Ok(listing.read_items(usize::MAX).await?.into_iter().map(Removed::from).collect())
+}
 
-    let selected = by_path(selected.unwrap_or_default());
-    let left_out = by_path(entries).len() - selected.len();
-    (selected, left_out)
+fn ancestors_of(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |&path| (!path.is_empty()).then(|| parent_path(path))).skip(1)
 }
 
 /// The directories of a restore.
@@ -56,7 +57,7 @@ struct Directories<'c> {
 
 impl Directories<'_> {
     /// Creates the missing directories of a path. Symlinks are not followed.
-    async fn ensure(&mut self, path: &[u8], sources: &BTreeMap<Vec<u8>, Attr>) -> FsResult<InodeNo> {
+    async fn ensure(&mut self, path: &[u8], sources: &BTreeMap<Vec<u8>, Removed>) -> FsResult<InodeNo> {
         let history = self.history;
         let mut dir = InodeNo::ROOT;
         let mut walked = b"/".to_vec();
@@ -66,16 +67,12 @@ impl Directories<'_> {
                 let attr = match history.find(&target).await? {
                     Some(attr) if is_dir(&attr) => {
                         if let Some(source) = sources.get(&target.path) {
-                            history.check_owner(source, &attr)?;
+                            history.check_owner(&source.attr, &attr)?;
                         }
                         attr
                     }
                     Some(_) => return Err(ErrorCode::ErrorNotDir.into()),
-                    None => {
-                        let new = history.client.create(history.cred, target.create(Kind::Dir)).await?.attr;
-                        self.created.push((target.path.clone(), new));
-                        new
-                    }
+                    None => self.create(&target, sources.get(&target.path)).await?,
                 };
                 self.known.insert(target.path.clone(), InodeNo(attr.ino));
             }
@@ -86,6 +83,39 @@ impl Directories<'_> {
 
         Ok(dir)
     }
+
+    async fn create(&mut self, target: &Target, source: Option<&Removed>) -> FsResult<Attr> {
+        let History { client, cred } = self.history;
+        let new = client.create(cred, target.create(Kind::Dir)).await?.attr;
+        self.created.push((target.path.clone(), new));
+
+        // Before its files inherit the number. `clone_attrs` only raises it.
+        if let Some(source) = source.filter(|source| source.attr.versions < new.versions) {
+            let fewer = tree_change::Op::SetVersions(source.attr.versions);
+            if_permitted(client.change_tree(cred, InodeNo(new.ino), fewer).await)?;
+        }
+        Ok(new)
+    }
+
+    /// Gives the directories their attributes and settings, once they are filled.
+    async fn finish(&self, mut sources: BTreeMap<Vec<u8>, Removed>, outcome: &mut Restored) -> FsResult<()> {
+        let history = self.history;
+
+        // The directories above the path may be in the trash too. Their entries stay for the rest of their
+        // trees.
+        if let Some((top, _)) = self.created.first().filter(|(top, _)| !sources.contains_key(top)) {
+            let entries = read_all(history.list_trash(top).newest_first()).await?;
+            for entry in entries.into_iter().filter(Removed::is_dir) {
+                sources.entry(entry.path.to_vec()).or_insert(entry);
+            }
+        }
+
+        for (path, live) in self.created.iter().rev() {
+            let Some(source) = sources.get(path) else { continue };
+            outcome.record(path, history.clone_attrs(&source.attr, live).await)?;
+        }
+        Ok(())
+    }
 }
 
 impl History<'_> {
@@ -95,7 +125,7 @@ impl History<'_> {
     /// # Errors
     /// As [`crate::Client::query_tree`].
     pub async fn trash(self, path: &[u8]) -> FsResult<Vec<TrashEntry>> {
-        Ok(self.client.query_tree(self.cred, InodeNo::ROOT, Topic::Trash, path).await?.trash)
+        self.list_trash(path).read(usize::MAX).await
     }
 
     /// Deletes trash entries for good.
@@ -116,8 +146,48 @@ impl History<'_> {
     /// `ErrorNotFound` if no entry matches, and the session's. The outcome lists the paths that failed; their
     /// entries stay.
     pub async fn restore_trash(self, path: &[u8], to: &[u8], selection: Selection) -> FsResult<Restored> {
-        let entries = self.trash(path).await?;
-        let (selected, older) = select(&entries, selection);
+        self.await_removals(path).await;
+        let entries = read_all(self.list_trash(path)).await?;
+        let selected = match selection {
+            Selection::Latest => last_removal::select(&entries, path),
+            Selection::All => entries.iter().collect(),
+            Selection::One(number) => entries.iter().filter(|entry| entry.key.number == number).collect(),
+        };
+        self.restore_entries(path, to, &entries, newest_by_path(selected)).await
+    }
+
+    /// As [`History::restore_trash`], for the removal that ended with the entry of this number.
+    ///
+    /// # Errors
+    /// As [`History::restore_trash`].
+    pub async fn restore_trash_tree(self, path: &[u8], to: &[u8], number: u64) -> FsResult<Restored> {
+        let mut entries = read_all(self.list_trash(path).before(number.saturating_add(1))).await?;
+        let top = entries.last().filter(|top| top.key.number == number).cloned();
+        entries.retain(|entry| top.as_ref().is_some_and(|top| top.contains(entry)));
+
+        let selected = last_removal::select(&entries, &top.unwrap_or_default().path);
+        self.restore_entries(path, to, &entries, newest_by_path(selected)).await
+    }
+
+    /// Reads a path as far as it exists, which makes other clients send the removals that they buffer there.
+    async fn await_removals(self, path: &[u8]) {
+        let mut dir = InodeNo::ROOT;
+        for name in path.split(|byte| *byte == b'/') {
+            if !name.is_empty() {
+                let Ok(attr) = self.client.lookup(self.cred, dir, name).await else { return };
+                dir = InodeNo(attr.ino);
+            }
+        }
+        let _unless_a_file = self.client.read_dir(self.cred, dir, 0, 1, false).await;
+    }
+
+    async fn restore_entries(
+        self,
+        path: &[u8],
+        to: &[u8],
+        entries: &[Removed],
+        selected: BTreeMap<Bytes, Removed>,
+    ) -> FsResult<Restored> {
         if selected.is_empty() {
             return Err(FsError::new(
                 ErrorCode::ErrorNotFound,
@@ -125,29 +195,29 @@ impl History<'_> {
             ));
         }
 
-        let mut outcome = Restored { older: older as u64, ..Restored::default() };
+        let paths = entries.iter().map(|entry| &entry.path).collect::<BTreeSet<_>>().len();
+        let mut outcome = Restored { older: (paths - selected.len()) as u64, ..Restored::default() };
         let mut directories = Directories { history: self, known: BTreeMap::new(), created: Vec::new() };
         let mut files = BTreeMap::<u64, Vec<_>>::new();
         let mut sources = BTreeMap::new();
-        let mut done = Vec::new();
+        let mut done = BTreeSet::new();
 
         for entry in selected.into_values() {
-            let attr = entry.attr.unwrap_or_default();
             let path = [to, entry.path.get(path.len()..).unwrap_or_default()].concat();
             let name =
-                path.rsplit(|byte| *byte == b'/').next().filter(|_| !is_dir(&attr)).unwrap_or_default();
-            if is_dir(&attr) {
-                sources.insert(path.clone(), attr);
+                path.rsplit(|byte| *byte == b'/').next().filter(|_| !entry.is_dir()).unwrap_or_default();
+            if entry.is_dir() {
+                sources.insert(path.clone(), entry.clone());
             }
 
             let dir = directories.ensure(&path[..path.len() - name.len()], &sources).await;
             let Some(dir) = outcome.record(&path, dir)? else { continue };
 
-            if is_dir(&attr) {
-                done.extend(entry.key);
+            if entry.is_dir() {
+                done.insert(entry.key.number);
             } else {
                 let target = Target { dir, name: Bytes::copy_from_slice(name), path };
-                files.entry(attr.ino).or_default().push((target, entry.clone()));
+                files.entry(entry.attr.ino).or_default().push((target, entry));
             }
         }
 
@@ -156,73 +226,42 @@ impl History<'_> {
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
             for (path, result) in names {
-                done.extend(outcome.record(&path, result)?.flatten());
+                done.extend(outcome.record(&path, result)?);
             }
         }
 
-        // The directories above the path may be in the trash too. Their entries stay for the rest of their
-        // trees.
-        if let Some((top, _)) = directories.created.first().filter(|(top, _)| !sources.contains_key(top)) {
-            for entry in self.trash(top).await?.iter().rev() {
-                if let Some(attr) = entry.attr.filter(is_dir) {
-                    sources.entry(entry.path.to_vec()).or_insert(attr);
-                }
-            }
-        }
-
-        for (path, live) in directories.created.iter().rev() {
-            if let Some(source) = sources.get(path) {
-                outcome.record(path, self.clone_attrs(source, live).await)?;
-            }
-        }
-
+        directories.finish(sources, &mut outcome).await?;
         self.client.sync().await?;
-        self.purge(&done).await?;
+        self.purge(&self.spent_entries(entries, &done)).await?;
         Ok(Restored { restored: done.len() as u64, ..outcome })
     }
 
-    /// Restores the names of one inode as hard links.
-    async fn restore_names(
-        self,
-        names: Vec<(Target, TrashEntry)>,
-    ) -> Vec<(Vec<u8>, FsResult<Option<TrashKey>>)> {
+    /// The restored entries. Those of directories stay if the user needs them to reach other entries, which
+    /// have no record of their path's permissions.
+    fn spent_entries(self, entries: &[Removed], done: &BTreeSet<u64>) -> Vec<TrashKey> {
+        let (restored, left): (Vec<_>, Vec<_>) =
+            entries.iter().partition(|entry| done.contains(&entry.key.number));
+        let dependent = left.into_iter().filter(|entry| !entry.has_permissions && !self.cred.is_root());
+        let needed: BTreeSet<_> = dependent.flat_map(|entry| ancestors_of(&entry.path)).collect();
+
+        restored
+            .into_iter()
+            .filter(|entry| !needed.contains(&entry.path[..]))
+            .map(|entry| entry.key)
+            .collect()
+    }
+
+    /// Restores the names of one inode as hard links. Returns the number of each restored entry.
+    async fn restore_names(self, names: Vec<(Target, Removed)>) -> Vec<(Vec<u8>, FsResult<u64>)> {
         let mut clone = None;
         let mut results = Vec::new();
         for (target, entry) in names {
             let result = match clone {
                 Some(ino) => self.link_to(ino, &target, false).await,
-                None => self
-                    .clone_to(&entry.attr.unwrap_or_default(), &target, false)
-                    .await
-                    .map(|ino| clone = Some(ino)),
+                None => self.clone_to(&entry.attr, &target, false).await.map(|ino| clone = Some(ino)),
             };
-            results.push((target.path, result.map(|()| entry.key)));
+            results.push((target.path, result.map(|()| entry.key.number)));
         }
         results
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_proto::v1::Timestamp;
-
-    #[test]
-    fn a_restore_leaves_out_what_was_deleted_long_before() {
-        let entries = [("/d/lock", 0_u32), ("/d/a", 10), ("/d/a", 100), ("/d/b", 150), ("/d", 200)].map(
-            |(path, time)| TrashEntry {
-                key: Some(TrashKey { retention_s: 1, number: time.into() }),
-                path: path.into(),
-                deleted: Some(Timestamp { seconds: time.into(), nanos: 0 }),
-                attr: None,
-            },
-        );
-
-        let numbers = |selection| {
-            select(&entries, selection).0.values().map(|entry| entry.key.unwrap().number).collect::<Vec<_>>()
-        };
-        assert_eq!(numbers(Selection::Latest), [200, 100, 150]);
-        assert_eq!(numbers(Selection::All), [200, 100, 150, 0]);
-        assert_eq!(numbers(Selection::One(10)), [10]);
     }
 }

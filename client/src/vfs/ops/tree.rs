@@ -18,15 +18,23 @@ async fn report<F: Future<Output = FsResult<answer::Body>>>(
     retries: u32,
     request: impl Fn() -> F,
 ) -> FsResult<TreeReport> {
+    match once_counted(retries, request).await? {
+        answer::Body::Tree(report) => Ok(report),
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn once_counted<F: Future<Output = FsResult<answer::Body>>>(
+    retries: u32,
+    request: impl Fn() -> F,
+) -> FsResult<answer::Body> {
     let mut retries = 0..retries;
     loop {
         match request().await {
-            Ok(answer::Body::Tree(report)) => return Ok(report),
-            Ok(other) => return Err(unexpected(&other)),
             Err(error) if error.code == ErrorCode::ErrorBusy && retries.next().is_some() => {
                 tokio::time::sleep(COUNTING_PAUSE).await;
             }
-            Err(error) => return Err(error),
+            result => return result,
         }
     }
 }
@@ -55,6 +63,10 @@ impl Client {
             answer
         })
         .await
+    }
+
+    pub(crate) async fn query_tree_page(&self, cred: &Cred, query: &v1::TreeQuery) -> FsResult<answer::Body> {
+        once_counted(COUNTING_RETRIES, || self.inner.master.query(cred, query::Op::Tree(query.clone()))).await
     }
 
     /// Fetches and merges all pages of a report; see [`v1::TreeQuery`]. Snapshots, versions and trash entries

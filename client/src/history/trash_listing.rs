@@ -1,0 +1,147 @@
+//! Paged listings of the trash.
+
+use super::History;
+use crate::Client;
+use bytes::Bytes;
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, Cred, TrashEntry, TrashItem, answer};
+use dfs_proto::{FsResult, InodeNo};
+use std::collections::{BTreeSet, VecDeque};
+
+/// The user's trash entries at and below a path, oldest first. They are fetched as they are read, except
+/// below feature level 7, where the first read fetches all. Set the options before that read.
+#[must_use]
+pub struct TrashListing {
+    client: Client,
+    cred: Cred,
+    path: Bytes,
+    options: v1::TrashQuery,
+    /// None: the last page has been fetched.
+    cursor: Option<Bytes>,
+    fetched: VecDeque<TrashItem>,
+}
+
+impl History<'_> {
+    /// Begins a listing of the trash. Paths are as in [`History::trash`].
+    pub fn list_trash(self, path: &[u8]) -> TrashListing {
+        TrashListing {
+            client: self.client.clone(),
+            cred: self.cred.clone(),
+            path: Bytes::copy_from_slice(path),
+            options: v1::TrashQuery::default(),
+            cursor: Some(Bytes::new()),
+            fetched: VecDeque::new(),
+        }
+    }
+}
+
+impl TrashListing {
+    /// Reverses the order.
+    pub fn newest_first(mut self) -> Self {
+        self.options.newest_first = true;
+        self
+    }
+
+    /// Whether a removed tree is listed as the entry of its top directory alone.
+    pub fn trees(mut self, trees: bool) -> Self {
+        self.options.trees = trees;
+        self
+    }
+
+    /// Lists only the entries with a higher number.
+    pub fn after(mut self, number: u64) -> Self {
+        self.options.after = number;
+        self
+    }
+
+    /// Lists only the entries with a lower number.
+    pub fn before(mut self, number: u64) -> Self {
+        self.options.before = Some(number);
+        self
+    }
+
+    /// The next `limit` entries, and fewer only at the end.
+    ///
+    /// # Errors
+    /// As [`Client::query_tree`].
+    pub async fn read(&mut self, limit: usize) -> FsResult<Vec<TrashEntry>> {
+        Ok(self.read_items(limit).await?.into_iter().filter_map(|item| item.entry).collect())
+    }
+
+    pub(super) async fn read_items(&mut self, limit: usize) -> FsResult<Vec<TrashItem>> {
+        while self.fetched.len() < limit
+            && let Some(cursor) = self.cursor.clone()
+        {
+            let (mut page, is_folded) = self.fetch(cursor).await?;
+            if !page.is_ordered {
+                page = self.fetch_rest(page, is_folded).await?;
+            }
+            self.fetched.extend(page.items);
+            self.cursor = Some(page.next).filter(|next| !next.is_empty());
+        }
+
+        let count = limit.min(self.fetched.len());
+        Ok(self.fetched.drain(..count).collect())
+    }
+
+    /// Also returns whether the master knows the option `trees`, as those of release 0.2.0 do not.
+    async fn fetch(&self, cursor: Bytes) -> FsResult<(v1::TrashPage, bool)> {
+        let query = v1::TreeQuery {
+            ino: InodeNo::ROOT.get(),
+            topic: Topic::Trash.into(),
+            name: self.path.clone(),
+            cursor,
+            trash: Some(self.options),
+        };
+
+        match self.client.query_tree_page(&self.cred, &query).await? {
+            answer::Body::Trash(page) => Ok((page, true)),
+            answer::Body::Tree(report) => {
+                let item = |entry| TrashItem { entry: Some(entry), ..TrashItem::default() };
+                let items = report.trash.into_iter().map(item).collect();
+                Ok((v1::TrashPage { items, next: report.next, is_ordered: false }, false))
+            }
+            _ => Err(dfs_proto::FsError::new(
+                v1::ErrorCode::ErrorIo,
+                "the master did not send a page of the trash",
+            )),
+        }
+    }
+
+    /// Completes a listing for which the masters have no index, and applies the options.
+    async fn fetch_rest(&self, mut all: v1::TrashPage, is_folded: bool) -> FsResult<v1::TrashPage> {
+        while !all.next.is_empty() {
+            let (page, _) = self.fetch(all.next.clone()).await?;
+            all.items.extend(page.items);
+            all.next = page.next;
+        }
+
+        let number =
+            |item: &TrashItem| item.entry.as_ref().and_then(|entry| entry.key).map_or(0, |key| key.number);
+        all.items.sort_by_key(|item| std::cmp::Reverse(number(item)));
+        if self.options.trees && !is_folded {
+            fold_trees(&mut all.items);
+        }
+
+        let wanted = self.options.after.saturating_add(1)..self.options.before.unwrap_or(u64::MAX);
+        all.items.retain(|item| wanted.contains(&number(item)));
+        if !self.options.newest_first {
+            all.items.reverse();
+        }
+        Ok(all)
+    }
+}
+
+/// Drops the entries whose directory was removed after them. The newest come first.
+fn fold_trees(items: &mut Vec<TrashItem>) {
+    let mut removed_later = BTreeSet::new();
+    items.retain(|item| {
+        let Some(entry) = &item.entry else { return false };
+        removed_later.insert(entry.path.clone());
+        !removed_later.contains(parent_path(&entry.path))
+    });
+}
+
+pub(super) fn parent_path(path: &[u8]) -> &[u8] {
+    &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
+}
