@@ -27,7 +27,7 @@ export async function trash(route) {
   const listing = await get("trash", { path: route.path, offset: route.options.offset });
   const rows = listing.entries.map(({ id, name, path, dir, size: bytes, deleted }) => {
     const restore = () =>
-      post("restore-trash", { path, id: !dir && id })
+      post("restore-trash", { path, id: !dir && id, tree: dir && id })
         .then(() => notify(`Restored ${name}.`))
         .finally(reload);
     return [

@@ -59,6 +59,7 @@
  * @typedef {object} Trash
  * @property {Removed[]} entries
  * @property {number} total
+ * @property {boolean} more
  * @property {number} page
  */
 

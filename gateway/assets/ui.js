@@ -170,16 +170,16 @@ export function table(columns, rows, empty) {
 
 /**
  * @param {Route} route
- * @param {{total: number, page: number}} listing
+ * @param {{total: number, page: number, more?: boolean}} listing
  */
-export function pager({ page: name, path, options }, { total, page }) {
+export function pager({ page: name, path, options }, { total, page, more }) {
   const offset = Number(options.offset ?? 0);
   const to = (/** @type {string} */ label, /** @type {number} */ offset) =>
     h("a.button", { href: link(name, path, { ...options, offset }) }, label);
   const shown = h(
     "span.faint",
     {},
-    `${offset + 1} to ${Math.min(total, offset + page)} of ${total.toLocaleString()}`,
+    `${offset + 1} to ${Math.min(total, offset + page)} of ${more ? "more than " : ""}${total.toLocaleString()}`,
   );
   return (
     (total > page || offset > 0) &&

@@ -8,7 +8,7 @@ use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use bytes::Bytes;
 use dfs_client::v1::Kind;
-use dfs_client::{FsResult, InodeNo};
+use dfs_client::{FsResult, InodeNo, Removal};
 use dfs_proto::error::ErrorCode;
 use futures::StreamExt;
 use std::ffi::OsString;
@@ -36,8 +36,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
             let mut each = Each::new();
             let mut removed = 0;
+            let removal = if args.recursive { Removal::of_tree() } else { Removal::default() };
             for path in &args.paths {
-                each.record(remove_path(remote, path.as_bytes(), &args, &mut removed).await)?;
+                each.record(remove_path(remote, removal, path.as_bytes(), &args, &mut removed).await)?;
             }
             context.output.summary(&json::Removed { removed }, &format!("removed {removed}"))?;
             each.finish()
@@ -45,7 +46,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn remove_path(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Result {
+async fn remove_path(
+    remote: &Remote,
+    removal: Removal,
+    path: &[u8],
+    args: &Args,
+    removed: &mut u64,
+) -> Result {
     let absolute =
         remote.absolute(path, if args.force { Needs::Nothing } else { Needs::to_remove(path) }).await?;
     if base_name(path).and(base_name(&absolute)).is_none() || ends_with_dot(path) {
@@ -61,10 +68,18 @@ async fn remove_path(remote: &Remote, path: &[u8], args: &Args, removed: &mut u6
     };
 
     if attr.kind() != Kind::Dir {
-        remote.client.unlink(&remote.cred, place.parent, &place.name).await.about(place.shown())?;
+        remote
+            .client
+            .remove_in(removal, &remote.cred, place.parent, &place.name, false)
+            .await
+            .about(place.shown())?;
     } else if args.recursive {
-        remove_contents(remote, InodeNo(attr.ino), path.to_vec(), removed).await?;
-        remote.client.rmdir(&remote.cred, place.parent, &place.name).await.about(place.shown())?;
+        remove_contents(remote, removal, InodeNo(attr.ino), path.to_vec(), removed).await?;
+        remote
+            .client
+            .remove_in(removal, &remote.cred, place.parent, &place.name, true)
+            .await
+            .about(place.shown())?;
     } else {
         return Err(CliError::failed(place.shown(), "Is a directory (-r removes it)"));
     }
@@ -85,13 +100,19 @@ struct Level {
 
 /// Removes everything in a directory. An error does not keep the rest from being removed. A tree may be too
 /// deep for recursion.
-async fn remove_contents(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u64) -> Result {
-    let mut level = remove_files(remote, ino, &path, removed).await?;
+async fn remove_contents(
+    remote: &Remote,
+    removal: Removal,
+    ino: InodeNo,
+    mut path: Vec<u8>,
+    removed: &mut u64,
+) -> Result {
+    let mut level = remove_files(remote, removal, ino, &path, removed).await?;
     let mut above = Vec::new();
     loop {
         if let Some((ino, name)) = level.directories.last() {
             path = join(&path, name);
-            let below = remove_files(remote, *ino, &path, removed).await?;
+            let below = remove_files(remote, removal, *ino, &path, removed).await?;
             above.push(std::mem::replace(&mut level, below));
             continue;
         }
@@ -100,7 +121,9 @@ async fn remove_contents(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, remov
         let Some(parent) = above.pop() else { return emptied };
         level = parent;
         if let Some(((_, name), ())) = level.directories.pop().zip(level.results.record(emptied)?) {
-            let result = ignore_not_found(remote.client.rmdir(&remote.cred, level.ino, &name).await);
+            let result = ignore_not_found(
+                remote.client.remove_in(removal, &remote.cred, level.ino, &name, true).await,
+            );
             *removed += u64::from(level.results.record(result.about(format::name(&path)))?.is_some());
         }
         path.truncate(level.path_len);
@@ -108,7 +131,13 @@ async fn remove_contents(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, remov
 }
 
 /// Removes all entries of a directory except its subdirectories.
-async fn remove_files(remote: &Remote, ino: InodeNo, path: &[u8], removed: &mut u64) -> Result<Level> {
+async fn remove_files(
+    remote: &Remote,
+    removal: Removal,
+    ino: InodeNo,
+    path: &[u8],
+    removed: &mut u64,
+) -> Result<Level> {
     let mut results = Each::new();
     let entries = results.record(remote.list(ino, path).await)?.unwrap_or_default();
     let (directories, others): (Vec<_>, Vec<_>) =
@@ -116,7 +145,12 @@ async fn remove_files(remote: &Remote, ino: InodeNo, path: &[u8], removed: &mut 
 
     let mut unlinks = futures::stream::iter(others)
         .map(|entry| async move {
-            (ignore_not_found(remote.client.unlink(&remote.cred, ino, &entry.name).await), entry.name)
+            (
+                ignore_not_found(
+                    remote.client.remove_in(removal, &remote.cred, ino, &entry.name, false).await,
+                ),
+                entry.name,
+            )
         })
         .buffer_unordered(AT_ONCE);
 

@@ -7,10 +7,13 @@ use crate::file_access::{Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
-use dfs_client::history::Selection;
+use dfs_client::history::{History, Selection, TrashListing};
 use dfs_client::v1::TrashEntry;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+
+/// The entries that are printed or purged at a time.
+const PAGE: usize = 4096;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -18,19 +21,31 @@ pub enum Command {
     Ls {
         #[arg(default_value = "/")]
         path: OsString,
+        /// Show a removed tree as one entry
+        #[arg(long)]
+        trees: bool,
+        /// Show at most this many entries
+        #[arg(long, value_name = "COUNT")]
+        limit: Option<usize>,
+        /// Continue after the entry with this id
+        #[arg(long, value_name = "ID")]
+        after: Option<u64>,
     },
-    /// Bring back a removed file, or a removed directory with its tree; overwrites nothing
+    /// Bring back a removed file, or a tree as it was before its last removal; overwrites nothing
     Restore {
         path: OsString,
         /// Restore under this path instead
         #[arg(long, value_name = "PATH")]
         to: Option<OsString>,
-        /// Also restore what was removed more than a minute before the rest
+        /// Also restore what was deleted before that removal
         #[arg(long)]
         all: bool,
         /// Restore only the entry with this id, instead of the newest
         #[arg(long, conflicts_with = "all")]
         id: Option<u64>,
+        /// Restore the tree with this id in `ls --trees`, instead of the newest
+        #[arg(long, value_name = "ID", conflicts_with_all = ["all", "id"])]
+        tree: Option<u64>,
     },
     /// Delete for good all that `ls` shows
     Empty {
@@ -50,7 +65,7 @@ fn trash_path(path: &[u8]) -> Result<Vec<u8>> {
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
     let path = match &command {
-        Command::Ls { path } | Command::Restore { path, .. } | Command::Empty { path: Some(path) } => {
+        Command::Ls { path, .. } | Command::Restore { path, .. } | Command::Empty { path: Some(path) } => {
             path.as_os_str()
         }
         Command::Empty { path: None } => OsStr::new("/"),
@@ -65,7 +80,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     }
 
     // A path also has a meaning in the cluster if only the trash has something there.
-    let is_literal = path.is_empty() || !history.trash(&path).await.about(&shown)?.is_empty();
+    let is_literal = path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty();
     if !typed.starts_with(b"/") {
         let needs = if is_literal || matches!(command, Command::Empty { .. }) {
             Needs::Nothing
@@ -78,34 +93,91 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     }
 
     match command {
-        Command::Ls { .. } => {
-            let entries = history.trash(&path).await.about(shown)?;
-            if context.output.json {
-                return context.output.value(&json::list::<_, json::TrashEntry>(&entries));
-            }
-            context.output.text(&table(
-                &[">ID", "MODE", ">UID", ">SIZE", "REMOVED", "PATH"],
-                &entries.iter().map(row).collect::<Vec<_>>(),
-            ))
+        Command::Ls { trees, limit, after, .. } => {
+            let listing = history.list_trash(&path).trees(trees).after(after.unwrap_or(0));
+            list(context, listing, limit.unwrap_or(usize::MAX), &shown).await
         }
-        Command::Restore { to, all, id, .. } => {
+        Command::Restore { to, all, id, tree, .. } => {
             let to = match to {
                 Some(to) => trash_path(&remote.absolute(to.as_bytes(), Needs::Parent).await?)?,
                 None => path.clone(),
             };
             let selection = id.map_or(if all { Selection::All } else { Selection::Latest }, Selection::One);
-            undo::report(context, history.restore_trash(&path, &to, selection).await.about(shown)?)
+            let outcome = match tree {
+                Some(number) => history.restore_trash_tree(&path, &to, number).await,
+                None => history.restore_trash(&path, &to, selection).await,
+            };
+            undo::report(context, outcome.about(shown)?)
         }
         Command::Empty { path: given } => {
-            let entries = history.trash(&path).await.about(&shown)?;
-            if given.is_none() {
-                refuse_entries_outside(&remote.current_dir.get()?, &entries)?;
-            }
-
-            let keys: Vec<_> = entries.iter().filter_map(|entry| entry.key).collect();
-            history.purge(&keys).await.about(shown)?;
-            context.output.summary(&json::Purged { purged: keys.len() }, &format!("{} purged", keys.len()))
+            let within = if given.is_none() { remote.current_dir.get()? } else { Vec::new() };
+            empty(context, history, &path, &within, &shown).await
         }
+    }
+}
+
+async fn list(context: &Context, mut listing: TrashListing, limit: usize, shown: &str) -> Result {
+    if context.output.json {
+        let entries = listing.read(limit).await.about(shown)?;
+        return context.output.value(&json::list::<_, json::TrashEntry>(&entries));
+    }
+
+    let mut printed = 0;
+    loop {
+        let entries = listing.read(PAGE.min(limit - printed)).await.about(shown)?;
+        let rows: Vec<_> = entries.iter().map(row).collect();
+        let text = table(&[">ID", "MODE", ">UID", ">SIZE", "REMOVED", "PATH"], &rows);
+        let without_headings = text.split_once('\n').map_or("", |(_, rows)| rows);
+        context.output.text(if printed == 0 { &text } else { without_headings })?;
+
+        printed += entries.len();
+        if entries.len() < PAGE {
+            return Ok(());
+        }
+    }
+}
+
+/// Purges the entries that exist when it begins, unless one is outside the directory `within`.
+async fn empty(context: &Context, history: History<'_>, path: &[u8], within: &[u8], shown: &str) -> Result {
+    let newest = history.list_trash(path).newest_first().read(1).await.about(shown)?;
+    let end = newest.first().and_then(|entry| entry.key).map_or(0, |key| key.number + 1);
+    let listing = || history.list_trash(path).before(end);
+
+    if !components(within).is_empty() {
+        visit(listing(), shown, async |entries| refuse_entries_outside(within, entries)).await?;
+    }
+    let listed = visit(listing(), shown, async |entries| {
+        let keys: Vec<_> = entries.iter().filter_map(|entry| entry.key).collect();
+        history.purge(&keys).await.about(shown)
+    })
+    .await?;
+
+    let left = visit(listing(), shown, async |_| Ok(())).await?;
+    let purged = listed.saturating_sub(left);
+    context.output.summary(&json::Purged { purged }, &format!("{purged} purged"))?;
+    if left > 0 {
+        let cause = format!(
+            "{left} entries stay while an alert protects them: an admin can end that with `dfs alerts clear`"
+        );
+        return Err(CliError::failed(shown, cause));
+    }
+    Ok(())
+}
+
+/// Calls `each` with every page. Returns the number of entries.
+async fn visit(
+    mut listing: TrashListing,
+    shown: &str,
+    each: impl AsyncFn(&[TrashEntry]) -> Result,
+) -> Result<usize> {
+    let mut count = 0;
+    loop {
+        let entries = listing.read(PAGE).await.about(shown)?;
+        if entries.is_empty() {
+            return Ok(count);
+        }
+        each(&entries).await?;
+        count += entries.len();
     }
 }
 

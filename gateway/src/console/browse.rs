@@ -226,6 +226,8 @@ pub async fn delete(User { fs, .. }: User, Form(request): Form<PathRequest>) -> 
     // Refuse before the tree is emptied.
     fs.inode(files::parent(&request.path)).await?.check_writable().await?;
 
+    let fs = fs.for_tree_removal();
+
     // Each visit removes one page of a directory, which stays on the stack until it is empty.
     let mut pending = vec![request.path];
     while let Some(path) = pending.pop() {

@@ -11,6 +11,8 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 const TRASH_PAGE: usize = 100;
+/// How many entries are counted from the start of a page on.
+const TRASH_COUNTED: usize = 1000;
 
 pub struct TrashRequest {
     path: Vec<u8>,
@@ -27,6 +29,8 @@ impl From<&Parameters> for TrashRequest {
 pub struct Trash {
     entries: Vec<Removed>,
     total: usize,
+    /// There are more entries than `total`.
+    more: bool,
     /// The number of entries on a full page.
     page: usize,
 }
@@ -57,26 +61,39 @@ impl From<&TrashEntry> for Removed {
 
 /// The newest entries come first.
 pub async fn list_trash(user: User, Form(request): Form<TrashRequest>) -> Reply<Trash> {
-    let all = user.fs.trash(&request.path).await?;
     let offset = request.offset?.unwrap_or(0);
+    let mut listing = user.fs.list_trash(&request.path).newest_first();
 
-    let entries = all.iter().rev().skip(offset).take(TRASH_PAGE).map(Removed::from).collect();
-    Ok(Json(Trash { entries, total: all.len(), page: TRASH_PAGE }))
+    let mut skipped = 0;
+    while let count @ 1.. = listing.read(TRASH_COUNTED.min(offset - skipped)).await?.len() {
+        skipped += count;
+    }
+    let counted = listing.read(TRASH_COUNTED).await?;
+    let more = !listing.read(1).await?.is_empty();
+
+    let entries = counted.iter().take(TRASH_PAGE).map(Removed::from).collect();
+    Ok(Json(Trash { entries, total: skipped + counted.len(), more, page: TRASH_PAGE }))
 }
 
 pub struct RestoreTrashRequest {
     path: Vec<u8>,
-    /// Of one entry. Without it, the last series of removals at or below the path is undone.
+    /// Of one entry. Without it, the last removal at or below the path is undone.
     id: Field<u64>,
+    /// The id of a directory that is restored with its tree.
+    tree: Field<u64>,
 }
 
 impl From<&Parameters> for RestoreTrashRequest {
     fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into(), id: form.number("id") }
+        Self { path: form.bytes("path").into(), id: form.number("id"), tree: form.number("tree") }
     }
 }
 
 pub async fn restore_trash(user: User, Form(request): Form<RestoreTrashRequest>) -> Reply {
+    if let Some(number) = request.tree? {
+        return report(&user.fs.restore_trash_tree(&request.path, number).await?);
+    }
+
     let selection = request.id?.map_or(Selection::Latest, Selection::One);
     report(&user.fs.restore_trash(&request.path, selection).await?)
 }

@@ -105,6 +105,10 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
     match request.method().as_str() {
         "PUT" => share.put(fs_path(&path), request).await,
         "COPY" | "MOVE" => share.transfer(path, request.into_parts().0).await,
+        // Some clients delete a tree file by file, which must not count as one removal each.
+        "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
+            Ok(Share { fs: share.fs.for_tree_removal(), ..share }.call_library(request).await)
+        }
         _ => Ok(share.call_library(request).await),
     }
 }
