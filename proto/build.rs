@@ -12,6 +12,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admin",
         "access",
         "tree",
+        "ledger",
+        "quota",
         "trash",
         "versions",
         "time",
@@ -35,6 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
+        .type_attribute(".dfs.v1.AccountUsage", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.BackupKey", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".dfs.v1.BackupsStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")

@@ -35,6 +35,7 @@ use crate::leader::supervisor::Term;
 use crate::leader::upgrade::LevelSurvey;
 use crate::leader::{LeaderResult, keyring, store_failed};
 use crate::monitor::Monitor;
+use crate::namespace::charges::ChargeReview;
 use crate::namespace::dormancy::upkeep::DormancyUpkeep;
 use crate::namespace::leases::hint_writer::HintWriter;
 use crate::namespace::orphans::OrphanReaper;
@@ -148,6 +149,7 @@ impl Term for Subsystems {
         jobs.spawn(HintWriter(namespace()));
         self.access.spawn_jobs(jobs);
         self.monitor.spawn_jobs(jobs);
+        jobs.spawn(ChargeReview(namespace()));
         jobs.spawn(OrphanReaper(namespace()));
         crate::history::spawn_jobs(&self.namespace, jobs);
         jobs.spawn(QueueWorker(chunks(), QueueKind::Seals));

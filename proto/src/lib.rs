@@ -12,6 +12,7 @@ pub mod monitor;
 pub mod operation;
 pub mod posix;
 mod prepared_commit;
+pub mod quota;
 pub mod storage;
 pub mod token;
 pub mod tree;

@@ -301,6 +301,8 @@ impl v1::TreeChange {
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
                 feature: Some(if matches!(op, Some(Op::SetAuditOpens(_))) {
                     AUDIT
+                } else if self.account != 0 {
+                    Feature { level: FeatureLevel::V7, name: crate::quota::FEATURE }
                 } else {
                     Feature { level: FeatureLevel::V4, name: crate::tree::FEATURE }
                 }),
@@ -372,6 +374,9 @@ impl system::Op {
             }
             Self::Relocate(v1::Relocate { new: Some(v1::NewChunk { form: Some(_), .. }), .. }) => {
                 (Cost::ManyRows, Some(FORMS))
+            }
+            Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::ReviewCharges(_)) }) => {
+                (Cost::ManyRows, feature(FeatureLevel::V7, "a quota on removed files"))
             }
             Self::DormancyStep(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a dormant session")),
             Self::AuditStep(_) => (Cost::ManyRows, Some(AUDIT)),

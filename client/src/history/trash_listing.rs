@@ -92,6 +92,7 @@ impl TrashListing {
             name: self.path.clone(),
             cursor,
             trash: Some(self.options),
+            accounts: None,
         };
 
         match self.client.query_tree_page(&self.cred, &query).await? {

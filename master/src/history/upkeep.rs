@@ -5,7 +5,7 @@ use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::release;
-use dfs_proto::FeatureLevel;
+use crate::state::usage::recount;
 use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,7 @@ impl PeriodicJob for Upkeep {
         let namespace = &*self.0;
         loop {
             let cluster = namespace.leader.master.cluster()?;
-            let has_counters = FeatureLevel::of(cluster.format) >= FeatureLevel::V4;
-            let is_uncounted = cluster.tree.is_none_or(|tree| tree.uncounted.is_some());
-            if has_counters && is_uncounted {
+            if recount::is_pending(&*namespace.kv(), &cluster)? {
                 propose_step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
                 COUNTING.add(1);
             } else if release::is_pending(&*namespace.kv())? {

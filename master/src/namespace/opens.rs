@@ -249,6 +249,11 @@ impl OpenTable {
         self.by_session.get(&session).into_iter().flatten().copied()
     }
 
+    /// A page of the orphans that are not being freed, in ascending order.
+    pub(crate) fn orphans_after(&self, after: InodeNo, limit: usize) -> Vec<InodeNo> {
+        self.orphans.range(InodeNo(after.get() + 1)..).take(limit).copied().collect()
+    }
+
     /// The command that frees them was applied.
     pub fn reaped(&mut self, inos: &[InodeNo]) {
         for ino in inos {

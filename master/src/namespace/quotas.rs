@@ -166,7 +166,7 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
         let Some((mut free, total)) = limit.free_bytes().zip(limit.quota.bytes) else { continue };
         let mut rivals = Vec::new();
         for (other, credit, bytes) in unused.iter().filter(|(.., bytes)| *bytes > 0) {
-            if let Some(same) = credit.limits.iter().find(|theirs| theirs.dir == limit.dir) {
+            if let Some(same) = credit.limits.iter().find(|theirs| theirs.id() == limit.id()) {
                 free = free.saturating_sub(bytes.saturating_mul(same.names));
                 rivals.push(*other);
             }
@@ -199,8 +199,10 @@ pub async fn take_credit(link: Arc<SessionLink>, seq: u64, take: v1::TakeCredit)
 }
 
 /// Makes statfs show the nearest limits above an inode.
-pub fn limit_stats(namespace: &Namespace, ino: InodeNo, stats: &mut FsStats) {
-    let limits = limits(namespace, ino);
+pub fn limit_stats(namespace: &Namespace, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
+    let limits = usage::limits_for(&*namespace.kv(), ino, cred)
+        .map_err(|error| store_failed("reading quotas", &error))
+        .unwrap_or_default();
     if let Some((total, used)) =
         limits.iter().filter_map(|limit| Some((limit.quota.bytes?, limit.usage.bytes))).min()
     {

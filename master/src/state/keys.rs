@@ -60,6 +60,9 @@
 //! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
 //! 30                                           DormancyClockRow
 //! 38                                           AutomaticBackupsRow
+//! 4e   ledger, directory, account              CounterRow: a usage counter beyond those in the DirectoryRow
+//! 4f   ino                                     OrphanChargeRow: the orphan is open, and counts in a quota
+//! 50   directory, account                      Quota of a user or a group
 //! 47   subject, number / 64, retention         8 bytes: a bitmap of the trash entries of a path or directory
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
@@ -103,6 +106,9 @@ pub mod tag {
     pub const KEYRING: u8 = 0x20;
     pub const DIRECTORY: u8 = 0x21;
     pub const POLICY: u8 = 0x22;
+    pub const COUNTER: u8 = 0x4e;
+    pub const ORPHAN_CHARGE: u8 = 0x4f;
+    pub const OWNER_QUOTA: u8 = 0x50;
     pub const SNAPSHOT: u8 = 0x23;
     pub const SNAPSHOT_ROOT: u8 = 0x24;
     pub const SNAPSHOT_NAME: u8 = 0x25;

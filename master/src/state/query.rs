@@ -76,6 +76,9 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
             )?))
         }
         Some(Op::StatFs(_)) => Ok(reader.stat_fs()),
+        Some(Op::Tree(op)) if op.accounts.is_some() => {
+            super::usage::report::answer(tx, &reader.cluster, cred, op).map(Body::Quotas)
+        }
         Some(Op::Tree(op)) if op.topic() == Topic::Space => Ok(reader.stat_fs()),
         Some(Op::Tree(op)) if op.topic() == Topic::Trash && op.trash.is_some() => {
             super::ops::tree_query::trash_page(tx, &reader.cluster, &reader.hash_key, (cred, root), op)

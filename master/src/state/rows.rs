@@ -187,6 +187,8 @@ pub struct Inode {
     pub attr: Attr,
     /// A symlink's target.
     pub target: Bytes,
+    /// The size of its xattr rows, which `usage/accounting.rs` maintains.
+    pub xattr_bytes: u64,
     /// The sum of the slices' lengths.
     pub mapped: ByteLen,
     pub preallocation: Preallocation,
@@ -207,6 +209,7 @@ impl Inode {
         Self {
             attr,
             target,
+            xattr_bytes: 0,
             mapped: ByteLen(0),
             preallocation: Preallocation::default(),
             prepared: None,
@@ -224,6 +227,7 @@ impl Inode {
         Ok(Self {
             attr,
             target: row.target,
+            xattr_bytes: row.xattr_bytes,
             mapped,
             preallocation,
             prepared: row.prepared,
@@ -238,6 +242,7 @@ impl Inode {
         v1::InodeRow {
             attr: Some(self.attr),
             target: self.target.clone(),
+            xattr_bytes: self.xattr_bytes,
             mapped_bytes: self.mapped.get(),
             prepared: self.prepared.clone(),
             preallocation: self.preallocation.to_row(),

@@ -97,6 +97,7 @@ impl answer::Body {
             | Self::Failure(_)
             | Self::Tree(_)
             | Self::Credit(_)
+            | Self::Quotas(_)
             | Self::Inos(_) => Vec::new(),
         }
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// How often a call is repeated, and how far apart, while the masters count the files of a newly upgraded
 /// cluster.
-const COUNTING_RETRIES: u32 = 50;
-const COUNTING_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const COUNTING_RETRIES: u32 = 50;
+pub(super) const COUNTING_PAUSE: Duration = Duration::from_millis(200);
 
 async fn report<F: Future<Output = FsResult<answer::Body>>>(
     retries: u32,
@@ -86,7 +86,7 @@ impl Client {
             topic: topic.into(),
             name: Bytes::copy_from_slice(name),
             cursor: Bytes::new(),
-            trash: None,
+            ..v1::TreeQuery::default()
         };
 
         // `dfs stat` and `dfs df` do without this report.

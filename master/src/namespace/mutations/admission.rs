@@ -3,8 +3,8 @@
 
 use crate::leader::{LeaderResult, store_failed};
 use crate::namespace::link::SessionLink;
-use crate::namespace::recall_guard;
 use crate::namespace::write_barrier::{Barrier, Pass};
+use crate::namespace::{charges, recall_guard};
 use crate::state::kv::at_one_moment;
 use crate::state::{self, Applied, feature_level, snapshots};
 use dfs_proto::v1::answer::Body;
@@ -27,7 +27,7 @@ pub async fn admit(
     earlier: &[v1::EarlierSession],
 ) -> LeaderResult<Admission> {
     let needs_pass = match op {
-        Op::Tree(v1::TreeChange { ino, op: Some(change) }) if Barrier::is_needed(change) => {
+        Op::Tree(v1::TreeChange { ino, op: Some(change), .. }) if Barrier::is_needed(change) => {
             super::ended(link, earlier).await;
             drop(recall_guard::see(link, InodeNo(*ino)).await?);
             // In this order: the first attempt of a repeated request may be applied at any time.
@@ -48,6 +48,14 @@ pub async fn admit(
         Op::Link(_) | Op::Fallocate(_) => true,
         _ => false,
     };
+
+    // A refusal is final once it is in the log.
+    if let Some(ino) = charges::contended_inode(&link.namespace, op) {
+        let exceeds_quota =
+            || dry_run(link, op, cred).is_err_and(|error| error.code == v1::ErrorCode::ErrorQuota);
+        let mut wait = charges::Wait::default();
+        while exceeds_quota() && wait.for_closes(&link.namespace, ino).await? {}
+    }
 
     let inos = || op.inodes().into_iter().copied().map(InodeNo).collect();
     Ok(Admission {

@@ -178,6 +178,7 @@ pub async fn mutate(
 
     // The next operation must find the new rights in the state.
     let _turn_until_applied = turn.take_if(|_| is_postponed);
+    let open_inodes = super::charges::open_inodes(&link.namespace, op, behind.as_ref());
     let mut appends = Appends::None;
     let mut creating = None;
     let mut committing = None;
@@ -237,6 +238,7 @@ pub async fn mutate(
         behind,
         scope: link.rule.scope.clone(),
         actor,
+        open_inodes,
         ..Command::default()
     });
 

@@ -162,11 +162,18 @@ fn detail(op: &Op) -> String {
         Op::SetXattr(v1::SetXattr { name, .. }) | Op::RemoveXattr(v1::RemoveXattr { name, .. }) => text(name),
         Op::Rename(rename) if rename.exchange => text(b"exchange"),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],
-        Op::Tree(v1::TreeChange { op: Some(change), .. }) => match change {
+        Op::Tree(v1::TreeChange { op: Some(change), account, .. }) => match change {
             Tree::CreateSnapshot(v1::CreateSnapshot { name, .. })
             | Tree::LockSnapshot(v1::LockSnapshot { name, .. })
             | Tree::DeleteSnapshot(name) => text(name),
-            Tree::SetQuota(quota) => vec![named("bytes", quota.bytes), named("files", quota.files)],
+            Tree::SetQuota(quota) => {
+                let owner = dfs_proto::quota::Account::from_number(*account).filter(|_| *account != 0);
+                vec![
+                    owner.map(|owner| owner.to_string()),
+                    named("bytes", quota.bytes),
+                    named("files", quota.files),
+                ]
+            }
             Tree::SetTrash(trash) => vec![named("seconds", trash.seconds)],
             Tree::SetSchedule(keep) => {
                 vec![Some(format!("hourly={} daily={} weekly={}", keep.hourly, keep.daily, keep.weekly))]

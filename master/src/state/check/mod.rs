@@ -174,6 +174,7 @@ struct Found {
     history: history::Rows,
     directories: BTreeMap<u64, v1::DirectoryRow>,
     policies: BTreeSet<u64>,
+    usage: usage::Rows,
     audit: chain::Verifier,
 }
 
@@ -270,6 +271,7 @@ impl Found {
                 self.prepared.insert((at(0)?, at(1)?));
             }
             Some(tag::DIRECTORY) => drop(self.directories.insert(at(0)?, decode(key, value)?)),
+            Some(tag::COUNTER..=tag::OWNER_QUOTA) => self.usage.note(key, value)?,
             Some(tag::POLICY) => self.policies.extend([at(0)?]),
             Some(tag::HANDOVER | tag::HANDOVER_BY_AGE | tag::SNAPSHOT..=tag::RELEASE) => {
                 self.history.note(key, value)?;

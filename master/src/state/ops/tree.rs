@@ -25,7 +25,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         Some(Op::DeleteSnapshot(name)) => snapshots::delete(s, by, inode, name)?,
         Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
         Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
-        Some(Op::SetQuota(op)) => policy::set_quota(s, by, &inode, *op)?,
+        Some(Op::SetQuota(op)) => policy::set_quota(s, by, &inode, change, *op)?,
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
@@ -38,7 +38,8 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
 
 pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeReport> {
     match &step.op {
-        Some(tree_step::Op::CountUsage(_)) => accounting::count_page(s)?,
+        Some(tree_step::Op::CountUsage(_)) => usage::recount::step(s)?,
+        Some(tree_step::Op::ReviewCharges(op)) => accounting::review_charges(s, op)?,
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
         Some(tree_step::Op::IndexTrash(_)) => history::trash::index::step(s)?,
         Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
@@ -60,10 +61,13 @@ pub fn run_tracked<T>(
     command: &v1::Command,
     operation: impl Fn(&mut ApplyContext<'_>) -> OpResult<T>,
 ) -> OpResult<T> {
-    let Some(tree) = cluster.tree.as_ref().filter(|_| !only_relocates(command)) else { return operation(s) };
+    let Some(tree) = cluster.tree.as_ref().filter(|_| !only_relocates(command) && !only_counts(command))
+    else {
+        return operation(s);
+    };
     let has_snapshots = tree.snapshots > 0 && !only_corrects(command);
     let is_tracked = |key: &[u8]| {
-        (has_snapshots || matches!(key.first(), Some(&(tag::INODE | tag::PARENT))))
+        (has_snapshots || matches!(key.first(), Some(&(tag::INODE | tag::XATTR | tag::PARENT))))
             && history::keys::owner_of(key).is_some()
     };
 
@@ -76,7 +80,7 @@ pub fn run_tracked<T>(
         // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
         let is_first_run = preserved_cluster.is_none();
         if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
-            accounting::account(s, &changes, matches!(command.body, Some(command::Body::Mutation(_))))?;
+            accounting::account(s, &changes, command)?;
             return Ok(result);
         }
 
@@ -90,6 +94,12 @@ pub fn run_tracked<T>(
 /// Compaction rewrites slices in place, for live files and snapshots alike.
 fn only_relocates(command: &v1::Command) -> bool {
     matches!(&command.body, Some(command::Body::System(v1::System { op: Some(system::Op::Relocate(_)) })))
+}
+
+/// A recount changes nothing that a snapshot shows.
+fn only_counts(command: &v1::Command) -> bool {
+    let Some(command::Body::System(system)) = &command.body else { return false };
+    matches!(&system.op, Some(system::Op::TreeStep(v1::TreeStep { op: Some(tree_step::Op::CountUsage(_)) })))
 }
 
 /// A repair corrects what snapshots see too, unless it creates a name in `/lost+found`.

@@ -98,7 +98,7 @@ impl Request<'_> {
     }
 
     fn usage_of(&self, directories: &mut Directories, dir: InodeNo) -> OpResult<TreeUsage> {
-        if self.tree.uncounted.is_some() {
+        if !usage::recount::is_exact(self.tree) {
             return Err(usage::still_counting().into());
         }
 
@@ -112,7 +112,8 @@ impl Request<'_> {
         Ok(TreeUsage {
             path,
             usage: Some(Totals::of_row(row, self.tree).to_usage()),
-            quota: row.quota,
+            // Without limits, if only users or groups have quotas here.
+            quota: usage::policy::has_quotas(row).then(|| row.quota.unwrap_or_default()),
             trash_s,
         })
     }

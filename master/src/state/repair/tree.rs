@@ -6,14 +6,14 @@ use crate::state::history::keys::history;
 use crate::state::keys::{self, tag};
 use crate::state::ops::history::snapshots;
 use crate::state::rows::OpResult;
-use crate::state::usage::{accounting, policy};
+use crate::state::usage::{charges, owner_quotas, policy, recount};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::SnapshotRow;
 
 pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     let line = match (key[0], keys::number(key, 0)) {
         (tag::DIRECTORY, None) => {
-            accounting::restart(s.tree());
+            recount::restart(s.tree());
             "the usage of all directories is being recounted".to_owned()
         }
         (tag::DIRECTORY, Some(dir)) => {
@@ -22,9 +22,15 @@ pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             if !super::is_evident(s, dir)? && s.tx.find_inode(dir)?.is_none_or(|inode| inode.attr.nlink == 0)
             {
                 s.directories.remove(&mut s.tx, dir);
+                owner_quotas::remove_some(&mut s.tx, dir, usize::MAX)?;
             }
-            policy::reindex(s, dir)?;
+            policy::count_owner_quotas(s, dir)?;
             format!("the policy rows of directory {dir} are corrected")
+        }
+        (tag::ORPHAN_CHARGE, Some(ino)) => {
+            s.tx.delete(charges::key(InodeNo(ino)));
+            recount::restart(s.tree());
+            format!("inode {ino} no longer counts in a quota as an orphan")
         }
         (tag::SNAPSHOT, Some(id)) => {
             let Some(row) = s.tx.row::<SnapshotRow>(key)? else { return Ok(None) };

@@ -1,178 +1,299 @@
-//! Accounting: derives the changes of the usage counters from the inode rows and links that a command has
-//! changed, and enforces quotas.
-//!
-//! A *link* is a row of the parent index. An existing cluster is counted link by link in key order while it
-//! runs. Until that ends, the counters are exact for the forest that the counted links form.
+//! Accounting: derives the changes of the usage counters from the inode rows, xattrs and links that a command
+//! has changed, and enforces quotas. A *link* is a row of the parent index.
 
-use super::Totals;
-use crate::state::access::parent_index::{self, NO_PARENT};
+use super::charges;
+use super::deltas::{Deltas, Rule};
+use super::ledger::Ledger;
+use super::totals::{Totals, Weight};
 use crate::state::context::ApplyContext;
-use crate::state::keys::{self, tag};
-use crate::state::kv::Changes;
+use crate::state::keys::{self, NO_PARENT, tag};
+use crate::state::kv::{Changes, Key};
 use crate::state::rows::{Inode, OpResult, decode, number, refused};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{ErrorCode, ParentIndex, TreeState};
+use dfs_proto::v1::{self, ErrorCode, ParentIndex, TreeState, command, mutation};
 use std::collections::BTreeMap;
 use std::io;
 
-/// The links that one command counts.
-const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
+/// The most bytes of one inode's xattrs. Listing them, or adding one, reads them all.
+const XATTR_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
-pub fn is_counted(tree: &TreeState, link: &[u8]) -> bool {
-    tree.uncounted.as_ref().is_none_or(|first| link < &first[..])
+/// A change of one directory's counters. It applies to the ledgers that include its link.
+struct Posting {
+    link: Key,
+    dir: InodeNo,
+    weight: Weight,
 }
 
-/// The changes that one command makes to the directories' totals.
-struct Deltas {
-    tree: TreeState,
-    by_dir: BTreeMap<InodeNo, Totals>,
+/// What one command changes, whichever ledger records it.
+#[derive(Default)]
+struct Postings {
+    own: Vec<Posting>,
+    /// The links of directories that were added (true) or removed.
+    directory_links: Vec<(Key, bool)>,
 }
 
-impl Deltas {
-    fn new(s: &mut ApplyContext<'_>) -> Self {
-        Self { tree: s.tree().clone(), by_dir: BTreeMap::new() }
-    }
-
-    /// Adds to the directory of a link.
-    fn add(&mut self, link: &[u8], delta: Totals) -> io::Result<()> {
-        if is_counted(&self.tree, link) {
-            let sum = self.by_dir.entry(InodeNo(number(link, 1)?)).or_default();
-            *sum = *sum + delta;
-        }
+impl Postings {
+    fn add_at_link(&mut self, link: &[u8], weight: Weight) -> io::Result<()> {
+        self.own.push(Posting { link: Key::from_slice(link), dir: InodeNo(number(link, 1)?), weight });
         Ok(())
     }
 
-    /// Adds each directory's change to its ancestors.
-    fn propagate(&mut self, s: &mut ApplyContext<'_>) -> io::Result<()> {
-        self.by_dir.retain(|_, delta| *delta != Totals::default());
-        for (dir, row) in s.directories.ancestry(&s.tx, self.by_dir.keys().copied())? {
-            let parent = InodeNo(row.parent);
-            let is_linked = self.tree.uncounted.is_none()
-                || is_counted(&self.tree, &keys::parent(dir, parent, &row.name));
-            if let Some(&delta) = self.by_dir.get(&dir).filter(|_| parent != NO_PARENT && is_linked) {
-                let sum = self.by_dir.entry(parent).or_default();
-                *sum = *sum + delta;
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds a file's growth at each link that the command has left alone.
-    fn grow(
+    /// Moves an orphan's charge. `old`: what it counted; `wanted`: its new directory and weight.
+    fn recharge(
         &mut self,
         s: &mut ApplyContext<'_>,
-        file: &Inode,
-        delta: Totals,
-        changes: &Changes,
+        ino: InodeNo,
+        old: Option<Weight>,
+        wanted: Option<(InodeNo, Weight)>,
     ) -> io::Result<()> {
-        let links =
-            s.tx.collect(&keys::parents_after(file.ino(), NO_PARENT), file.attr.nlink as usize, |key, _| {
-                Ok(key.to_vec())
-            })?;
-        links
-            .iter()
-            .filter(|link| !changes.contains_key(&link[..]))
-            .try_for_each(|link| self.add(link, delta))
+        let released = charges::replace(&mut s.tx, ino, wanted.map(|(dir, _)| dir))?.zip(old);
+        let released = released.map(|(dir, weight)| (dir, -weight.unnamed()));
+        let charged = wanted.map(|(dir, weight)| (dir, weight.unnamed()));
+
+        for (dir, weight) in released.into_iter().chain(charged) {
+            self.own.push(Posting { link: charges::link(ino).into(), dir, weight });
+        }
+        Ok(())
     }
 
-    /// What a link to an inode counts, with a directory's contents.
-    fn weight(&self, s: &mut ApplyContext<'_>, ino: InodeNo, own: Totals) -> io::Result<Totals> {
-        Ok(if own.directories == 0 {
-            own
-        } else {
-            own + Totals::of_row(s.directories.get(&s.tx, ino)?, &self.tree)
-        })
-    }
-
-    /// Refuses growth beyond a quota. A directory that is over its quota can still shrink and be rearranged.
-    fn check_quotas(&self, s: &mut ApplyContext<'_>) -> OpResult<()> {
-        for (dir, delta) in &self.by_dir {
-            let row = s.directories.get(&s.tx, *dir)?;
-            let Some(quota) = row.quota else { continue };
-            let total = Totals::of_row(row, &self.tree) + *delta;
-            for (limit, growth, total, unit) in [
-                (quota.bytes, delta.bytes, total.bytes, "bytes"),
-                (quota.files, delta.names(), total.names(), "files"),
-            ] {
-                if let Some(limit) = limit.filter(|limit| growth > 0 && total > i128::from(*limit)) {
-                    return refused(
-                        ErrorCode::ErrorQuota,
-                        format!("a directory's quota of {limit} {unit} would be exceeded"),
-                    );
-                }
+    fn deltas(&self, s: &mut ApplyContext<'_>, ledger: Ledger, rule: Rule) -> OpResult<Deltas> {
+        let mut deltas = Deltas::new(ledger, rule);
+        for posting in &self.own {
+            if deltas.ledger.includes(&posting.link) {
+                deltas.add(posting.dir, posting.weight);
             }
         }
 
-        Ok(())
+        // A rename within one directory cancels out here, so it reads no counters.
+        let mut arrivals = BTreeMap::<(u64, u64), i32>::new();
+        for (link, is_added) in self.directory_links.iter().filter(|(link, _)| deltas.ledger.includes(link)) {
+            *arrivals.entry((number(link, 0)?, number(link, 1)?)).or_default() +=
+                if *is_added { 1 } else { -1 };
+        }
+        for ((child, dir), count) in arrivals {
+            for _ in 0..count.abs() {
+                deltas.add_contents(s, InodeNo(dir), InodeNo(child), count > 0)?;
+            }
+        }
+
+        deltas.propagate(s)?;
+        Ok(deltas)
     }
 
-    fn apply(self, s: &mut ApplyContext<'_>) -> io::Result<()> {
-        for (dir, delta) in self.by_dir.into_iter().filter(|(_, delta)| *delta != Totals::default()) {
-            let row = s.directories.get_mut(&s.tx, dir)?;
-            (Totals::of_row(row, &self.tree) + delta).store(row, &self.tree);
+    fn commit(self, s: &mut ApplyContext<'_>, rule: Rule) -> OpResult<()> {
+        if self.own.is_empty() {
+            return Ok(());
+        }
+
+        let in_force = Ledger::in_force(s.tree());
+        let in_force = self.deltas(s, in_force, rule)?;
+        in_force.check_quotas(s)?;
+        let recount = Ledger::of_recount(s.tree()).map(|ledger| self.deltas(s, ledger, rule)).transpose()?;
+
+        // The cached directory rows have no rollback, so nothing is refused from here on.
+        let all = || std::iter::once(&in_force).chain(&recount);
+        for deltas in all() {
+            deltas.apply(s)?;
+        }
+
+        let mut new_links = BTreeMap::new();
+        for (link, is_added) in &self.directory_links {
+            let new_link = new_links.entry(InodeNo(number(link, 0)?)).or_insert(None);
+            *new_link = is_added.then_some(link).or(*new_link);
+        }
+        for (dir, link) in new_links {
+            if let Some(link) = link {
+                set_parent(s, dir, link)?;
+            } else {
+                let row = s.directories.get(&s.tx, dir)?;
+                all().try_for_each(|deltas| deltas.ledger.forget(&mut s.tx, dir, row))?;
+                s.directories.remove(&mut s.tx, dir);
+            }
         }
         Ok(())
     }
+}
+
+/// The accounting of one command.
+struct Accountant<'c> {
+    command: &'c v1::Command,
+    changes: &'c Changes,
+    postings: Postings,
+    /// The old and the new weight of each changed inode.
+    weights: BTreeMap<InodeNo, (Weight, Weight)>,
 }
 
 /// Updates the counters after an operation. It is the last step of a command.
-pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) -> OpResult<()> {
+pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, command: &v1::Command) -> OpResult<()> {
     if changes.is_empty() {
         return Ok(());
     }
 
-    let mut deltas = Deltas::new(s);
-    let mut inodes = BTreeMap::new();
-    let mut moved_dirs = BTreeMap::new();
+    let rule = rule_of(s, command)?;
+    let mut xattr_growth = xattr_growth(s, changes)?;
+    let mut accountant =
+        Accountant { command, changes, postings: Postings::default(), weights: BTreeMap::new() };
 
     // Inode rows sort before links.
-    for (key, before) in changes.iter().filter(|(key, _)| matches!(key[0], tag::INODE | tag::PARENT)) {
-        let ino = InodeNo(number(key, 0)?);
+    for (key, before) in changes {
         if key[0] == tag::INODE {
-            let Some(inode) = s.tx.find_inode(ino)? else { continue };
-            let new = Totals::of_inode(&inode);
-            let old = match before.as_ref().filter(|_| inode.is_file()) {
-                Some(before) => Totals::of_inode(&Inode::from_row(key, decode(key, before)?)?),
-                None => new,
-            };
-            if old != new {
-                deltas.grow(s, &inode, new + -old, changes)?;
+            let ino = InodeNo(number(key, 0)?);
+            let old = before.as_ref().map(|row| Inode::from_row(key, decode(key, row)?)).transpose()?;
+            let mut new = s.tx.find_inode(ino)?;
+            if let Some((inode, growth)) = new.as_mut().zip(xattr_growth.remove(&ino)) {
+                resize_xattrs(s, inode, growth, rule)?;
             }
 
-            inodes.insert(ino, (old, new));
-            continue;
+            accountant.orphan_changed(s, ino, old.as_ref(), new.as_ref())?;
+            new.map_or(Ok(()), |new| accountant.inode_changed(s, old.as_ref(), &new))?;
+        } else if key[0] == tag::PARENT {
+            accountant.link_changed(key, before.is_none())?;
+        }
+    }
+
+    accountant.postings.commit(s, rule)
+}
+
+impl Accountant<'_> {
+    /// Posts an inode's growth, or its change of owner, at each link that the command has left alone.
+    fn inode_changed(
+        &mut self,
+        s: &ApplyContext<'_>,
+        before: Option<&Inode>,
+        inode: &Inode,
+    ) -> io::Result<()> {
+        let new = Weight::of(inode);
+        let mut old = before.map_or(new, Weight::of);
+        if !inode.is_file() {
+            // Only a repair changes the rest, and the counters never followed that fault.
+            old.totals = Totals { extra_bytes: old.totals.extra_bytes, ..new.totals };
+        }
+        self.weights.insert(inode.ino(), (old, new));
+        if old == new {
+            return Ok(());
         }
 
+        let links = keys::parents_after(inode.ino(), NO_PARENT);
+        for link in s.tx.collect(&links, inode.attr.nlink as usize, |key, _| Ok(Key::from_slice(key)))? {
+            if self.changes.contains_key(&link) {
+                continue;
+            }
+            if old.accounts() == new.accounts() {
+                self.postings.add_at_link(&link, Weight { totals: new.totals + -old.totals, ..new })?;
+            } else {
+                self.postings.add_at_link(&link, -old)?;
+                self.postings.add_at_link(&link, new)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn link_changed(&mut self, link: &Key, is_added: bool) -> io::Result<()> {
         // A link changes without its inode only when fsck repairs the index. The counters never followed that
         // fault.
-        let Some(&(old, new)) = inodes.get(&ino) else { continue };
-
-        let delta =
-            if before.is_some() { -deltas.weight(s, ino, old)? } else { deltas.weight(s, ino, new)? };
-        deltas.add(key, delta)?;
-        if new.directories > 0 {
-            let link = moved_dirs.entry(ino).or_insert(None);
-            *link = before.is_none().then_some(key).or(*link);
+        let Some(&(old, new)) = self.weights.get(&InodeNo(number(link, 0)?)) else { return Ok(()) };
+        if new.totals.directories > 0 {
+            self.postings.directory_links.push((link.clone(), is_added));
         }
+        self.postings.add_at_link(link, if is_added { new } else { -old })
     }
 
-    deltas.propagate(s)?;
-    if obeys_quotas && deltas.tree.uses_quotas {
-        deltas.check_quotas(s)?;
-    }
-    deltas.apply(s)?;
-
-    for (dir, link) in moved_dirs {
-        match link {
-            Some(link) => set_parent(s, dir, link)?,
-            None => s.directories.remove(&mut s.tx, dir),
+    /// Begins, adjusts or ends the charge of an inode that has or had no name.
+    fn orphan_changed(
+        &mut self,
+        s: &mut ApplyContext<'_>,
+        ino: InodeNo,
+        old: Option<&Inode>,
+        new: Option<&Inode>,
+    ) -> io::Result<()> {
+        let orphan = new.filter(|new| charges::is_orphan(new)).map(Weight::of);
+        let former = old.filter(|old| charges::is_orphan(old)).map(Weight::of);
+        if orphan == former || !charges::are_kept(s.tree()) {
+            return Ok(());
         }
+
+        let grows =
+            former.zip(orphan).is_some_and(|(old, new)| new.totals.used_bytes() > old.totals.used_bytes());
+        let is_open = old.is_none() || grows || self.command.open_inodes.contains(&ino.get());
+        if former.is_none() && !is_open {
+            return Ok(());
+        }
+
+        let dir = match orphan {
+            Some(_) if is_open => charges::home(&s.tx, &mut s.directories, ino)?,
+            Some(_) => charges::current(&s.tx, ino)?,
+            None => None,
+        };
+        self.postings.recharge(s, ino, former, dir.zip(orphan))
+    }
+}
+
+fn rule_of(s: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Rule> {
+    let Some(command::Body::Mutation(change)) = &command.body else { return Ok(Rule::Exempt) };
+    if let Some(mutation::Op::CopyRange(copy)) = &change.op
+        && charges::are_kept(s.tree())
+    {
+        for ino in [copy.from, copy.to] {
+            if s.tx.get(&keys::orphan(InodeNo(ino)))?.is_some() {
+                return Ok(Rule::Staged);
+            }
+        }
+    }
+    Ok(Rule::Strict)
+}
+
+/// By how many bytes the xattr rows of each inode have grown, keys included.
+fn xattr_growth(s: &mut ApplyContext<'_>, changes: &Changes) -> io::Result<BTreeMap<InodeNo, i64>> {
+    let are_counted = s.tree().ledger > 0 || s.tree().recount.is_some();
+    let mut growth = BTreeMap::new();
+    for (key, before) in changes.iter().filter(|(key, _)| are_counted && key[0] == tag::XATTR) {
+        let size = |value: &[u8]| (key.len() + value.len()) as i64;
+        let delta = s.tx.read(key, size)?.unwrap_or(0) - before.as_deref().map_or(0, size);
+        *growth.entry(InodeNo(number(key, 0)?)).or_default() += delta;
+    }
+    Ok(growth)
+}
+
+fn resize_xattrs(s: &mut ApplyContext<'_>, inode: &mut Inode, growth: i64, rule: Rule) -> OpResult<()> {
+    inode.xattr_bytes = inode.xattr_bytes.saturating_add_signed(growth);
+    s.tx.put_inode(inode);
+    if growth <= 0 || rule == Rule::Exempt {
+        return Ok(());
+    }
+    if inode.xattr_bytes > XATTR_BYTES_MAX {
+        return refused(ErrorCode::ErrorNoSpace, "the inode's attributes are too large");
+    }
+
+    // A directory counts in its parent, but its xattrs must also fit into what its own quotas leave.
+    if inode.is_dir() {
+        let weight = Weight::of(inode);
+        let totals = Totals { extra_bytes: weight.totals.extra_bytes, ..Totals::default() };
+        let mut own = Deltas::new(Ledger::in_force(s.tree()), rule);
+        own.add(inode.ino(), Weight { totals, ..weight });
+        own.check_quotas(s)?;
     }
     Ok(())
 }
 
-fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result<()> {
+/// Charges the orphans that the leader has found open, and releases the closed ones.
+pub fn review_charges(s: &mut ApplyContext<'_>, op: &v1::ReviewCharges) -> OpResult<()> {
+    if !charges::are_kept(s.tree()) || op.open.len() + op.closed.len() > charges::REVIEW_MAX {
+        return refused(ErrorCode::ErrorInvalid, "these orphans cannot be charged in one command");
+    }
+
+    let mut postings = Postings::default();
+    for (inos, is_open) in [(&op.open, true), (&op.closed, false)] {
+        for ino in inos.iter().copied().map(InodeNo) {
+            let weight = s.tx.find_inode(ino)?.filter(charges::is_orphan).as_ref().map(Weight::of);
+            let dir = if is_open { charges::home(&s.tx, &mut s.directories, ino)? } else { None };
+            postings.recharge(s, ino, weight, dir.zip(weight))?;
+        }
+    }
+    postings.commit(s, Rule::Exempt)
+}
+
+pub(super) fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result<()> {
     let row = s.directories.get_mut(&s.tx, dir)?;
     row.parent = number(link, 1)?;
     row.name = Bytes::copy_from_slice(keys::tail(link, 2).unwrap_or_default());
@@ -183,50 +304,9 @@ fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result
 pub fn init(s: &mut ApplyContext<'_>, trash_s: u64) {
     s.cluster.parent_index = Some(ParentIndex { complete: true, ..ParentIndex::default() });
     s.cluster.tree = Some(TreeState { ready: true, uses_trash: trash_s > 0, ..TreeState::default() });
+    s.tree().ledger = s.contains_tenants().into();
     s.tx.put_row(
         super::key(InodeNo::ROOT),
         &dfs_proto::v1::DirectoryRow { trash_s: Some(trash_s), ..Default::default() },
     );
-}
-
-/// Resets all counters to zero. The leader then counts every link.
-pub fn restart(tree: &mut TreeState) {
-    tree.generation += 1;
-    tree.uncounted = Some(keys::table(tag::PARENT).0.into());
-}
-
-/// Counts the next links, once the parent index is complete.
-pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
-    if !s.cluster.parent_index.as_ref().is_some_and(|index| index.complete) {
-        return parent_index::extend(s).map(drop);
-    }
-
-    if s.cluster.tree.is_none() {
-        restart(s.tree());
-    }
-
-    let Some(first) = s.tree().uncounted.clone() else { return Ok(()) };
-    let links = s.tx.collect(&(first.into(), keys::table(tag::PARENT).1), PAGE, |key, _| Ok(key.to_vec()))?;
-    for link in &links {
-        s.tree().uncounted = Some(keys::successor(link).into());
-        let ino = InodeNo(number(link, 0)?);
-        let dir = InodeNo(number(link, 1)?);
-        let Some(inode) = s.tx.find_inode(ino)?.filter(|_| dir != NO_PARENT) else { continue };
-
-        let mut deltas = Deltas::new(s);
-        let weight = deltas.weight(s, ino, Totals::of_inode(&inode))?;
-        deltas.add(link, weight)?;
-        deltas.propagate(s)?;
-        deltas.apply(s)?;
-        if inode.is_dir() {
-            set_parent(s, ino, link)?;
-        }
-    }
-
-    if links.len() < PAGE {
-        let tree = s.tree();
-        tree.uncounted = None;
-        tree.ready = true;
-    }
-    Ok(())
 }

@@ -1,19 +1,27 @@
-//! Recursive usage counters and directory quotas (I15). `docs/design/quotas.md` has the design.
+//! Recursive usage counters and quotas (I15). `docs/design/quotas.md` has the design.
 //!
 //! Each directory has a row with its parent, its policies and the totals of all names below it. The command
 //! that changes a total changes those of all ancestors too.
 
 pub(super) mod accounting;
+pub mod charges;
+mod deltas;
+pub(super) mod ledger;
+mod limits;
+pub(super) mod owner_quotas;
 pub(super) mod policy;
+pub mod recount;
+pub(super) mod report;
 mod totals;
 
-pub(super) use totals::Totals;
+pub use limits::{Limit, filter_below, has_charges, has_owner_quotas, limits, limits_for, quotas};
+pub(super) use totals::{Totals, Weight};
 
 use super::access::parent_index::NO_PARENT;
 use super::keys::{self, tag};
-use super::kv::{Kv, Tx, at_one_moment};
+use super::kv::Tx;
 use super::rows::number;
-use dfs_proto::v1::{ClusterRow, DirectoryRow, ErrorCode, Quota, Usage};
+use dfs_proto::v1::{DirectoryRow, ErrorCode, TreeState};
 use dfs_proto::{FsError, InodeNo};
 use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
@@ -39,6 +47,10 @@ pub(super) fn still_counting() -> FsError {
     )
 }
 
+fn require_owner_counters(tree: &TreeState) -> Result<(), FsError> {
+    if tree.ledger == 0 { Err(still_counting()) } else { Ok(()) }
+}
+
 /// A page of the directories after `after` that have a quota or a schedule.
 ///
 /// # Errors
@@ -47,108 +59,6 @@ pub fn policies(tx: &Tx<'_>, after: InodeNo, limit: usize) -> io::Result<Vec<(In
     let range = (keys::successor(&policy_key(after)), keys::table(tag::POLICY).1);
     let dirs = tx.collect(&range, limit, |key, _| number(key, 0).map(InodeNo))?;
     dirs.into_iter().map(|dir| Ok((dir, row(tx, dir)?))).collect()
-}
-
-/// A quota that applies to an inode.
-#[derive(Clone, Copy, Debug)]
-pub struct Limit {
-    pub dir: InodeNo,
-    pub quota: Quota,
-    pub usage: Usage,
-    /// How many names the inode has below `dir`.
-    pub names: u64,
-}
-
-impl Limit {
-    #[must_use]
-    pub fn free_bytes(&self) -> Option<u64> {
-        self.quota.bytes.map(|limit| limit.saturating_sub(self.usage.bytes))
-    }
-
-    #[must_use]
-    pub fn free_files(&self) -> Option<u64> {
-        self.quota
-            .files
-            .map(|limit| limit.saturating_sub(self.usage.files).saturating_sub(self.usage.directories))
-    }
-}
-
-/// The quotas among the first `limit` directories that have a policy.
-///
-/// # Errors
-/// The store's.
-pub fn quotas(kv: &dyn Kv, limit: usize) -> io::Result<Vec<Limit>> {
-    let tx = Tx::new(kv);
-    let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree).unwrap_or_default();
-    let of = |(dir, row): (InodeNo, DirectoryRow)| {
-        Some(Limit { dir, quota: row.quota?, usage: Totals::of_row(&row, &tree).to_usage(), names: 1 })
-    };
-    Ok(policies(&tx, NO_PARENT, limit)?.into_iter().filter_map(of).collect())
-}
-
-/// The quotas at and above an inode.
-///
-/// # Errors
-/// The store's.
-pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
-    at_one_moment(kv, |kv| {
-        let tx = Tx::new(kv);
-        let mut directories = Directories::default();
-        let mut limits = Vec::new();
-        let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree);
-        let Some(tree) = tree.filter(|tree| tree.uses_quotas) else { return Ok(Vec::new()) };
-
-        let mut names_below: BTreeMap<InodeNo, u64> = BTreeMap::new();
-        for dir in nearest_directories(&tx, ino)? {
-            *names_below.entry(dir).or_default() += 1;
-        }
-        for (dir, row) in directories.ancestry(&tx, names_below.keys().copied())? {
-            let names = names_below.get(&dir).copied().unwrap_or(1);
-            *names_below.entry(InodeNo(row.parent)).or_default() += names;
-            limits.extend(row.quota.map(|quota| Limit {
-                dir,
-                quota,
-                usage: Totals::of_row(row, &tree).to_usage(),
-                names,
-            }));
-        }
-
-        Ok(limits)
-    })
-}
-
-/// Those of the inodes that are at or below a directory.
-///
-/// # Errors
-/// The store's.
-pub fn filter_below(kv: &dyn Kv, top: InodeNo, inos: &[InodeNo]) -> io::Result<Vec<InodeNo>> {
-    at_one_moment(kv, |kv| {
-        let tx = Tx::new(kv);
-        let mut inside = BTreeSet::from([top]);
-        let starts = inos.iter().map(|ino| nearest_directories(&tx, *ino)).collect::<io::Result<Vec<_>>>()?;
-        for (dir, row) in
-            Directories::default().ancestry(&tx, starts.iter().flatten().copied())?.into_iter().rev()
-        {
-            if inside.contains(&InodeNo(row.parent)) {
-                inside.insert(dir);
-            }
-        }
-
-        Ok(inos
-            .iter()
-            .zip(starts)
-            .filter(|(_, dirs)| dirs.iter().any(|dir| inside.contains(dir)))
-            .map(|(ino, _)| *ino)
-            .collect())
-    })
-}
-
-/// A directory itself, or the directory of each name of another inode.
-fn nearest_directories(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Vec<InodeNo>> {
-    if ino == InodeNo::ROOT || tx.get(&key(ino))?.is_some() {
-        return Ok(vec![ino]);
-    }
-    tx.collect(&keys::parents_after(ino, NO_PARENT), usize::MAX, |key, _| number(key, 1).map(InodeNo))
 }
 
 /// A write-back cache of directory rows. It has no rollback, so a command changes it only once it can no

@@ -1,12 +1,14 @@
 //! Directory policies: the commands that set a quota, a trash retention, a snapshot schedule or the auditing
 //! of opens.
 
+use super::owner_quotas;
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
+use dfs_proto::quota::Account;
 use dfs_proto::tree::{KEEP_MAX, TRASH_SECONDS_MAX};
-use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, Schedule};
+use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, Schedule, TreeChange};
 
 /// Requires an existing directory that the caller owns.
 pub fn require_owner(by: &Caller<'_>, dir: &Inode) -> OpResult<()> {
@@ -24,7 +26,11 @@ pub fn require_owner(by: &Caller<'_>, dir: &Inode) -> OpResult<()> {
 
 /// Whether a directory belongs in the policy index.
 pub const fn is_listed(row: &DirectoryRow) -> bool {
-    row.quota.is_some() || row.schedule.is_some()
+    has_quotas(row) || row.schedule.is_some()
+}
+
+pub const fn has_quotas(row: &DirectoryRow) -> bool {
+    row.quota.is_some() || row.owner_quotas > 0
 }
 
 fn update(s: &mut ApplyContext<'_>, dir: InodeNo, change: impl FnOnce(&mut DirectoryRow)) -> OpResult<()> {
@@ -62,7 +68,13 @@ pub fn set_audit_opens(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, o
     update(s, dir.ino(), |row| row.audit_opens = on)
 }
 
-pub fn set_quota(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, quota: Quota) -> OpResult<()> {
+pub fn set_quota(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    dir: &Inode,
+    change: &TreeChange,
+    quota: Quota,
+) -> OpResult<()> {
     if !is_operator(s, by)? {
         return refused(ErrorCode::ErrorNotPermitted, "only root may change a quota");
     }
@@ -75,7 +87,37 @@ pub fn set_quota(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, quota: 
     require_owner(by, dir)?;
     let quota = Some(quota).filter(|quota| *quota != Quota::default());
     s.tree().uses_quotas |= quota.is_some();
-    update(s, dir.ino(), |row| row.quota = quota)
+
+    let dir = dir.ino();
+    let account = Account::from_number(change.account).ok_or(ErrorCode::ErrorInvalid)?;
+    let row = s.directories.get(&s.tx, dir)?;
+    let count = row.owner_quotas;
+    let had_quota = owner_quotas::get(&s.tx, dir, row, account)?.is_some();
+    if account == Account::All {
+        return update(s, dir, |row| row.quota = quota);
+    }
+
+    super::require_owner_counters(s.tree())?;
+    let most = if by.root == InodeNo::ROOT { owner_quotas::MAX } else { owner_quotas::CONFINED_MAX };
+    let key = owner_quotas::key(dir, change.account);
+    match quota {
+        Some(_) if !had_quota && count >= most => {
+            let text = format!("a directory can have at most {most} quotas of users and groups");
+            return refused(ErrorCode::ErrorNoSpace, text);
+        }
+        Some(quota) => s.tx.put_row(key, &quota),
+        None => s.tx.delete(key),
+    }
+    update(s, dir, |row| row.owner_quotas = count + u64::from(quota.is_some()) - u64::from(had_quota))
+}
+
+/// Makes a directory's row and the policy index agree with the rows of its user and group quotas.
+pub fn count_owner_quotas(s: &mut ApplyContext<'_>, dir: InodeNo) -> OpResult<()> {
+    let count = owner_quotas::list(&s.tx, dir, 0, usize::MAX)?.len() as u64;
+    if s.directories.get(&s.tx, dir)?.owner_quotas == count {
+        return reindex(s, dir);
+    }
+    update(s, dir, |row| row.owner_quotas = count)
 }
 
 pub fn set_trash(

@@ -8,6 +8,7 @@ use crate::state::ops::history::versions;
 use crate::state::ops::namespace::trash;
 use crate::state::preallocation::Preallocation;
 use crate::state::rows::{OpResult, corrupt, refused};
+use crate::state::usage::{charges, owner_quotas};
 use dfs_proto::limits::REAP_ROWS_MAX;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
@@ -110,6 +111,10 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
     for key in xattrs {
         s.tx.delete(key);
     }
+    if inode.is_dir() && s.cluster.tree.as_ref().is_some_and(charges::are_kept) {
+        freed += owner_quotas::remove_some(&mut s.tx, ino, budget - freed)?;
+    }
+
     if freed < budget {
         let prepared = inode.prepared.take();
         prepared::list(s, &inode, prepared.as_ref());

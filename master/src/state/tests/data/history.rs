@@ -26,8 +26,13 @@ impl World {
 
     pub(super) fn pages(&self, ino: u64, topic: Topic, name: &str) -> Vec<v1::TreeReport> {
         let page = |cursor| {
-            let query =
-                v1::TreeQuery { ino, topic: topic.into(), name: name.to_owned().into(), cursor, trash: None };
+            let query = v1::TreeQuery {
+                ino,
+                topic: topic.into(),
+                name: name.to_owned().into(),
+                cursor,
+                ..Default::default()
+            };
             report_of(self.ask(&root(), v1::query::Op::Tree(query)).unwrap())
         };
         std::iter::successors(Some(page(bytes::Bytes::new())), |last| {
@@ -42,7 +47,7 @@ impl World {
 
     /// Finishes the background work.
     pub(super) fn settle(&self) {
-        while self.row().tree.is_none_or(|tree| tree.uncounted.is_some()) {
+        while usage::recount::is_pending(&self.kv, &self.row()).unwrap() {
             self.step(Step::CountUsage(v1::CountUsage {}));
         }
         while self.row().tree.is_some_and(|tree| tree.has_handovers) {
@@ -242,7 +247,7 @@ proptest! {
                 // beside the operations.
                 100 => {
                     let mut row = v1::ClusterRow { next_ino: 1 << 50, ..run.w.row() };
-                    usage::accounting::restart(row.tree.as_mut().unwrap());
+                    usage::recount::restart(row.tree.as_mut().unwrap());
                     run.w
                         .kv
                         .apply(&write_set([(keys::cluster(), Some(prost::Message::encode_to_vec(&row)))]))

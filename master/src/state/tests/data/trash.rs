@@ -86,6 +86,7 @@ impl Trash {
                 name: path.to_owned().into(),
                 cursor,
                 trash: Some(options),
+                accounts: None,
             };
             let request = v1::Query { op: Some(v1::query::Op::Tree(op)) };
             match query_below(&self.0.kv, InodeNo(base), cred, &request).unwrap().body {

@@ -1,0 +1,91 @@
+//! Accounts: whose files a quota limits, or a usage counter counts.
+
+use crate::v1;
+use std::fmt;
+
+/// The name of the feature in error messages.
+pub const FEATURE: &str = "accounting by user or group";
+
+/// All files below a directory, or those of one owner. Accounts sort as their numbers do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Account {
+    All,
+    User(u32),
+    Group(u32),
+}
+
+impl Account {
+    /// Its number in messages and keys.
+    #[must_use]
+    pub fn number(self) -> u64 {
+        match self {
+            Self::All => 0,
+            Self::User(uid) => 1 << 32 | u64::from(uid),
+            Self::Group(gid) => 2 << 32 | u64::from(gid),
+        }
+    }
+
+    /// The inverse of [`Account::number`].
+    #[must_use]
+    pub const fn from_number(number: u64) -> Option<Self> {
+        match (number >> 32, number as u32) {
+            (0, 0) => Some(Self::All),
+            (1, uid) => Some(Self::User(uid)),
+            (2, gid) => Some(Self::Group(gid)),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => f.write_str("a directory"),
+            Self::User(uid) => write!(f, "user {uid}"),
+            Self::Group(gid) => write!(f, "group {gid}"),
+        }
+    }
+}
+
+impl v1::AccountUsage {
+    /// The bytes that count in a quota.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.named().bytes.saturating_add(self.extra_bytes)
+    }
+
+    /// The files and directories that count in a quota.
+    #[must_use]
+    pub fn used_files(&self) -> u64 {
+        self.named().files + self.named().directories + self.unnamed_files
+    }
+
+    fn named(&self) -> v1::Usage {
+        self.tree.as_ref().and_then(|tree| tree.usage).unwrap_or_default()
+    }
+}
+
+/// A master of release 0.2.0 knows no accounts, and reports on whole directories.
+impl From<v1::TreeReport> for v1::QuotaReport {
+    fn from(page: v1::TreeReport) -> Self {
+        let of_directory = |tree| v1::AccountUsage { tree: Some(tree), ..v1::AccountUsage::default() };
+        Self { next: page.next, usages: page.usages.into_iter().map(of_directory).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn numbers_round_trip_and_keep_the_order(uid: u32, gid: u32) {
+            let accounts = [Account::All, Account::User(uid), Account::Group(gid)];
+            let numbers = accounts.map(Account::number);
+            assert!(accounts.is_sorted() && numbers.is_sorted());
+            assert_eq!(numbers.map(Account::from_number), accounts.map(Some));
+            assert_eq!(Account::from_number(numbers[2] + (1 << 32)), None);
+        }
+    }
+}
