@@ -16,7 +16,8 @@ use std::ops::Range;
 pub const READ_STEP: usize = 1 << 20;
 pub const FILE_MODE: u32 = 0o644;
 pub const DIR_MODE: u32 = 0o755;
-/// A file without a name counts in no quota, so an upload checks the quota at each multiple of this.
+/// Below level 7 a file without a name counts in no quota, so an upload compares its size with the quota at
+/// each multiple of this.
 const QUOTA_STEP: u64 = 16 << 20;
 
 /// None if the path leads to nothing.
@@ -169,10 +170,7 @@ impl Draft {
     }
 
     async fn would_exceed_quota(&self, size: u64) -> bool {
-        self.dir
-            .space()
-            .await
-            .is_ok_and(|space| space.is_quota && space.used_bytes + size > space.total_bytes)
+        self.dir.space().await.is_ok_and(|space| space.is_quota && size > space.total_bytes)
     }
 
     pub async fn append_body(&mut self, mut body: Body) -> Result<(), Failure> {

@@ -1,92 +1,156 @@
-//! `dfs quota`: sets, lists and removes the quotas of directories.
+//! `dfs quota`: sets, lists and removes the quotas of directories, and of users and groups below them.
 
 use crate::context::Context;
-use crate::file_access::{Remote, join};
+use crate::error::About;
+use crate::file_access::{Last, Remote, join};
+use crate::format::accounts::{parse_group, parse_user};
 use crate::output::table;
 use crate::{Result, format, json};
-use dfs_client::v1::tree_change::Op;
-use dfs_client::v1::tree_query::Topic;
-use dfs_client::v1::{Quota, TreeUsage};
+use dfs_client::v1::{AccountUsage, Quota};
+use dfs_client::{FsResult, InodeNo};
+use dfs_proto::quota::Account;
 use dfs_proto::units::parse_bytes;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Set the limits of a directory; one that is not given stays as it is
-    #[command(group(clap::ArgGroup::new("limit").required(true).multiple(true).args(["bytes", "files"])))]
+    /// Set the limits of a directory, or of a user or group below it; one that is not given stays as it is
     Set {
         dir: OsString,
-        /// The limit on the sum of the file sizes, such as 100GiB
-        #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
-        bytes: Option<u64>,
-        /// The limit on the number of files and directories
-        #[arg(long, value_name = "N")]
-        files: Option<u64>,
+        #[command(flatten)]
+        owner: Owner,
+        #[command(flatten)]
+        limits: Limits,
     },
     /// List the quotas at and below a directory, with their use
     Ls {
         #[arg(default_value = "/")]
         dir: OsString,
+        #[command(flatten)]
+        owner: Owner,
     },
-    /// Remove the limits of a directory
-    Rm { dir: OsString },
+    /// Remove the limits of a directory, or of a user or group below it
+    Rm {
+        dir: OsString,
+        #[command(flatten)]
+        owner: Owner,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+#[group(multiple = false)]
+pub struct Owner {
+    /// The quota of this user: a name or a number
+    #[arg(long, value_parser = parse_user)]
+    user: Option<Account>,
+    /// The quota of this group: a name or a number
+    #[arg(long, value_parser = parse_group)]
+    group: Option<Account>,
+}
+
+#[derive(clap::Args, Debug)]
+#[group(required = true, multiple = true)]
+pub struct Limits {
+    /// The limit on the sum of the file sizes, such as 100GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    bytes: Option<u64>,
+    /// The limit on the number of files and directories
+    #[arg(long, value_name = "N")]
+    files: Option<u64>,
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
-    if let Command::Set { dir, .. } | Command::Rm { dir } = &command {
+    let (Command::Set { dir, owner, .. } | Command::Ls { dir, owner } | Command::Rm { dir, owner }) =
+        &command;
+    if !matches!(command, Command::Ls { .. }) {
         remote.refuse_ambiguous(&[dir]).await?;
     }
 
-    match command {
-        Command::Set { dir, bytes, files } => {
-            let dir = dir.as_bytes();
-            let mut tree = remote.query_tree(dir, Topic::Usage, &[]).await?.usages.pop().unwrap_or_default();
-            let quota = tree.quota.get_or_insert_default();
-            *quota = Quota { bytes: bytes.or(quota.bytes), files: files.or(quota.files) };
-            remote.change_tree(dir, Op::SetQuota(*quota)).await?;
-            context
-                .output
-                .summary(&json::Usage::new(dir, &tree), table(&HEADINGS, &[row(dir, &tree)]).trim_end())
+    let dir = dir.as_bytes();
+    let (place, attr) = remote.existing(dir, Last::Follow).await?;
+    let ino = InodeNo(attr.ino);
+    let owner = owner.user.or(owner.group);
+    let account = owner.unwrap_or(Account::All);
+
+    match &command {
+        Command::Set { limits, .. } => {
+            let lines = [Line::new(dir, &set(remote, ino, account, limits).await.about(place.shown())?)];
+            context.output.summary(&lines[0].usage, show(&lines).trim_end())
         }
-        Command::Rm { dir } => {
-            let dir = dir.as_bytes();
-            remote.change_tree(dir, Op::SetQuota(Quota::default())).await?;
+        Command::Rm { .. } => {
+            remote
+                .client
+                .set_quota(&remote.cred, ino, account, Quota::default())
+                .await
+                .about(place.shown())?;
+            let whose = owner.map(|owner| format!(" for {owner}")).unwrap_or_default();
             context.output.summary(
                 &json::Directory { path: json::Name::new(dir) },
-                &format!("{} has no quota now", format::name(dir)),
+                &format!("{} has no quota{whose} now", format::name(dir)),
             )
         }
-        Command::Ls { dir } => {
-            let dir = dir.as_bytes();
-            let mut trees = remote.query_tree(dir, Topic::Quotas, &[]).await?.usages;
-            trees.sort_by_key(|tree| tree.path.clone());
+        Command::Ls { .. } => {
+            let mut entries = remote.client.quotas(&remote.cred, ino).await.about(place.shown())?;
+            entries.retain(|entry| owner.is_none_or(|owner| owner.number() == entry.account));
+            let mut lines: Vec<_> = entries.iter().map(|entry| Line::new(dir, entry)).collect();
+            lines.sort_by_cached_key(|line| line.path.clone());
 
-            let path = |tree: &TreeUsage| {
-                if tree.path.len() > 1 { join(dir, &tree.path[1..]) } else { dir.to_vec() }
-            };
             if context.output.json {
-                let usages: Vec<_> = trees.iter().map(|tree| json::Usage::new(&path(tree), tree)).collect();
-                return context.output.value(&usages);
+                return context.output.value(&lines.iter().map(|line| &line.usage).collect::<Vec<_>>());
             }
-
-            context
-                .output
-                .text(&table(&HEADINGS, &trees.iter().map(|tree| row(&path(tree), tree)).collect::<Vec<_>>()))
+            context.output.text(&show(&lines))
         }
     }
 }
 
-const HEADINGS: [&str; 5] = [">SIZE", ">LIMIT", ">FILES", ">LIMIT", "PATH"];
+async fn set(remote: &Remote, dir: InodeNo, account: Account, limits: &Limits) -> FsResult<AccountUsage> {
+    let read = async || {
+        let entries = remote.client.usage_by_account(&remote.cred, dir, account..=account).await;
+        entries.map(|mut entries| entries.pop().unwrap_or_default())
+    };
 
-fn row(path: &[u8], tree: &TreeUsage) -> Vec<String> {
-    let usage = tree.usage.unwrap_or_default();
-    let quota = tree.quota.unwrap_or_default();
-    vec![
-        format::size(usage.bytes),
-        quota.bytes.map_or("-".to_owned(), format::size),
-        (usage.files + usage.directories).to_string(),
-        quota.files.map_or("-".to_owned(), |files| files.to_string()),
-        format::name(path),
-    ]
+    let old = read().await?.tree.and_then(|tree| tree.quota).unwrap_or_default();
+    let quota = Quota { bytes: limits.bytes.or(old.bytes), files: limits.files.or(old.files) };
+    remote.client.set_quota(&remote.cred, dir, account, quota).await?;
+    read().await
+}
+
+struct Line {
+    path: Vec<u8>,
+    usage: json::Usage,
+}
+
+impl Line {
+    fn new(top: &[u8], entry: &AccountUsage) -> Self {
+        let below = entry.tree.as_ref().and_then(|tree| tree.path.get(1..)).unwrap_or_default();
+        let path = if below.is_empty() { top.to_vec() } else { join(top, below) };
+        Self { usage: json::Usage::of_account(&path, entry), path }
+    }
+
+    fn owner(&self) -> Option<String> {
+        let user = self.usage.user.as_ref().map(|name| format!("user:{name}"));
+        user.or_else(|| self.usage.group.as_ref().map(|name| format!("group:{name}")))
+    }
+}
+
+/// A heading, whether the column is shown even if it is empty, and its cell in a line.
+type Column = (&'static str, bool, fn(&Line) -> Option<String>);
+
+const COLUMNS: &[Column] = &[
+    (">SIZE", true, |line| line.usage.used_bytes.map(format::size)),
+    (">LIMIT", true, |line| line.usage.quota_bytes.map(format::size)),
+    (">FILES", true, |line| line.usage.used_files.map(|files| files.to_string())),
+    (">LIMIT", true, |line| line.usage.quota_files.map(|files| files.to_string())),
+    ("OWNER", false, Line::owner),
+    ("PATH", true, |line| Some(format::name(&line.path))),
+];
+
+fn show(lines: &[Line]) -> String {
+    let is_shown = |(_, always, cell): &&Column| *always || lines.iter().any(|line| cell(line).is_some());
+    let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
+
+    let headings: Vec<_> = columns.iter().map(|(heading, ..)| *heading).collect();
+    let row = |line| columns.iter().map(|(.., cell)| cell(line).unwrap_or_else(|| "-".to_owned())).collect();
+    table(&headings, &lines.iter().map(row).collect::<Vec<Vec<String>>>())
 }

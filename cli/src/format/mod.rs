@@ -1,5 +1,6 @@
 //! Value formatting for tables and JSON: modes, times, sizes and names.
 
+pub mod accounts;
 mod time;
 
 pub use time::{ago, duration, local_time, log_time, utc_seconds, utc_time, utc_time_if_set};

@@ -3,7 +3,9 @@
 use super::storage::Form;
 use super::values::{Name, Time, if_set};
 use crate::format;
-use dfs_client::v1::{Attr, Kind, TreeUsage};
+use crate::format::accounts::{group_name, user_name};
+use dfs_client::v1::{AccountUsage, Attr, Kind, TreeUsage};
+use dfs_proto::quota::Account;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -175,6 +177,24 @@ pub struct Usage {
     pub quota_bytes: Option<u64>,
     /// The limit on files and directories together, if any.
     pub quota_files: Option<u64>,
+    /// What counts in the quota: `bytes`, xattrs and open files without a name. Not in a plain `du`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
+    /// Likewise: files, directories and open files without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_files: Option<u64>,
+    /// The user whose files are counted, if the figures are those of one user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
+    /// That user's name on this machine, or else the number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The group whose files are counted, if the figures are those of one group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gid: Option<u32>,
+    /// That group's name on this machine, or else the number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// How long removed files stay in the trash.
     pub trash_s: u64,
 }
@@ -192,12 +212,36 @@ impl Usage {
             directories: usage.directories,
             quota_bytes: quota.bytes,
             quota_files: quota.files,
+            used_bytes: None,
+            used_files: None,
+            uid: None,
+            user: None,
+            gid: None,
+            group: None,
             trash_s: tree.trash_s,
+        }
+    }
+
+    pub fn of_account(path: &[u8], entry: &AccountUsage) -> Self {
+        let (uid, gid) = match Account::from_number(entry.account) {
+            Some(Account::User(uid)) => (Some(uid), None),
+            Some(Account::Group(gid)) => (None, Some(gid)),
+            _ => (None, None),
+        };
+
+        Self {
+            used_bytes: Some(entry.used_bytes()),
+            used_files: Some(entry.used_files()),
+            uid,
+            user: uid.map(user_name),
+            gid,
+            group: gid.map(group_name),
+            ..Self::new(path, &entry.tree.clone().unwrap_or_default())
         }
     }
 }
 
-/// One object, or an array if several paths were given.
+/// One object, or an array with several paths or `--by`.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(inline)]

@@ -134,13 +134,15 @@ impl History<'_> {
             return self.clone_attrs(source, &new.attr).await.map(|()| InodeNo(new.attr.ino));
         }
 
+        // Before the clone, which counts in the quota even without a name.
+        let space = if replaces { Some(self.space_for(source, target).await?) } else { None };
         let anonymous = v1::Create { anonymous: true, name: Bytes::new(), ..target.create(Kind::File) };
         let (new, file) =
             client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
         let fill = async {
             self.clone_data(source, &file).await?;
             self.clone_attrs(source, &new.attr).await?;
-            self.link_to(file.ino, target, replaces).await
+            self.link_within(file.ino, target, space).await
         };
 
         let filled = fill.await;
@@ -148,10 +150,26 @@ impl History<'_> {
     }
 
     pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
+        let space = if replaces {
+            Some(self.space_for(&self.client.getattr(ino).await?, target).await?)
+        } else {
+            None
+        };
+        self.link_within(ino, target, space).await
+    }
+
+    async fn space_for(self, file: &Attr, target: &Target) -> FsResult<v1::FsStats> {
+        self.client
+            .statfs_as(&v1::Cred { uid: file.uid, gid: file.gid, groups: Vec::new() }, target.dir)
+            .await
+    }
+
+    /// `replaces`: the name exists, and the quotas leave this space.
+    async fn link_within(self, ino: InodeNo, target: &Target, replaces: Option<v1::FsStats>) -> FsResult<()> {
         let client = self.client;
         let cred = self.cred;
         let dir = target.dir;
-        if replaces {
+        if let Some(space) = &replaces {
             let temporary = format!(".dfs-restore-{}-{ino}", client.session()).into_bytes();
             match client.link(cred, ino, dir, &temporary).await {
                 Ok(_) => {
@@ -164,7 +182,8 @@ impl History<'_> {
                 }
                 // The quota cannot hold both files at once.
                 Err(error)
-                    if error.code == ErrorCode::ErrorQuota && self.fits_in_place_of(ino, target).await? =>
+                    if error.code == ErrorCode::ErrorQuota
+                        && self.fits_in_place_of(ino, target, space).await? =>
                 {
                     client.unlink(cred, dir, &target.name).await?;
                 }
@@ -177,8 +196,7 @@ impl History<'_> {
 
     /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a
     /// full one may be.
-    async fn fits_in_place_of(self, ino: InodeNo, target: &Target) -> FsResult<bool> {
-        let space = self.client.statfs_at(target.dir).await?;
+    async fn fits_in_place_of(self, ino: InodeNo, target: &Target, space: &v1::FsStats) -> FsResult<bool> {
         let old = self.find(target).await?.map_or(0, |old| old.size);
         let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
         Ok(is_within_quota && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))

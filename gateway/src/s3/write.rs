@@ -335,8 +335,7 @@ impl Store<'_> {
         }
 
         let Some(tree) = dir.query_tree(Topic::Usage).await?.usages.pop() else { return Ok(false) };
-        let quota = tree.quota.unwrap_or_default();
-        Ok(quota.bytes.is_none() && quota.files.is_none())
+        Ok(tree.quota.is_none())
     }
 
     pub async fn delete_object(

@@ -8,6 +8,7 @@ pub(super) mod journals;
 pub(super) mod locks;
 pub(super) mod lost_locks;
 pub(super) mod namespace;
+mod quotas;
 pub(super) mod ranges;
 pub(super) mod resolve;
 pub(super) mod statfs;

@@ -10,6 +10,14 @@ impl Client {
     /// # Errors
     /// The session's.
     pub async fn statfs_at(&self, ino: InodeNo) -> FsResult<v1::FsStats> {
+        self.statfs_as(&own_cred(), ino).await
+    }
+
+    /// The same for a user, whose own quota and whose group's apply too.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn statfs_as(&self, cred: &v1::Cred, ino: InodeNo) -> FsResult<v1::FsStats> {
         if self.inner.session.level() < FeatureLevel::V4 {
             return self.statfs().await;
         }
@@ -20,7 +28,7 @@ impl Client {
             ..v1::TreeQuery::default()
         };
 
-        match self.inner.master.query(&own_cred(), query::Op::Tree(query)).await {
+        match self.inner.master.query(cred, query::Op::Tree(query)).await {
             Ok(answer::Body::StatFs(stats)) => Ok(stats),
             Ok(other) => Err(unexpected(&other)),
             // The inode is outside this identity's subtree by now, or its creation is still in flight.

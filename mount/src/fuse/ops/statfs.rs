@@ -1,5 +1,6 @@
 //! STATFS: the capacity and free space of the cluster, or of a quota.
 
+use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::state::Dfs;
 use dfs_proto::limits;
@@ -11,8 +12,9 @@ const STATFS_BLOCK: u32 = 4096;
 impl Dfs {
     pub fn serve_statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {
         let ino = self.inode(node);
+        let cred = Caller::of(request).without_groups();
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            answer.send_result(fs.client.statfs_at(ino).await, |reply, stats| {
+            answer.send_result(fs.client.statfs_as(&cred, ino).await, |reply, stats| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK);
                 let free = blocks(stats.free_bytes);
                 let total = blocks(stats.total_bytes).max(1);

@@ -1,0 +1,105 @@
+//! Quotas of users and groups, and reports of who uses what.
+
+use super::tree::{COUNTING_PAUSE, COUNTING_RETRIES};
+use crate::cache::Touched;
+use crate::vfs::{Client, unexpected};
+use dfs_proto::quota::{self, Account};
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, AccountUsage, Cred, ErrorCode, Quota, answer, mutation, query, tree_change};
+use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
+use std::ops::RangeInclusive;
+
+/// Repeats a request for a while if the masters are still counting.
+async fn once_counted<F: Future<Output = FsResult<answer::Body>>>(request: impl Fn() -> F) -> F::Output {
+    for _ in 0..COUNTING_RETRIES {
+        match request().await {
+            Err(error) if error.code == ErrorCode::ErrorBusy => tokio::time::sleep(COUNTING_PAUSE).await,
+            result => return result,
+        }
+    }
+    request().await
+}
+
+impl Client {
+    /// Sets an account's quota below a directory. One without limits removes it.
+    ///
+    /// # Errors
+    /// `ErrorNotPermitted`, `ErrorNotDir`; `ErrorNotSupported` for a user or group below feature level 7; and
+    /// the session's.
+    pub async fn set_quota(&self, cred: &Cred, dir: InodeNo, account: Account, quota: Quota) -> FsResult<()> {
+        self.require_account(account)?;
+        let change = v1::TreeChange {
+            ino: dir.get(),
+            op: Some(tree_change::Op::SetQuota(quota)),
+            account: account.number(),
+        };
+
+        let request = || async {
+            self.inner.change(cred, mutation::Op::Tree(change.clone()), Touched::default()).await.1
+        };
+        once_counted(request).await.map(drop)
+    }
+
+    /// The accounts of a range that have something below a directory. A range of one always has an entry.
+    ///
+    /// # Errors
+    /// `ErrorAccess`, `ErrorNotDir`; `ErrorNotSupported` as for [`Client::set_quota`]; and the session's.
+    pub async fn usage_by_account(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        accounts: RangeInclusive<Account>,
+    ) -> FsResult<Vec<AccountUsage>> {
+        self.require_account(*accounts.end())?;
+        let range = v1::AccountRange { first: accounts.start().number(), last: accounts.end().number() };
+        self.quota_report(cred, dir, Topic::Usage, range).await
+    }
+
+    /// The quotas of all accounts at and below a directory, with paths relative to it.
+    ///
+    /// # Errors
+    /// As [`Client::query_tree`].
+    pub async fn quotas(&self, cred: &Cred, dir: InodeNo) -> FsResult<Vec<AccountUsage>> {
+        self.quota_report(cred, dir, Topic::Quotas, v1::AccountRange::default()).await
+    }
+
+    /// A master of release 0.2.0 would take any account for the whole directory.
+    fn require_account(&self, account: Account) -> FsResult<()> {
+        if account == Account::All || self.inner.session.level() >= FeatureLevel::V7 {
+            return Ok(());
+        }
+        let text = format!("{} needs feature level 7: run `dfs cluster upgrade`", quota::FEATURE);
+        Err(FsError::new(ErrorCode::ErrorNotSupported, text))
+    }
+
+    async fn quota_report(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        topic: Topic,
+        accounts: v1::AccountRange,
+    ) -> FsResult<Vec<AccountUsage>> {
+        let mut query = v1::TreeQuery {
+            ino: dir.get(),
+            topic: topic.into(),
+            accounts: Some(accounts),
+            ..Default::default()
+        };
+
+        let mut usages = Vec::new();
+        loop {
+            let page =
+                match once_counted(|| self.inner.master.query(cred, query::Op::Tree(query.clone()))).await? {
+                    answer::Body::Quotas(page) => page,
+                    answer::Body::Tree(page) => page.into(),
+                    other => return Err(unexpected(&other)),
+                };
+
+            usages.extend(page.usages);
+            if page.next <= query.cursor {
+                return Ok(usages);
+            }
+            query.cursor = page.next;
+        }
+    }
+}
