@@ -6,6 +6,7 @@ mod encryption;
 mod history;
 mod lifecycle;
 mod model;
+mod quotas;
 mod steps;
 mod tiers;
 mod time;

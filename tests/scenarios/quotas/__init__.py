@@ -1,0 +1,1 @@
+"""Quotas of directories, users and groups."""

@@ -1,0 +1,140 @@
+"""What counts in a quota, and for whom."""
+
+import errno
+import os
+import shutil
+
+import pytest
+
+from harness.basics import MIB, UNPRIVILEGED, run
+from harness.calls import create, write_synced
+from harness.local import frozen
+from harness.loopback import Cluster
+
+
+def start(sandbox, **settings):
+    cluster = Cluster(sandbox, 1, 1, {"replicas": 1, **settings}, programs=sandbox.public_programs()).up()
+    top = cluster.mount() / "top"
+    top.mkdir()
+    top.chmod(0o777)
+    return cluster, top
+
+
+def exceeds(call, *arguments):
+    with pytest.raises(OSError) as caught:
+        call(*arguments)
+    assert caught.value.errno == errno.EDQUOT
+
+
+def used(cluster):
+    return [quota["used_bytes"] for quota in cluster.json("quota", "ls")]
+
+
+def test_files_without_a_name_count_until_they_are_closed(sandbox):
+    cluster, top = start(sandbox)
+    cluster.dfs("quota", "set", "/top", "--bytes", "100000")
+    data = bytes(60_000)
+    other = create(top / "other")
+
+    def removed_with_its_parent():
+        (top / "dir").mkdir()
+        fd = create(top / "dir/file", data)
+        shutil.rmtree(top / "dir")
+        return fd
+
+    def replaced_while_it_is_read():
+        write_synced(top / "old", data)
+        fd = os.open(top / "old", os.O_RDONLY)
+        (top / "new").touch()
+        os.rename(top / "new", top / "old")
+        return fd
+
+    for hold in (removed_with_its_parent, replaced_while_it_is_read, lambda: create(top, data, os.O_TMPFILE)):
+        for grow in (lambda: os.pwrite(other, data, 0), lambda: os.ftruncate(other, len(data))):
+            fd = hold()
+            exceeds(grow)
+            assert used(cluster) == [len(data)]
+            os.close(fd)
+            grow()
+            os.ftruncate(other, 0)
+
+    for _ in range(20):
+        write_synced(top / "full", bytes(100_000))
+        (top / "full").unlink()
+
+    (top / "other").unlink()
+    for fd in (other, os.open(top, os.O_TMPFILE | os.O_WRONLY)):
+        exceeds(os.write, fd, data * 2)
+        os.close(fd)
+    cluster.dfs("fsck")
+
+
+def test_a_dormant_sessions_orphan_does_not_count(sandbox):
+    cluster, top = start(sandbox, session_ttl_s=4)
+    fd = create(top, bytes(1000), os.O_TMPFILE)
+    # Each command that inherited the file would wait for the frozen mount to close it.
+    cluster.spawn("holder", ["sh", "-c", f"exec sleep 600 </proc/{os.getpid()}/fd/{fd}"])
+    holder = cluster.processes["holder"].pid
+    cluster.wait_for("it is held", lambda: os.readlink(f"/proc/{holder}/fd/0").startswith(str(top)))
+    os.close(fd)
+
+    cluster.dfs("quota", "set", "/top", "--bytes", "1500")
+    cluster.wait_for("it counts in the new quota", lambda: used(cluster) == [1000])
+
+    with frozen(cluster.processes["mount"].pid):
+        cluster.wait_for("it is released", lambda: used(cluster) == [0])
+    cluster.wait_for("it counts again", lambda: used(cluster) == [1000])
+    cluster.kill("holder")
+
+
+def test_a_restore_needs_no_space_for_both_files(sandbox):
+    cluster, top = start(sandbox)
+    write_synced(top / "file", b"a" * 800)
+    cluster.dfs("snapshot", "create", "/top", "before")
+    write_synced(top / "file", b"b" * 900)
+    cluster.dfs("quota", "set", "/top", "--bytes", "1000")
+
+    cluster.dfs("snapshot", "restore", "/top", "before")
+    assert (top / "file").read_bytes() == b"a" * 800
+
+
+def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
+    cluster, top = start(sandbox, initial_level=6)
+    for name, owner in (("mine", 1000), ("roots", 0)):
+        write_synced(top / name, bytes(600_000))
+        os.chown(top / name, owner, owner)
+    os.setxattr(top / "mine", "user.a", bytes(10_239))
+    cluster.refused(1, "feature level 7", "quota", "set", "/top", "--user", "1000", "--bytes", "1MiB")
+
+    cluster.dfs("cluster", "upgrade")
+    cluster.dfs("quota", "set", "/top", "--user", "1000", "--bytes", "1MiB")
+    cluster.dfs("quota", "set", "/top", "--group", "root", "--files", "1")
+    assert used(cluster) == [610_000, 600_000]
+    for kind, key in (("user", "uid"), ("group", "gid")):
+        report = cluster.json("du", "--by", kind, "/")
+        assert {(line[key], line["bytes"], line["directories"]) for line in report} == {
+            (0, 600_000, 1),
+            (1000, 600_000, 0),
+        }
+
+    assert run("df", "-B1", "--output=size", top, **UNPRIVILEGED).stdout.split()[1] == str(MIB)
+    assert shutil.disk_usage(top).total > MIB
+    cluster.refused(1, "only root", "quota", "rm", "/top", "--user", "1000", **UNPRIVILEGED)
+
+    exceeds((top / "second").touch)
+    exceeds(os.chown, top / "roots", 1000, 1000)
+    fd = os.open(top / "mine", os.O_WRONLY)
+    exceeds(os.pwrite, fd, b"x", MIB)
+    os.pwrite(fd, b"x", 1_000_000)
+    exceeds(os.fchown, fd, -1, 0)
+    os.fsync(fd)
+    exceeds(os.setxattr, fd, "user.b", bytes(60_000))
+    os.close(fd)
+
+    cluster.dfs("quota", "rm", "/top", "--group", "0")
+    (top / "second").touch()
+    shutil.rmtree(top)
+    assert used(cluster) == []
+    cluster.dfs("trash", "restore", "/top")
+    assert used(cluster) == [1_010_001]
+    cluster.dfs("fsck")
