@@ -62,11 +62,17 @@ pub enum Defect {
     ForeignLogAccepted,
     /// A master takes its machine's wall clock for the cluster time.
     OwnClockTrusted,
+    /// The leader never counts the dead bytes inside extents.
+    DeadBytesKept,
+    /// The leader keeps a tenant's trash and versions beyond the history allowance.
+    AllowanceIgnored,
+    /// A mass-change alert protects the trash of every directory.
+    AlertUnscoped,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 31] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -95,6 +101,9 @@ impl Defect {
         Self::LostLockUnfenced,
         Self::TimedOutDataDropped,
         Self::OwnClockTrusted,
+        Self::DeadBytesKept,
+        Self::AllowanceIgnored,
+        Self::AlertUnscoped,
     ];
 }
 
