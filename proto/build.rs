@@ -20,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "audit",
         "monitor",
         "storage",
+        "space",
         "claims",
         "backups",
         "takeover",
@@ -41,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dfs.v1.BackupKey", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".dfs.v1.BackupsStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.Form", "#[derive(PartialOrd, Ord)]")
+        .type_attribute(".dfs.v1.SpaceReport", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.DrainProgress", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.MaintenanceStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.OverviewReply", "#[non_exhaustive]")

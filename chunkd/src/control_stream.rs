@@ -456,6 +456,7 @@ impl ControlStream {
             headroom_bytes: beyond_free(Limit::Headroom),
             rescue_bytes: beyond_free(Limit::Rescue),
             chunks: self.store.count(),
+            deficit_bytes: self.store.0.dirs.deficit_bytes(),
             dirs: self.store.0.dirs.report(),
             tiers: self.copier.forms.tiers.take_reports(),
             load: Some(meter.read(&self.store)),

@@ -324,6 +324,15 @@ impl Dirs {
         totals
     }
 
+    /// What must be deleted before any byte is free.
+    #[must_use]
+    pub fn deficit_bytes(&self) -> u64 {
+        let usable = self.all.iter().filter(|dir| dir.failure().is_none() && !dir.is_unread());
+        let most_free = usable.map(|dir| dir.estimate.lock().free_bytes).max().unwrap_or(u64::MAX);
+        let capacity = self.capacity_bytes.map_or(u64::MAX, |capacity| Limit::Usual.usable(capacity));
+        self.reserve_bytes.saturating_sub(most_free).max(self.used_bytes().saturating_sub(capacity))
+    }
+
     /// Each directory's state, for the master.
     #[must_use]
     pub fn report(&self) -> Vec<v1::DirState> {

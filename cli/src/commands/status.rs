@@ -41,7 +41,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 
     let asked_ms = context.env.clock.system_ms();
-    let mut overview = context.overview(OverviewRequest { sessions: args.clients }).await?;
+    let mut overview =
+        context.overview(OverviewRequest { sessions: args.clients, recount_space: false }).await?;
     let mut status = overview.status.take().unwrap_or_default();
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
     if status.authentication != Authentication::Required.name() {

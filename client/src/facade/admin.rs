@@ -61,7 +61,7 @@ impl Admin {
 
     /// [`Admin::status`], with what was added since 0.2.0, such as which sessions are dormant.
     pub async fn overview(&self) -> FsResult<v1::OverviewReply> {
-        self.call(v1::OverviewRequest { sessions: true }).await
+        self.call(v1::OverviewRequest { sessions: true, recount_space: false }).await
     }
 
     /// Measures the cluster's activity for two seconds.

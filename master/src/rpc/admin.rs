@@ -91,7 +91,7 @@ impl v1::admin_server::Admin for AdminService {
         }
 
         gate::caller(&self.master)?;
-        let request = v1::OverviewRequest { sessions: request.get_ref().sessions };
+        let request = v1::OverviewRequest { sessions: request.get_ref().sessions, recount_space: false };
         let mut status = overview::collect(&term, request)?.status.unwrap_or_default();
         status.storage.get_or_insert_default().tiers =
             super::storage::tiers_for_backups(&term).map_err(|error| Status::internal(error.to_string()))?;

@@ -78,7 +78,8 @@ pub async fn overview(address: &str) -> OverviewReply {
     status(address).await;
 
     let channel = rpc::connect(&Env::real(), address, rpc::Tuning::default()).await.expect("connects");
-    let reply = OverviewClient::new(channel).get(OverviewRequest { sessions: true }).await;
+    let reply =
+        OverviewClient::new(channel).get(OverviewRequest { sessions: true, recount_space: false }).await;
     reply.expect("the master leads").into_inner()
 }
 

@@ -4,6 +4,7 @@ pub mod backups;
 mod dead_bytes;
 mod form;
 pub mod locator;
+mod space;
 mod tier;
 
 pub use form::{ALIGNMENT, CODES, FRAGMENTS_MAX, add_usage};
