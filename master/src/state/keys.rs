@@ -60,6 +60,10 @@
 //! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
 //! 30                                           DormancyClockRow
 //! 38                                           AutomaticBackupsRow
+//! 42   0, directory, subject                   AllowanceRow
+//! 42   1, directory, subject                   nothing: that allowance is exceeded
+//! 43   ino, trash number; or 0, snapshot id    ChargeRow
+//! 44   directory, subject, position            the key of a charge that can give way
 //! 4e   ledger, directory, account              CounterRow: a usage counter beyond those in the DirectoryRow
 //! 4f   ino                                     OrphanChargeRow: the orphan is open, and counts in a quota
 //! 50   directory, account                      Quota of a user or a group
@@ -125,6 +129,9 @@ pub mod tag {
     pub const CONTESTED: u8 = 0x2f;
     pub const DORMANCY_CLOCK: u8 = 0x30;
     pub const AUTOMATIC_BACKUPS: u8 = 0x38;
+    pub const ALLOWANCE: u8 = 0x42;
+    pub const HISTORY_CHARGE: u8 = 0x43;
+    pub const HISTORY_QUEUE: u8 = 0x44;
     pub const HANDOVER: u8 = 0x4b;
     pub const HANDOVER_BY_AGE: u8 = 0x4c;
 }

@@ -1,6 +1,7 @@
 //! The invariant checker: reads the whole state and verifies I10, and that every row has the rows it depends
 //! on. It is the state machine's part of `dfs fsck`, and the oracle of its tests.
 
+mod allowances;
 mod chunks;
 mod encryption;
 mod forms;
@@ -82,6 +83,7 @@ impl Check {
         let mapped = chunks::check(&found, &mut violations);
         encryption::check(&found, cluster, &mut violations);
         forms::check(&found, &mut violations);
+        allowances::check(&found.allowances, &mut violations);
         history::check(&found, cluster, &mut violations);
         usage::check(&found, cluster, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
@@ -171,6 +173,7 @@ struct Found {
     /// Prepared commits, by chunk and inode.
     prepared: BTreeSet<(u64, u64)>,
     trash_index: trash_index::Differences,
+    allowances: allowances::Rows,
     history: history::Rows,
     directories: BTreeMap<u64, v1::DirectoryRow>,
     policies: BTreeSet<u64>,
@@ -181,6 +184,7 @@ struct Found {
 impl Found {
     fn add_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.rows += 1;
+        self.allowances.note_item(key);
         let at = |index| number(key, index);
         match key.first().copied() {
             Some(tag::CLUSTER) => self.cluster = Some(decode(key, value)?),
@@ -282,6 +286,7 @@ impl Found {
             }
             Some(tag::TRASH_INDEX) => self.trash_index.note(self.cluster.as_ref(), key, value)?,
             Some(tag::AUDIT) => self.audit.add(value).map(drop).map_err(io::Error::other)?,
+            Some(tag::ALLOWANCE..=tag::HISTORY_QUEUE) => self.allowances.note(key, value)?,
             Some(tag::TIERS) => self.tiers = decode(key, value)?,
             Some(tag::OBJECT) => drop(self.objects.insert(key.to_vec(), decode(key, value)?)),
             Some(tag::ALERTS) => drop(decode::<v1::AlertsRow>(key, value)?),

@@ -18,5 +18,6 @@ pub(super) mod as_of;
 pub(super) mod content;
 pub(super) mod coverage;
 pub(super) mod keys;
+pub mod retained;
 pub mod trash;
 pub mod views;

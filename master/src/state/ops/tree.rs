@@ -4,7 +4,9 @@
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::history;
 use crate::state::keys::tag;
-use crate::state::ops::history::{handovers, placement, preserve, release, snapshots, versions};
+use crate::state::ops::history::{
+    charge, handovers, placement, preserve, release, snapshots, trim, versions,
+};
 use crate::state::ops::namespace::trash;
 use crate::state::rows::{OpResult, refused};
 use crate::state::usage::{self, accounting, policy};
@@ -45,6 +47,10 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
         Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
         Some(tree_step::Op::PlaceVersions(_)) => placement::step(s)?,
         Some(tree_step::Op::PurgeTrash(op)) => return trash::purge(s, op, None),
+        Some(tree_step::Op::TrimHistory(op)) => {
+            let entries = trim::step(s, op)?;
+            return trash::purge(s, &entries, None);
+        }
         None => return refused(ErrorCode::ErrorNotSupported, "a command this master does not know"),
     }
     Ok(TreeReport::default())
@@ -80,6 +86,7 @@ pub fn run_tracked<T>(
         // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
         let is_first_run = preserved_cluster.is_none();
         if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
+            charge::changes_since(s, start)?;
             accounting::account(s, &changes, command)?;
             return Ok(result);
         }
@@ -87,6 +94,7 @@ pub fn run_tracked<T>(
         s.tx.rollback_to(start);
         s.cluster = preserved_cluster.unwrap_or_else(|| cluster.clone());
         preserve::rows(s, &changes)?;
+        charge::changes_since(s, start)?;
         preserved_cluster = Some(s.cluster.clone());
     }
 }

@@ -6,6 +6,7 @@
 //! its own rows. Where those cannot tell (a link count follows only from all directories together), the check
 //! supplies the value, and it applies only if the inode has not changed since.
 
+mod allowances;
 mod data;
 mod namespace;
 mod tree;
@@ -65,6 +66,9 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
 
 /// Deletes a derived row that its source rows contradict, or a dangling row.
 fn delete_stray_row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    if matches!(key.first(), Some(tag::ALLOWANCE..=tag::HISTORY_QUEUE)) {
+        return allowances::row(&mut s.tx, key);
+    }
     if s.cluster.tree.is_some() && key.first() >= Some(&tag::DIRECTORY) {
         return tree::row(s, key);
     }

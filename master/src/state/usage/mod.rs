@@ -4,6 +4,7 @@
 //! that changes a total changes those of all ancestors too.
 
 pub(super) mod accounting;
+pub mod allowance;
 pub mod charges;
 mod deltas;
 pub(super) mod ledger;

@@ -1,5 +1,6 @@
 //! The operations that create and free history: snapshots, versions, and the rows that they keep.
 
+pub(super) mod charge;
 pub mod handovers;
 pub mod placement;
 pub(super) mod preserve;
@@ -7,4 +8,5 @@ pub mod release;
 mod save_names;
 pub mod snapshots;
 pub(in crate::state) mod succession;
+pub mod trim;
 pub(super) mod versions;

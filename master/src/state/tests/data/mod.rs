@@ -1,5 +1,6 @@
 //! Tests of file data, and their shared helpers.
 
+mod allowances;
 mod commits;
 mod dead_bytes;
 mod encryption;

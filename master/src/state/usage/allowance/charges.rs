@@ -1,0 +1,78 @@
+//! The rows of charges. Every change of one also changes its account's sums.
+
+use super::keys;
+use crate::state::kv::Tx;
+use dfs_proto::v1::{AllowanceRow, ChargeRow, HistoryAccount};
+use std::io;
+
+/// An account's sums, in the order of [`amounts`].
+pub const fn sums(row: &mut AllowanceRow) -> [&mut u64; 4] {
+    [&mut row.bytes, &mut row.rows, &mut row.pinned_bytes, &mut row.pinned_rows]
+}
+
+/// What a charge adds to each sum.
+pub fn amounts(charge: &ChargeRow) -> [u64; 4] {
+    let pinned = u64::from(charge.position == 0);
+    [charge.bytes, charge.rows, charge.bytes * pinned, charge.rows * pinned]
+}
+
+pub fn add(row: &mut AllowanceRow, charge: &ChargeRow) {
+    sums(row).into_iter().zip(amounts(charge)).for_each(|(sum, amount)| *sum = sum.saturating_add(amount));
+}
+
+pub fn subtract(row: &mut AllowanceRow, charge: &ChargeRow) {
+    sums(row).into_iter().zip(amounts(charge)).for_each(|(sum, amount)| *sum = sum.saturating_sub(amount));
+}
+
+/// None: it never gives way.
+pub fn queue_key(charge: &ChargeRow) -> Option<Vec<u8>> {
+    charge.account.filter(|_| charge.position != 0).map(|account| keys::queued(account, charge.position))
+}
+
+/// Charges one row for a new item.
+pub fn open(
+    tx: &mut Tx<'_>,
+    key: Vec<u8>,
+    account: HistoryAccount,
+    gives_way: bool,
+    retention_s: u64,
+) -> io::Result<()> {
+    let charge = super::update(tx, account, |row| {
+        row.last_position += 1;
+        let position = if gives_way { row.last_position } else { 0 };
+        let charge = ChargeRow { account: Some(account), position, bytes: 0, rows: 1, retention_s };
+        add(row, &charge);
+        charge
+    })?;
+
+    if let Some(queued) = queue_key(&charge) {
+        tx.put(queued, key.clone());
+    }
+    tx.put_row(key, &charge);
+    Ok(())
+}
+
+/// Changes a charge's bytes or rows, if it exists.
+pub fn change(tx: &mut Tx<'_>, key: Vec<u8>, change: impl FnOnce(&mut ChargeRow)) -> io::Result<()> {
+    let Some(old) = tx.row::<ChargeRow>(&key)? else { return Ok(()) };
+    let mut new = old;
+    change(&mut new);
+    if new == old {
+        return Ok(());
+    }
+
+    tx.put_row(key, &new);
+    super::update(tx, old.account.unwrap_or_default(), |row| {
+        subtract(row, &old);
+        add(row, &new);
+    })
+}
+
+pub fn close(tx: &mut Tx<'_>, key: Vec<u8>) -> io::Result<()> {
+    let Some(charge) = tx.row::<ChargeRow>(&key)? else { return Ok(()) };
+    tx.delete(key);
+    if let Some(queued) = queue_key(&charge) {
+        tx.delete(queued);
+    }
+    super::update(tx, charge.account.unwrap_or_default(), |row| subtract(row, &charge))
+}
