@@ -13,6 +13,7 @@
 //! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
 //! | `timekeeper/` | sets the cluster time from the servers' clocks |
 //! | `chunks/` | chunk daemons, placement, and the jobs that seal, repair, compact and delete chunks |
+//! | `space/` | what the stored bytes are used for, and which trash frees space |
 //! | `namespace/` | client sessions, mutations, queries, leases and locks |
 //! | `access/` | identities, join tokens, certificates and revocation |
 //! | `history/` | scheduled snapshots and the expiry of the trash |
@@ -37,6 +38,7 @@ mod monitor;
 pub mod namespace;
 pub mod raft;
 mod rpc;
+mod space;
 mod start_error;
 pub mod state;
 pub mod storage;

@@ -3,6 +3,7 @@
 use super::manager::ChunkManager;
 use super::nodes::PendingReplicas;
 use super::placement::{Candidate, NoPlace, min_free_space};
+use super::space::rooms;
 use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
@@ -38,7 +39,7 @@ pub(crate) async fn place(
             (Err(_), Some(_)) => break,
             (Ok(places), _) if places.len() >= quorum || defect::has(Defect::QuorumIgnored) => places,
             (Ok(places), _) => return Err(no_quorum(manager, &candidates, places.len(), quorum, capacity)),
-            (Err(error), None) => return Err(no_place(manager, error, 1, capacity)),
+            (Err(error), None) => return Err(no_place(manager, error, quorum, capacity)),
         };
 
         for candidate in candidates.iter_mut().filter(|candidate| places.contains(&candidate.node)) {
@@ -77,14 +78,20 @@ fn no_quorum(
 /// garbage collection cannot free any. For files removed before an election, that is known only once all
 /// sessions have reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
+    // Without any daemon, a write does not fail for its quorum.
+    let quorum = if error == NoPlace::NoNodes { 1 } else { quorum };
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
     if are_full {
-        manager.space.note_full(manager.now());
+        if is_beyond_relief(manager, quorum) {
+            return FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string());
+        }
+        manager.space.note_full(manager.now(), quorum);
     }
 
-    let has_trash = manager.leader.master.tree().trash_bytes > 0;
-    let nothing_can_be_freed =
-        !has_trash && manager.sessions.is_reclaimed() && !manager.space.is_relief_imminent(manager.now());
+    let may_trash_help = manager.leader.master.tree().trash_bytes > 0 && manager.space.may_trash_help(quorum);
+    let nothing_can_be_freed = !may_trash_help
+        && manager.sessions.is_reclaimed()
+        && !manager.space.is_relief_imminent(manager.now());
     if are_full && nothing_can_be_freed && !yield_orphans(manager) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
@@ -95,6 +102,12 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
         };
         FsError::new(code, error.to_string())
     }
+}
+
+/// Whether too many daemons would be full even without any chunk. Nothing gives way to such a write.
+fn is_beyond_relief(manager: &ChunkManager, quorum: usize) -> bool {
+    let incurable = rooms::read(manager).iter().filter(|room| room.deficit > room.used).count();
+    incurable > 0 && manager.nodes.registered().saturating_sub(incurable) < quorum
 }
 
 /// Frees orphans of dormant sessions, which are the last thing to give way. False: there are none.

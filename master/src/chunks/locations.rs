@@ -181,15 +181,14 @@ impl ChunkManager {
     }
 
     fn complete_stats(&self, stats: &mut FsStats) {
-        // Like the trash, what only automatic backups hold counts as free.
+        // What only automatic backups hold counts as free.
         let mut space = self.nodes.space();
         let reclaimable = self.space.reclaimable().bytes.min(space.chunks);
-        space.free = space.free.saturating_add(reclaimable);
         space.chunks -= reclaimable;
 
         let replicas = u64::from(self.leader.replicas.max(1));
         let total = space.total / replicas;
-        let free = (space.free / replicas).saturating_add(stats.trash_bytes.min(stats.live_bytes)).min(total);
+        let free = super::space::available_bytes(self, stats.trash_bytes).min(total);
         stats.total_bytes = total.max(stats.live_bytes).max(LEAST_TOTAL);
         stats.free_bytes = free.min(stats.total_bytes);
         stats.used_bytes = stats.total_bytes - stats.free_bytes;

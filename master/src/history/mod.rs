@@ -1,5 +1,7 @@
 //! The leader's jobs for snapshots, trash and usage counters. All their progress is in the replicated state.
 
+mod allowances;
+mod early_purge;
 mod schedule;
 mod trash_expiry;
 mod trash_index;
@@ -10,6 +12,7 @@ use crate::leader::LeaderResult;
 use crate::leader::job::JobSet;
 use crate::namespace::orphans;
 use crate::namespace::state::Namespace;
+use crate::space::survey::Surveyor;
 use crate::time::Reading;
 use dfs_proto::v1::{self, system, system_answer, tree_step};
 use std::sync::Arc;
@@ -24,6 +27,9 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(upkeep::Upkeep(Arc::clone(namespace)));
     jobs.spawn(version_upkeep::VersionUpkeep(Arc::clone(namespace)));
     jobs.spawn(trash_expiry::TrashExpiry::new(Arc::clone(namespace)));
+    jobs.spawn(early_purge::EarlyPurge::new(Arc::clone(namespace)));
+    jobs.spawn(allowances::Allowances::new(Arc::clone(namespace)));
+    jobs.spawn(Surveyor::new(Arc::clone(&namespace.chunks)));
     jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
     jobs.spawn(trash_index::TrashIndexer(Arc::clone(namespace)));
 }

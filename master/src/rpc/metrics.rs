@@ -69,6 +69,7 @@ impl Source for Supervisor<Subsystems> {
 
         sessions(scrape, &term);
         super::backups::scrape(scrape, &term);
+        crate::space::report::scrape(scrape, &term.chunks);
         if let Err(error) = quotas(scrape, &term).and_then(|()| audit(scrape, &term)) {
             store_failed("collecting metrics", &error);
         }

@@ -13,6 +13,9 @@ impl v1::overview_server::Overview for AdminService {
         let term = gate::term(&self.supervisor).await?;
         term.leader.master.confirm().await.map_err(|_| redirect_to_leader())?;
 
+        if request.get_ref().recount_space {
+            crate::space::report::recount(&term.chunks).await;
+        }
         collect(&term, request.into_inner()).map(Response::new)
     }
 }
@@ -26,6 +29,9 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
     let backups = crate::backup::automatic::status::collect(&term.chunks)?;
     status.warnings.extend((!backups.warning.is_empty()).then(|| backups.warning.clone()));
     overview.backups = Some(backups);
+
+    status.warnings.extend(crate::space::report::warnings(&term.chunks));
+    overview.space = crate::space::report::collect(&term.chunks);
 
     if request.sessions {
         status.sessions = status::sessions(term, |_| true);

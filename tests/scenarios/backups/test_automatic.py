@@ -216,7 +216,7 @@ def test_trash_that_frees_space_goes_after_older_backups_and_before_the_newest(s
         cluster.dfs("rm", path)
     cluster.wait_for("it is held", lambda: cluster.json("backup", "status")["reclaimable_bytes"])
 
-    put("/new", 12)
+    put("/new", 17)
     trash = cluster.dfs("trash", "ls", "/").stdout
     assert [name in trash for name in ("backed-up", "first", "second")] == [True, False, True]
     assert ids(cluster) == [2]

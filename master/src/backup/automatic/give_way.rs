@@ -6,7 +6,7 @@
 //!              writes have waited too long: release a hold     └────────────┘
 //! ```
 //!
-//! `backup-space` takes the steps for backups, and `trash-expiry` those for the trash. Allocation frees the
+//! `backup-space` takes the steps for backups, and `trash-space` those for the trash. Allocation frees the
 //! orphans once neither trash nor held space is left.
 
 use crate::chunks::space::USEFUL_BYTES_MIN;

@@ -8,6 +8,7 @@ use crate::chunks::dead_bytes::CutChunks;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::repair::targets::MoveTargets;
+use crate::chunks::space::ledger::Ledger;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::{repair, replicas, write_quorum};
 use crate::leader::job::{BackgroundJob, Progress, Total};
@@ -80,11 +81,13 @@ impl BackgroundJob for ChunkScanner {
 
 impl ChunkScanner {
     async fn scan_all(&self, scan: &mut Scan, dead_daemons: &mut DeadDaemons) -> std::io::Result<()> {
+        let mut ledger = Ledger::begin(&self.manager)?;
         let mut after = ChunkId(0);
         loop {
             let page = state::chunks(&*self.manager.kv(), after, PAGE)?;
             self.scan_page(scan, &page);
             self.cut_chunks.note(&self.manager, &page);
+            ledger.add_page(&self.manager, &page)?;
             SCANNED.add(page.len());
 
             let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
@@ -92,6 +95,8 @@ impl ChunkScanner {
             dead_daemons.queue_page(&self.manager);
             tokio::time::sleep(PAUSE).await;
         }
+
+        self.manager.space.ledger.send_replace(Some(Arc::new(ledger)));
         FINISHED.add(1);
         Ok(())
     }

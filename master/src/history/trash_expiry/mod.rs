@@ -1,4 +1,4 @@
-//! Trash expiry: purges entries after their retention, or earlier if space or the entry limit requires it.
+//! Trash expiry: purges entries after their retention, or earlier if the entry limit requires it.
 
 mod plan;
 mod run;

@@ -15,6 +15,7 @@ use super::opens::{Access, Ticket};
 use super::reply::{Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
+use crate::chunks::space::pacing;
 use crate::chunks::{host_loss, write_quorum};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::history::views;
@@ -86,6 +87,12 @@ pub async fn mutate(
             needs != 0 && !state::is_made(&*link.namespace.kv(), link.session, needs).unwrap_or(true);
         let error = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
         return Ok(Done::Reply(reply(seq, failed(error))));
+    }
+
+    if let mutation::Op::Commit(commit) = op
+        && let Some(delay) = pacing::delay_of(&link.namespace.chunks, commit)
+    {
+        Box::pin(tokio::time::sleep(delay)).await;
     }
 
     if behind.is_some() {

@@ -1,0 +1,142 @@
+//! The counts of stored bytes: the chunk scanner's of all chunks, and the survey's of the history.
+
+use super::USEFUL_BYTES_MIN;
+use super::rooms::{self, ByDaemon};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::recovery::plan::is_worthwhile;
+use crate::chunks::replicas;
+use crate::state::Kv;
+use crate::state::retention::{self, Holder};
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{ChunkState, StoredBytes};
+use dfs_proto::{ChunkId, NodeId};
+use std::io;
+use std::time::Duration;
+
+/// The bytes that a full cluster gets back from a chunk once `purged` more of them are dead.
+pub fn recoverable_bytes(chunk: &ChunkState, purged: u64) -> u64 {
+    let dead = chunk.committed.saturating_sub(chunk.live.saturating_sub(purged));
+    if is_worthwhile(chunk.committed - dead, dead) { dead } else { 0 }
+}
+
+/// The chunks below this id stay for an explicit backup when they lose their data.
+pub fn held_below(kv: &dyn Kv) -> io::Result<u64> {
+    Ok(retention::holds(kv)?.iter().map(|hold| hold.chunk_bound).max().unwrap_or(0))
+}
+
+/// The committed bytes of all chunks, as of one scan.
+#[derive(Default)]
+pub struct Ledger {
+    /// Since boot.
+    pub began: Duration,
+    held_below: u64,
+
+    pub referenced: StoredBytes,
+    pub backups: StoredBytes,
+    pub automatic_backups: StoredBytes,
+    pub awaiting_compaction: StoredBytes,
+    pub awaiting_deletion: StoredBytes,
+
+    /// What garbage collection frees by itself, and what it frees after a seal or a compaction.
+    pub idle: ByDaemon,
+    pub recoverable: ByDaemon,
+}
+
+impl Ledger {
+    pub fn begin(manager: &ChunkManager) -> io::Result<Self> {
+        Ok(Self { began: manager.now(), held_below: held_below(&*manager.kv())?, ..Self::default() })
+    }
+
+    pub fn add_page(&mut self, manager: &ChunkManager, page: &[ChunkState]) -> io::Result<()> {
+        let kv = manager.kv();
+        for chunk in page.iter().filter(|chunk| !chunk.is_fragment() && chunk.committed > 0) {
+            if !chunk.is_idle() {
+                self.add_used(&*kv, chunk)?;
+                continue;
+            }
+
+            let id = ChunkId(chunk.chunk);
+            let is_kept = replicas::is_kept(manager, id);
+            match retention::holder(&*kv, id)? {
+                Some(Holder::Automatic) if !is_kept => self.automatic_backups.count(chunk, chunk.committed),
+                None if !is_kept => {
+                    self.awaiting_deletion.count(chunk, chunk.committed);
+                    self.idle.count(chunk, &rooms::holders(&*kv, chunk)?, chunk.committed);
+                }
+                _ => self.backups.count(chunk, chunk.committed),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_used(&mut self, kv: &dyn Kv, chunk: &ChunkState) -> io::Result<()> {
+        self.referenced.count(chunk, chunk.live);
+        let dead = chunk.committed.saturating_sub(chunk.live);
+        if chunk.chunk < self.held_below {
+            self.backups.count(chunk, dead);
+            return Ok(());
+        }
+        self.awaiting_compaction.count(chunk, dead);
+
+        // Recent cuts are counted within seconds when space is short.
+        let cut = chunk.counted_cut_bytes.map_or(0, |_| chunk.uncounted_bytes());
+        let bytes = recoverable_bytes(chunk, cut);
+        let is_open = chunk.phase() == Phase::Open;
+        if bytes == 0 || (is_open && bytes < USEFUL_BYTES_MIN) {
+            return Ok(());
+        }
+
+        self.recoverable.count(chunk, &rooms::holders(kv, chunk)?, bytes);
+        Ok(())
+    }
+}
+
+/// The bytes that no live file uses, as of one survey.
+#[derive(Default)]
+pub struct Survey {
+    /// Since boot.
+    pub began: Duration,
+    pub snapshots: StoredBytes,
+    pub versions: StoredBytes,
+    pub trash: StoredBytes,
+
+    /// What purging the whole trash would free, and the same without replicas.
+    pub freeable: ByDaemon,
+    pub freeable_bytes: u64,
+    /// The state's counter when the survey began.
+    pub trash_bytes: u64,
+}
+
+impl Survey {
+    /// What the trash still frees on a daemon, assuming the worst of the entries that have left it since.
+    pub fn freeable_on(&self, node: NodeId, trash_bytes: u64) -> u64 {
+        // With encryption, the stored bytes exceed the counter.
+        let whole = self.freeable_bytes.min(self.trash_bytes);
+        let left = whole.saturating_sub(self.trash_bytes.saturating_sub(trash_bytes));
+        share(self.freeable.on(node), left, whole)
+    }
+}
+
+/// `bytes` times `part / whole`, and no more than `bytes`.
+pub fn share(bytes: u64, part: u64, whole: u64) -> u64 {
+    let share = u128::from(bytes) * u128::from(part.min(whole)) / u128::from(whole.max(1));
+    u64::try_from(share).unwrap_or(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_dead_bytes_of_a_chunk_are_not_recovered() {
+        let chunk = ChunkState { committed: 3200, live: 3150, ..ChunkState::default() };
+        assert_eq!([0, 49, 50, 9999].map(|purged| recoverable_bytes(&chunk, purged)), [0, 0, 100, 3200]);
+    }
+
+    #[test]
+    fn an_old_survey_counts_neither_purged_nor_newer_trash() {
+        let freeable = ByDaemon([(NodeId(1), 20)].into());
+        let survey = Survey { freeable, freeable_bytes: 40, trash_bytes: 100, ..Survey::default() };
+        assert_eq!([500, 100, 80, 50].map(|now| survey.freeable_on(NodeId(1), now)), [20, 20, 10, 0]);
+    }
+}

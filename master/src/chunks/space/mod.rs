@@ -1,0 +1,199 @@
+//! What allocation and the jobs that free space tell each other while the chunk daemons are full.
+
+pub mod ledger;
+pub mod pacing;
+pub mod rooms;
+
+use super::manager::ChunkManager;
+use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
+use ledger::{Ledger, Survey};
+use pacing::Pacing;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long daemons may take to delete a dropped chunk and report the freed space.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// How long a failed allocation shows that a writer waits. Clients retry more often.
+const EXHAUSTED_FOR: Duration = Duration::from_secs(5);
+/// The fewest freed bytes that help a writer.
+pub const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
+
+/// The unused chunks that only automatic backups keep from being dropped.
+#[derive(Clone, Copy, Default)]
+pub struct Reclaimable {
+    /// With all replicas.
+    pub bytes: u64,
+    /// The part that only a backup in progress holds.
+    pub export_bytes: u64,
+    /// When the count began.
+    pub as_of: Duration,
+}
+
+/// Times are since boot.
+pub struct SpacePressure {
+    /// Until when freed space is expected to show. A leaf lock.
+    relief_until: Mutex<Duration>,
+    trash_waits: AtomicBool,
+    /// The others are leaf locks too.
+    exhausted_until: Mutex<Duration>,
+    reclaimable: Mutex<Reclaimable>,
+    /// Until when allocations with each write quorum wait.
+    waiting: Mutex<BTreeMap<usize, Duration>>,
+    /// Those of these quorums for which the trash frees nothing.
+    hopeless: Mutex<Vec<usize>>,
+    pacing: Mutex<Pacing>,
+
+    /// The last complete counts. None: this leader has none yet.
+    pub ledger: watch::Sender<Option<Arc<Ledger>>>,
+    pub survey: watch::Sender<Option<Arc<Survey>>>,
+    survey_requested_at: Mutex<Duration>,
+}
+
+impl SpacePressure {
+    /// Expects relief at first, because the idle chunks are scanned shortly after an election.
+    pub fn new(elected: Duration) -> Self {
+        Self {
+            relief_until: Mutex::new(elected + REPORT_DELAY),
+            trash_waits: AtomicBool::new(false),
+            exhausted_until: Mutex::default(),
+            reclaimable: Mutex::default(),
+            waiting: Mutex::default(),
+            hopeless: Mutex::default(),
+            pacing: Mutex::default(),
+            ledger: watch::Sender::new(None),
+            survey: watch::Sender::new(None),
+            survey_requested_at: Mutex::default(),
+        }
+    }
+
+    /// Records that space is being freed now.
+    pub fn expect_relief(&self, now: Duration) {
+        *self.relief_until.lock() = now + REPORT_DELAY;
+    }
+
+    /// Whether a client that finds the cluster full should wait. Automatic backups give way on demand.
+    pub fn is_relief_imminent(&self, now: Duration) -> bool {
+        self.reclaimable().bytes >= USEFUL_BYTES_MIN || self.is_freeing(now)
+    }
+
+    pub fn is_freeing(&self, now: Duration) -> bool {
+        now < *self.relief_until.lock()
+    }
+
+    pub fn reclaimable(&self) -> Reclaimable {
+        *self.reclaimable.lock()
+    }
+
+    pub fn set_reclaimable(&self, reclaimable: Reclaimable) {
+        *self.reclaimable.lock() = reclaimable;
+    }
+
+    /// Records what an unfinished count has found so far.
+    pub fn raise_reclaimable(&self, bytes: u64) {
+        let mut reclaimable = self.reclaimable.lock();
+        reclaimable.bytes = reclaimable.bytes.max(bytes);
+    }
+
+    /// Whether freed space was still to show when the last allocation failed.
+    pub fn was_freeing_when_full(&self) -> bool {
+        let failed_at = self.exhausted_until.lock().saturating_sub(EXHAUSTED_FOR);
+        failed_at < *self.relief_until.lock()
+    }
+
+    /// Records that the trash must free space, but automatic backups go first.
+    pub fn note_trash_waits(&self) {
+        self.trash_waits.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that has happened since the last call.
+    pub fn take_trash_waits(&self) -> bool {
+        self.trash_waits.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether an allocation has just failed.
+    pub fn is_exhausted(&self, now: Duration) -> bool {
+        now < *self.exhausted_until.lock()
+    }
+
+    /// Records that an allocation has found fewer than `quorum` daemons with space.
+    pub fn note_full(&self, now: Duration, quorum: usize) {
+        *self.exhausted_until.lock() = now + EXHAUSTED_FOR;
+        self.waiting.lock().insert(quorum, now + EXHAUSTED_FOR);
+    }
+
+    /// The quorums of the allocations that have just failed.
+    pub fn waiting_quorums(&self, now: Duration) -> Vec<usize> {
+        self.waiting.lock().iter().filter(|(_, until)| now < **until).map(|(quorum, _)| *quorum).collect()
+    }
+
+    pub fn set_hopeless(&self, quorums: Vec<usize>) {
+        *self.hopeless.lock() = quorums;
+    }
+
+    /// True until the trash has been searched in vain for such an allocation.
+    pub fn may_trash_help(&self, quorum: usize) -> bool {
+        !self.hopeless.lock().contains(&quorum)
+    }
+
+    pub fn pacing(&self) -> MutexGuard<'_, Pacing> {
+        self.pacing.lock()
+    }
+
+    pub fn request_survey(&self, now: Duration) {
+        *self.survey_requested_at.lock() = now;
+    }
+
+    pub fn is_survey_requested(&self) -> bool {
+        let requested_at = *self.survey_requested_at.lock();
+        self.survey.borrow().as_ref().is_none_or(|survey| survey.began < requested_at)
+    }
+}
+
+/// Whether purged data leaves the daemons before a waiting write gives up.
+pub fn is_freed_in_time(manager: &ChunkManager) -> bool {
+    manager.leader.master.settings.keep_deleted < Duration::from_millis(OPERATION_MS)
+}
+
+/// The free space of statfs, which includes what gives way to a write. `trash_bytes`: the state's counter.
+pub fn available_bytes(manager: &ChunkManager, trash_bytes: u64) -> u64 {
+    let survey = manager.space.survey.borrow().clone().filter(|_| is_freed_in_time(manager));
+    let held = manager.space.reclaimable().bytes;
+    let used = manager.nodes.space().chunks;
+
+    rooms::writable_bytes(manager, |room| {
+        let trash = survey.as_ref().map_or(0, |survey| survey.freeable_on(room.node, trash_bytes));
+        trash + ledger::share(room.used, held, used)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_space_makes_writers_wait_but_is_not_being_freed() {
+        let space = SpacePressure::new(Duration::ZERO);
+        space.raise_reclaimable(USEFUL_BYTES_MIN);
+        space.note_full(REPORT_DELAY, 1);
+        assert!(space.is_relief_imminent(REPORT_DELAY));
+        assert!(!space.was_freeing_when_full());
+        assert!(!space.is_freeing(REPORT_DELAY));
+        assert!(space.is_exhausted(REPORT_DELAY));
+    }
+
+    #[test]
+    fn one_hopeless_allocation_does_not_fail_those_with_another_quorum() {
+        let space = SpacePressure::new(Duration::ZERO);
+        space.note_full(Duration::ZERO, 4);
+        space.note_full(REPORT_DELAY, 2);
+        assert_eq!(space.waiting_quorums(REPORT_DELAY), [2, 4]);
+        assert_eq!(space.waiting_quorums(EXHAUSTED_FOR), [2]);
+
+        space.set_hopeless(vec![4]);
+        assert_eq!([2, 4].map(|quorum| space.may_trash_help(quorum)), [true, false]);
+    }
+}

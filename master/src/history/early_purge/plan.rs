@@ -1,0 +1,137 @@
+//! Which daemons lack how much space, as a pure decision.
+//!
+//! A write needs space on some number of daemons, so nothing is purged while enough of them have it. Space
+//! that is on its way counts as free: a purge shows only after garbage collection, and every pass until then
+//! would purge the same amount again.
+
+use crate::chunks::space::USEFUL_BYTES_MIN;
+use crate::chunks::space::rooms::{ByDaemon, Room};
+use crate::space::search::{Shortage, Want};
+use dfs_proto::NodeId;
+use std::time::Duration;
+
+/// For each daemon: the most that is freed ahead of writes, and what is freed at a time once an allocation
+/// has failed. Neither exceeds a tenth of its capacity.
+const RESERVE_BYTES: u64 = 1 << 30;
+const RELIEF_BYTES: u64 = 16 << 30;
+/// A daemon with this much space takes any chunk.
+const WRITABLE_BYTES: u64 = USEFUL_BYTES_MIN + 4096;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Need {
+    /// An allocation on so many daemons has failed.
+    Failed { quorum: usize },
+    /// Running writes will take `bytes` before a purge could show.
+    Expected { bytes: u64, replicas: usize, quorum: usize },
+}
+
+/// None: enough daemons have space, or will get it by deleting their `pending` bytes.
+pub fn shortage(need: Need, rooms: &[Room], pending: impl Fn(NodeId) -> u64) -> Option<Shortage> {
+    let want_of = |room: &Room| {
+        let (low, high) = match need {
+            Need::Failed { .. } => {
+                let relief = RELIEF_BYTES.min(room.total / 10).max(WRITABLE_BYTES);
+                let is_full = room.free < WRITABLE_BYTES;
+                (if is_full { (relief / 4).max(WRITABLE_BYTES) } else { 0 }, relief)
+            }
+            Need::Expected { bytes, .. } => {
+                let reserve = RESERVE_BYTES.min(room.total / 10).min(bytes);
+                (reserve, reserve)
+            }
+        };
+
+        let pending = pending(room.node);
+        let free = room.free_after(pending);
+        let deficit = room.deficit.saturating_sub(pending);
+        let least = deficit.saturating_add(USEFUL_BYTES_MIN);
+        (free < low).then(|| Want { least, enough: deficit.saturating_add(high - free).max(least) })
+    };
+
+    let (replicas, quorum) = match need {
+        Need::Failed { quorum } => (quorum, quorum),
+        Need::Expected { replicas, quorum, .. } => (replicas.min(rooms.len()), quorum),
+    };
+    let short: Vec<_> = rooms.iter().filter_map(|room| Some((room, want_of(room)?))).collect();
+    let with_space = rooms.len() - short.len();
+    let missing = replicas.checked_sub(with_space).filter(|missing| *missing > 0)?;
+
+    // No purge helps a daemon whose disk is full of other data.
+    let curable = short.iter().filter(|(room, want)| want.least <= room.used);
+    let wants: std::collections::BTreeMap<_, _> = curable.map(|(room, want)| (room.node, *want)).collect();
+    let required = quorum.saturating_sub(with_space).max(1);
+    Some(Shortage { missing: missing.min(wants.len()), required, wants })
+}
+
+/// Recent counts of the bytes that daemons will delete, each with its expiry in time since boot. A purge
+/// reaches the next count late, and a deletion leaves the count before the daemon reports the space.
+#[derive(Default)]
+pub struct Pending(Vec<(ByDaemon, Duration)>);
+
+impl Pending {
+    pub fn note(&mut self, bytes: ByDaemon, until: Duration) {
+        self.0.push((bytes, until));
+    }
+
+    pub fn highest(&mut self, now: Duration) -> ByDaemon {
+        self.0.retain(|(_, until)| now < *until);
+
+        let mut highest = ByDaemon::default();
+        for (node, bytes) in self.0.iter().flat_map(|(count, _)| &count.0) {
+            highest.0.insert(*node, highest.on(*node).max(*bytes));
+        }
+        highest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn rooms(free: &[u64]) -> Vec<Room> {
+        let total = 1000 * GIB;
+        let room = |(node, &free)| Room { node: NodeId(node), total, free, used: total - free, deficit: 0 };
+        (0..).zip(free).map(room).collect()
+    }
+
+    fn wanted(need: Need, rooms: &[Room], pending: u64) -> Option<Vec<u64>> {
+        Some(shortage(need, rooms, |_| pending)?.wants.values().map(|want| want.enough).collect())
+    }
+
+    #[test]
+    fn a_full_daemon_matters_only_to_a_write_that_cannot_do_without_it() {
+        let rooms = rooms(&[GIB, GIB, GIB, 0]);
+        assert_eq!(wanted(Need::Expected { bytes: u64::MAX, replicas: 3, quorum: 2 }, &rooms, 0), None);
+        assert_eq!(wanted(Need::Failed { quorum: 3 }, &rooms, 0), None);
+        assert_eq!(wanted(Need::Failed { quorum: 4 }, &rooms, 0), Some(vec![16 * GIB]));
+    }
+
+    #[test]
+    fn the_reserve_follows_the_rate_of_the_writes() {
+        let expecting =
+            |bytes| wanted(Need::Expected { bytes, replicas: 3, quorum: 1 }, &rooms(&[GIB / 4]), 0);
+        assert_eq!([0, GIB / 4].map(expecting), [None, None]);
+        assert_eq!([GIB / 2, u64::MAX].map(expecting), [Some(vec![GIB / 4]), Some(vec![GIB / 4 * 3])]);
+    }
+
+    #[test]
+    fn garbage_goes_before_the_trash() {
+        let with_garbage = |bytes| wanted(Need::Failed { quorum: 1 }, &rooms(&[0]), bytes);
+        assert_eq!([GIB, 4 * GIB].map(with_garbage), [Some(vec![15 * GIB]), None]);
+    }
+
+    #[test]
+    fn a_daemon_must_first_make_up_its_deficit() {
+        let lacking = |deficit| wanted(Need::Failed { quorum: 1 }, &[Room { deficit, ..rooms(&[0])[0] }], 0);
+        assert_eq!([GIB, 1000 * GIB].map(lacking), [Some(vec![17 * GIB]), Some(vec![])]);
+    }
+
+    #[test]
+    fn a_count_is_pending_until_its_space_should_have_shown() {
+        let mut pending = Pending::default();
+        pending.note(ByDaemon([(NodeId(1), 3)].into()), Duration::from_secs(10));
+        pending.note(ByDaemon([(NodeId(1), 2)].into()), Duration::from_secs(20));
+        assert_eq!([9, 10, 20].map(|now| pending.highest(Duration::from_secs(now)).on(NodeId(1))), [3, 2, 0]);
+    }
+}
