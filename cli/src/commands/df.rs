@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::About;
 use crate::output::table;
 use crate::{Result, arguments, json};
-use dfs_client::v1::FsStats;
+use dfs_client::v1::{FsStats, OverviewRequest, Role, SpaceReport};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -16,9 +16,12 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
+            // First, because statfs then uses the new counts.
+            let report = space_report(context).await?;
             let stats = remote.client.statfs().await.about("df")?;
             let forms = storage::report(remote, dfs_client::InodeNo::ROOT).await.about("df")?.forms;
-            let (own, other) = split_used_space(&stats);
+            let free_trash = report.map_or(stats.trash_bytes, |report| report.free_trash_bytes);
+            let (own, other) = split_used_space(&stats, free_trash);
             if context.output.json {
                 return context.output.value(&json::Space {
                     cluster_id: remote.client.cluster_id(),
@@ -32,6 +35,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     dfs_bytes: own,
                     other_bytes: other,
                     forms: json::list(&forms),
+                    uses: report.as_ref().map(json::SpaceUse::list),
                 });
             }
 
@@ -61,18 +65,43 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 ">BY DFS",
                 ">BY OTHERS",
             ];
-            context.output.text(&(table(&headings, &[row]) + &storage::forms_table(&forms, size)))
+            let uses = report.map_or_else(String::new, |report| uses_table(&report, size));
+            context.output.text(&(table(&headings, &[row]) + &uses + &storage::forms_table(&forms, size)))
         })
         .await
 }
 
-/// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve. The
-/// trash counts as free.
-fn split_used_space(stats: &FsStats) -> (u64, u64) {
+/// None: the identity is no admin, or the leader is of an earlier release or has not counted yet.
+async fn space_report(context: &Context) -> Result<Option<SpaceReport>> {
+    let role = context.network()?.net.mutual_tls().map(|tls| tls.credential().subject.role);
+    if role.is_some_and(|role| role != Role::Admin) {
+        return Ok(None);
+    }
+    Ok(context.overview(OverviewRequest { sessions: false, recount_space: true }).await?.space)
+}
+
+fn uses_table(report: &SpaceReport, size: impl Fn(u64) -> String) -> String {
+    let rows: Vec<_> = report
+        .uses()
+        .map(|(name, bytes)| {
+            vec![name.replace('_', " "), size(bytes.logical), size(bytes.local), size(bytes.tier)]
+        })
+        .collect();
+
+    let age = match report.age_s {
+        ..10 => String::new(),
+        seconds => format!("counted {seconds} s ago\n"),
+    };
+    format!("\n{}{age}", table(&["USE", ">LOGICAL", ">ON DISKS", ">IN BUCKETS"], &rows))
+}
+
+/// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve.
+/// `free_trash`: the part of the trash that counts as free.
+fn split_used_space(stats: &FsStats, free_trash: u64) -> (u64, u64) {
     let chunks = stats
         .live_bytes
         .saturating_add(stats.given_up_bytes)
-        .saturating_sub(stats.trash_bytes)
+        .saturating_sub(free_trash)
         .saturating_sub(stats.saved_bytes);
     let own = if stats.is_quota { stats.used_bytes } else { chunks.min(stats.used_bytes) };
     (own, stats.used_bytes - own)

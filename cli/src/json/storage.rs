@@ -15,11 +15,11 @@ pub struct Space {
     pub total_bytes: u64,
     /// The used space: `dfs_bytes` plus `other_bytes`.
     pub used_bytes: u64,
-    /// The free space, which includes the trash.
+    /// The free space, which includes what the trash and automatic backups give up for writes.
     pub free_bytes: u64,
     /// The data of files, snapshots and the trash, without replication.
     pub live_bytes: u64,
-    /// The space that the trash holds.
+    /// The data of the files in the trash, including what they share with others.
     pub trash_bytes: u64,
     /// The used space that chunks take.
     pub dfs_bytes: u64,
@@ -31,6 +31,34 @@ pub struct Space {
     pub chunks: u64,
     /// The file data by storage form.
     pub forms: Vec<Form>,
+    /// Every stored byte by its use. Null without the admin role, and until a new leader has counted.
+    pub uses: Option<Vec<SpaceUse>>,
+}
+
+/// The bytes that are stored for one purpose.
+#[derive(Serialize, JsonSchema)]
+pub struct SpaceUse {
+    /// `live`, `trash`, `versions`, `snapshots`, `backups`, `automatic_backups`, `awaiting_compaction`,
+    /// `awaiting_deletion` or `overhead`.
+    pub name: String,
+    /// Without replication.
+    pub logical_bytes: u64,
+    /// On all chunk daemons.
+    pub local_bytes: u64,
+    /// In buckets.
+    pub tier_bytes: u64,
+}
+
+impl SpaceUse {
+    pub fn list(report: &v1::SpaceReport) -> Vec<Self> {
+        let of = |(name, bytes): (&str, v1::StoredBytes)| Self {
+            name: name.to_owned(),
+            logical_bytes: bytes.logical,
+            local_bytes: bytes.local,
+            tier_bytes: bytes.tier,
+        };
+        report.uses().map(of).collect()
+    }
 }
 
 /// The data in one storage form.
