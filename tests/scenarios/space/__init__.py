@@ -1,0 +1,1 @@
+"""Free space, early purges and history allowances."""
