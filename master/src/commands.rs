@@ -4,6 +4,7 @@
 //! entry, to refuse commands while the disks are full, to estimate the cost of an entry, to apply it, and to
 //! read the feature level and the cluster history.
 
+use crate::state::work::{self, Estimator};
 use crate::state::{
     self, Applied, Kv, WriteSet, cluster_row, fail, feature_level, is_answered, is_undecided,
 };
@@ -15,6 +16,9 @@ use dfs_proto::v1::{self, Batch, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, FsError, SessionId, limits};
 use prost::Message;
 use std::io;
+
+/// The work that a log entry may have, unless it is one command.
+pub const ENTRY_WORK: u64 = work::ENTRY;
 
 /// The feature level of the applied state.
 ///
@@ -101,11 +105,16 @@ pub struct Packer {
     stamps: Stamps,
     /// Caches the feature level of the applied state.
     applied_level: FeatureLevel,
+    estimator: Estimator,
 }
 
 impl Packer {
     pub fn new() -> Self {
-        Self { stamps: Stamps { term: 0, last: Timestamp::default() }, applied_level: FeatureLevel::V1 }
+        Self {
+            stamps: Stamps { term: 0, last: Timestamp::default() },
+            applied_level: FeatureLevel::V1,
+            estimator: Estimator::default(),
+        }
     }
 
     /// The term in which the last entry was begun.
@@ -137,7 +146,15 @@ impl Packer {
 
         let applied = self.applied_level;
         let level = first.map_or(applied, |first| level_for(applied, first));
-        Ok(Packing { stamps: &mut self.stamps, clock, applied, level, batch: Packed::new(level) })
+        self.estimator.begin_entry();
+        Ok(Packing {
+            stamps: &mut self.stamps,
+            estimator: &mut self.estimator,
+            clock,
+            applied,
+            level,
+            batch: Packed::new(level),
+        })
     }
 }
 
@@ -149,6 +166,7 @@ fn level_for(applied: FeatureLevel, command: &Command) -> FeatureLevel {
 /// One log entry that is being filled.
 pub struct Packing<'p> {
     stamps: &'p mut Stamps,
+    estimator: &'p mut Estimator,
     clock: Timestamp,
     /// The feature levels of the applied state and of this batch.
     applied: FeatureLevel,
@@ -167,6 +185,15 @@ pub enum Added {
 }
 
 impl Packing<'_> {
+    /// The work that a command would add to the entry. Marks a long one, so that no master applies it on the
+    /// thread that answers heartbeats.
+    pub fn estimate(&mut self, kv: &dyn Kv, command: &mut Command) -> u64 {
+        // If the store cannot be read, applying the command reports that.
+        let work = self.estimator.estimate(kv, command).unwrap_or(ENTRY_WORK);
+        command.is_long = work > ENTRY_WORK / 8 && self.level >= FeatureLevel::V7;
+        work
+    }
+
     /// Stamps a command with the leader's time and adds it.
     pub fn add(&mut self, command: &mut Command) -> Added {
         if level_for(self.applied, command) > self.level {
@@ -252,7 +279,7 @@ impl Decoded {
 
     /// Whether applying the commands may take more than a few milliseconds.
     pub fn is_expensive(&self) -> bool {
-        self.0.commands.iter().any(|command| command.execution().cost == Cost::ManyRows)
+        self.0.commands.iter().any(|command| command.is_long || command.execution().cost == Cost::ManyRows)
     }
 }
 

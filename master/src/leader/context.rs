@@ -195,19 +195,24 @@ impl MasterContext {
 
     /// Proposes a command and waits until it is applied.
     fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, NotLeading>> {
-        self.propose_in_turn(Box::new(command), ())
+        self.propose_in_turn(None, Box::new(command), ())
     }
 
-    /// Proposes a command and waits until it is applied. `turn` is dropped as soon as later commands can only
-    /// be applied after it. The command is boxed: thousands may be in flight, and each nested future would
-    /// reserve space for a copy.
-    pub async fn propose_in_turn<T>(&self, command: Box<Command>, turn: T) -> Result<Applied, NotLeading> {
+    /// Proposes a command of an identity, or of the leader, and waits until it is applied. `turn` is dropped
+    /// as soon as later commands of its session can only be applied after it. The command is boxed: thousands
+    /// may be in flight, and each nested future would reserve space for a copy.
+    pub async fn propose_in_turn<T>(
+        &self,
+        identity: Option<u64>,
+        command: Box<Command>,
+        turn: T,
+    ) -> Result<Applied, NotLeading> {
         let _phase = trace::phase("raft");
         let lost = |error| {
             tracing::debug!(%error, "a proposal failed");
             self.leader()
         };
-        let lined_up = self.node.enqueue(command).await.map_err(lost)?;
+        let lined_up = self.node.enqueue_for(identity, command).await.map_err(lost)?;
         drop(turn);
         self.node.applied(lined_up).await.map_err(lost)
     }

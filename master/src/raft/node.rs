@@ -8,6 +8,7 @@ use super::membership::admission_after_disk_loss::Admission;
 use super::membership::relocation::Announcer;
 use super::membership::rollback::{self, Detector};
 use super::membership::{bootstrap, displacement};
+use super::proposer::fair_queue::Flow;
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
 use super::replay::{any_unapplied, replay};
@@ -47,7 +48,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// How many commands may wait to be packed. Further proposals block.
+/// How many commands may be on their way to the fair queue. Further proposals block.
 const PROPOSALS_MAX: usize = 16 * limits::BATCH_COMMANDS_MAX;
 /// How long stopping may take: Raft itself, then its files.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(5);
@@ -257,17 +258,27 @@ impl Node {
         self.applied(self.enqueue(Box::new(command)).await?).await
     }
 
-    /// The first half of [`Node::propose`]: queues the command for the log, after all commands queued
-    /// earlier.
+    /// The first half of [`Node::propose`]: queues the command for the log, after the earlier commands of
+    /// its session.
     ///
     /// # Errors
     /// When this master does not lead.
     pub async fn enqueue(&self, command: Box<Command>) -> Result<QueuedProposal, NotLeader> {
+        self.enqueue_for(None, command).await
+    }
+
+    /// The same within an identity's share of the log. None: it is the leader's own command.
+    pub(crate) async fn enqueue_for(
+        &self,
+        identity: Option<u64>,
+        command: Box<Command>,
+    ) -> Result<QueuedProposal, NotLeader> {
+        let flow = Flow { identity: identity.unwrap_or(u64::MAX), session: command.session };
         if !self.leadership.borrow().leading {
             return Err(self.not_leader(false));
         }
         let (answer, answered) = oneshot::channel();
-        if self.proposals.send(Proposal { command, answer }).await.is_err() {
+        if self.proposals.send(Proposal { flow, command, answer }).await.is_err() {
             return Err(self.not_leader(false));
         }
         Ok(QueuedProposal(answered))

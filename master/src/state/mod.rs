@@ -32,6 +32,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 pub mod usage;
+pub mod work;
 pub mod write_quorum;
 
 use context::{ApplyContext, Caller};

@@ -99,7 +99,7 @@ pub async fn change_snapshots(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) 
     let body = Some(command::Body::Mutation(v1::Mutation { op: Some(op.on(dir)) }));
     let actor = namespace.leader.master.settings.audit.enabled.then(v1::Actor::default);
     let command = v1::Command { cred: Some(Cred::default()), body, actor, ..v1::Command::default() };
-    match namespace.leader.master.propose_in_turn(Box::new(command), ()).await? {
+    match namespace.leader.master.propose_in_turn(None, Box::new(command), ()).await? {
         Applied::Answer(Answer { body: Some(Body::Failure(failure)) }) => {
             Err(LeaderError::Failed(failure.into()))
         }

@@ -190,7 +190,8 @@ impl Change {
             self.link.namespace.barriers.thawed().await;
         }
         let master = Arc::clone(&self.link.namespace.leader.master);
-        let proposal = async move { master.propose_in_turn(command, turn).await };
+        let identity = Some(self.link.rule.identity);
+        let proposal = async move { master.propose_in_turn(identity, command, turn).await };
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
     }
 

@@ -1,23 +1,30 @@
-//! Group commit: one task packs all waiting commands into one log entry.
+//! Group commit: one task packs the waiting commands into log entries, in fair order and up to a budget.
 //!
 //! Two entries are in flight at a time. While the first is synced and replicated, the second is ready to
 //! follow without a pause, and new commands collect for the third. A deeper pipeline would only make the
 //! entries smaller.
+//!
+//! The task accepts every proposal at once, so that none waits behind another session's backlog. The window
+//! of each session bounds the queue.
+
+mod entry_budget;
+pub mod fair_queue;
 
 use super::replica::ReplicaState;
 use super::types::{Payload, Raft, TypeConfig};
 use super::{Leadership, NotLeader};
-use crate::commands::{Added, Command, Outcome, Packer, full_disk_refusal};
+use crate::commands::{Added, Command, ENTRY_WORK, Outcome, Packer, full_disk_refusal};
 use crate::state::Kv;
 use crate::storage::disk_reserve::SpaceLevel;
 use dfs_env::Env;
 use dfs_proto::limits;
+use entry_budget::EntryBudget;
+use fair_queue::{FairQueue, Flow};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +41,7 @@ const COMMIT_TIME: Duration = Duration::from_secs(25);
 
 /// A command and the channel for its outcome.
 pub struct Proposal {
+    pub flow: Flow,
     pub command: Box<Command>,
     pub answer: oneshot::Sender<Result<Outcome, NotLeader>>,
 }
@@ -64,10 +72,11 @@ enum Refuses {
 impl Proposer {
     /// Runs until all proposal senders are dropped.
     pub async fn run(mut self) {
-        let mut waiting: VecDeque<Proposal> = VecDeque::new();
+        let mut waiting: FairQueue<Proposal> = FairQueue::new();
         let mut arrived = Vec::new();
         let mut under_way: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         let mut packer = Packer::new();
+        let mut budget = EntryBudget::default();
         loop {
             tokio::select! {
                 biased;
@@ -79,27 +88,31 @@ impl Proposer {
                     if !now.leading || now.term != packer.term() {
                         // Dropping them tells their callers that the outcome is unknown.
                         under_way.clear();
-                        waiting.clear();
+                        waiting = FairQueue::new();
                     }
                 }
                 Some(()) = under_way.next(), if !under_way.is_empty() => {}
-                count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX),
-                    if under_way.len() < PIPELINE && waiting.is_empty() =>
-                {
+                count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX) => {
                     if count == 0 {
                         return;
                     }
-                    waiting.extend(arrived.drain(..));
+                    for proposal in arrived.drain(..) {
+                        waiting.push(proposal.flow, proposal);
+                    }
                 }
             }
 
-            while under_way.len() < PIPELINE && !waiting.is_empty() {
+            // Nothing is queued behind an entry beyond the budget: the next turn goes to whoever arrives
+            // meanwhile.
+            while under_way.len() < (if budget.total() > ENTRY_WORK { 1 } else { PIPELINE })
+                && !waiting.is_empty()
+            {
                 let refuses = self.refuses();
                 if refuses == Refuses::Nothing {
                     // Commands that arrived meanwhile go into the same entry.
-                    while waiting.len() < limits::BATCH_COMMANDS_MAX {
+                    for _ in 0..self.proposals.len() {
                         let Ok(proposal) = self.proposals.try_recv() else { break };
-                        waiting.push_back(proposal);
+                        waiting.push(proposal.flow, proposal);
                     }
                 } else if under_way.is_empty() {
                     self.refuse_for_disk_space(refuses, &mut waiting);
@@ -113,7 +126,8 @@ impl Proposer {
                 }
 
                 let proposed_at = self.env.clock.boot();
-                match self.pack(&mut waiting, &mut packer) {
+                budget.begin_entry(proposed_at);
+                match self.pack(&mut waiting, &mut packer, &mut budget) {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
                         Ok(result) => {
@@ -135,7 +149,7 @@ impl Proposer {
                     Err(error) => {
                         tracing::error!(%error, "cannot read the cluster's row from the state store");
                         let refusal = self.not_leader(false);
-                        refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+                        refuse(waiting.take_all().into_iter().map(|proposal| proposal.answer), &refusal);
                     }
                 }
             }
@@ -155,7 +169,7 @@ impl Proposer {
     }
 
     /// Refuses the commands that the disks have no space for. No entry may be in flight.
-    fn refuse_for_disk_space(&self, refuses: Refuses, waiting: &mut VecDeque<Proposal>) {
+    fn refuse_for_disk_space(&self, refuses: Refuses, waiting: &mut FairQueue<Proposal>) {
         let everything = refuses == Refuses::Everything;
         let metrics = self.raft.metrics();
         let settled = {
@@ -166,13 +180,13 @@ impl Proposer {
             // An entry whose callers gave up may still be applied, so a retry of its commands must not get a
             // definite refusal.
             let refusal = self.not_leader(true);
-            return refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+            return refuse(waiting.take_all().into_iter().map(|proposal| proposal.answer), &refusal);
         }
 
-        for proposal in std::mem::take(waiting) {
+        for proposal in waiting.take_all() {
             match full_disk_refusal(&*self.kv, &proposal.command, everything) {
                 Some(refusal) => drop(proposal.answer.send(Ok(refusal))),
-                None => waiting.push_back(proposal),
+                None => waiting.push(proposal.flow, proposal),
             }
         }
     }
@@ -184,27 +198,35 @@ impl Proposer {
     /// Packs as many waiting commands as fit into an entry. None: all examined commands were refused.
     fn pack(
         &self,
-        waiting: &mut VecDeque<Proposal>,
+        waiting: &mut FairQueue<Proposal>,
         packer: &mut Packer,
+        budget: &mut EntryBudget,
     ) -> io::Result<Option<(Payload, Waiters)>> {
         let leadership = self.leadership.borrow().clone();
         if !leadership.leading {
             let refusal = NotLeader { leader: leadership.leader, unknown: false };
-            refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+            refuse(waiting.take_all().into_iter().map(|proposal| proposal.answer), &refusal);
             return Ok(None);
         }
 
         let first = waiting.front().map(|first| &*first.command);
         let mut batch = packer.begin(&*self.kv, leadership.term, &*self.env.clock, first)?;
         let mut waiters = Vec::new();
-        while let Some(mut proposal) = waiting.pop_front() {
-            match batch.add(&mut proposal.command) {
-                Added::Yes => waiters.push(proposal.answer),
-                Added::Refused(refusal) => drop(proposal.answer.send(Ok(refusal))),
-                Added::NextEntry => {
-                    waiting.push_front(proposal);
-                    break;
-                }
+        while let Some(next) = waiting.front() {
+            let work = batch.estimate(&*self.kv, &mut next.command);
+            if !budget.add(next.flow.session, work) {
+                break;
+            }
+
+            let refusal = match batch.add(&mut next.command) {
+                Added::Yes => None,
+                Added::Refused(refusal) => Some(refusal),
+                Added::NextEntry => break,
+            };
+            let Some(proposal) = waiting.pop(work) else { break };
+            match refusal {
+                Some(refusal) => drop(proposal.answer.send(Ok(refusal))),
+                None => waiters.push(proposal.answer),
             }
         }
 
