@@ -22,9 +22,9 @@ use tokio::time::Instant;
 const RECENT_FRAME: Duration = Duration::from_millis(200);
 /// After a refusal, operations are synchronous for this long, so that programs get the next error directly.
 const SYNCHRONOUS_AFTER_REFUSAL: Duration = Duration::from_secs(10);
-/// At the limit, callers wait for this many operations. The master works on the rest while programs submit
-/// new ones.
-const DRAIN_BATCH: usize = BEHIND_MAX / 4;
+/// At the limit, callers wait for one in this many operations. The master works on the rest while programs
+/// submit new ones.
+const DRAIN_SHARE: usize = 4;
 /// The maximum number of failed creates whose cause is remembered.
 const FAILED_CREATES_MAX: usize = 4096;
 /// The size of the inode index above which stale entries are pruned.
@@ -51,6 +51,8 @@ impl Barrier {
 #[derive(Debug, Default)]
 pub(crate) struct OpTracker {
     unanswered: BTreeSet<QueuePosition>,
+    /// How many of them the quotas allow.
+    pub window: Option<usize>,
     /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease
     /// and delay no lease return.
     own_from: QueuePosition,
@@ -90,12 +92,19 @@ impl OpTracker {
         self.refused.is_some_and(|at| now < at + RECENT_FRAME)
     }
 
+    fn limit(&self) -> usize {
+        self.window.map_or(BEHIND_MAX, |window| window.min(BEHIND_MAX))
+    }
+
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
         let follows_refusal = self.refused.is_some_and(|at| now < at + SYNCHRONOUS_AFTER_REFUSAL);
         let all_are_leased =
             self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from) && self.revoked.is_empty();
-        self.unanswered.len() < BEHIND_MAX && self.has_recent_frame(now) && !follows_refusal && all_are_leased
+        self.unanswered.len() < self.limit()
+            && self.has_recent_frame(now)
+            && !follows_refusal
+            && all_are_leased
     }
 
     /// The session has ended. `next` is the next position.
@@ -113,10 +122,13 @@ impl OpTracker {
     /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the
     /// limit.
     pub fn backpressure(&self) -> Barrier {
-        if self.unanswered.len() < BEHIND_MAX {
+        if self.unanswered.len() < self.limit() {
             return Barrier::Nothing;
         }
-        self.unanswered.iter().nth(DRAIN_BATCH).map_or(Barrier::Nothing, |place| Barrier::All(*place))
+        self.unanswered
+            .iter()
+            .nth(self.limit() / DRAIN_SHARE)
+            .map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
     /// Records an operation on these inodes that is about to be sent.
@@ -328,7 +340,8 @@ impl Needs {
                 hold::Op::GetLock(op) => Self::Opened(op.ino),
                 hold::Op::ReleaseLocks(op) => Self::Opened(op.ino),
                 hold::Op::TakeLease(op) => one(op.ino),
-                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) | hold::Op::TakeCredit(_) => Self::Nothing,
+                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) => Self::Nothing,
+                hold::Op::TakeCredit(op) => Self::Opened(op.ino),
             },
             request::Op::Mutation(v1::Mutation { op: None })
             | request::Op::Query(v1::Query { op: None })
@@ -473,7 +486,7 @@ mod tests {
 
         assert!(!tracker.is_allowed(now + SYNCHRONOUS_AFTER_REFUSAL));
         let backpressure = tracker.backpressure();
-        assert_eq!(backpressure, Barrier::All(QueuePosition(DRAIN_BATCH as u64)));
+        assert_eq!(backpressure, Barrier::All(QueuePosition((BEHIND_MAX / DRAIN_SHARE) as u64)));
         tracker.ended(QueuePosition(3));
         assert!(
             tracker.is_allowed(now + SYNCHRONOUS_AFTER_REFUSAL)

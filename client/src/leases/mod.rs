@@ -16,6 +16,7 @@
 mod loss;
 mod takeover;
 mod time_slice;
+mod window;
 
 #[doc(hidden)]
 pub use crate::compat::leases::*;
@@ -181,6 +182,7 @@ pub struct Leases {
     lost_with_lock: Mutex<HashSet<InodeNo>>,
     /// A reserved lease was used.
     used: Notify,
+    pub(crate) window: window::Window,
 }
 
 impl Leases {
@@ -197,6 +199,7 @@ impl Leases {
             lost_with_lock: Mutex::default(),
             lost_count: AtomicUsize::new(0),
             used: Notify::new(),
+            window: window::Window::default(),
         }
     }
 

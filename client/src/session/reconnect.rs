@@ -161,6 +161,7 @@ impl SessionState {
             takes_leases: true,
             read_leases: held.read,
             write_leases: held.write,
+            window: Some(self.leasing.leases.window.get()),
             predecessor,
         }
     }

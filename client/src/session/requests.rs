@@ -282,6 +282,10 @@ impl SessionState {
         let now = Instant::now();
         self.connection.in_flight = self.connection.in_flight.saturating_sub(frame.replies.len());
         self.async_meta.tracker.frame_received(now);
+        if let Some(window) = frame.window {
+            self.async_meta.tracker.window = window.names.and_then(|names| names.try_into().ok());
+            self.leasing.leases.window.set(window);
+        }
 
         for reply in &frame.replies {
             if reply.grant != 0 {

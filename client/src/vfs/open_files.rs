@@ -111,9 +111,11 @@ pub(super) struct FileState {
     home: OnceLock<InodeNo>,
     /// One of the opens is for writing.
     pub written: AtomicBool,
-    /// The size up to which its quotas let it grow under the current write lease; the maximum if no quota is
-    /// near.
+    /// The size up to which its quotas let it grow under the current write lease; the maximum if it has no
+    /// credit of its own.
     pub credit: AtomicU64,
+    /// The generation of the write window that does not apply to it, because its own quotas are far.
+    pub exempt_from: AtomicU64,
     pub keeps_versions: AtomicBool,
     /// It was written since its last version was kept.
     pub modified: AtomicBool,
@@ -187,6 +189,7 @@ impl OpenFiles {
                 home: OnceLock::new(),
                 written: AtomicBool::new(false),
                 credit: AtomicU64::new(u64::MAX),
+                exempt_from: AtomicU64::new(0),
                 keeps_versions: AtomicBool::new(false),
                 modified: AtomicBool::new(false),
             };

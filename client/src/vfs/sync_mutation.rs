@@ -6,6 +6,7 @@ use crate::cache::{MutationGuard, Ticket, Touched};
 use dfs_proto::v1::{Cred, answer, mutation};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a sent mutation may stay unanswered before the client invalidates the affected inodes in the
@@ -39,6 +40,7 @@ impl ClientState {
         let invalidate = || self.invalidate_in_kernel(inos);
         let response = self.session.change_within(cred, change, UNANSWERED, invalidate).await;
         guard.answered = response.answered;
+        self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         (FinishedMutation { _guard: guard, ticket: ticket.at(response.seen) }, response.result)
     }
 

@@ -51,9 +51,6 @@ const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
 /// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with
 /// sibling inodes.
 const SET_MANY: u32 = 8;
-/// After links and moves of this many bytes, one is synchronous. They may enter a quota, which allows for
-/// only so much in flight.
-const MOVED_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Default)]
 struct AsyncState {
@@ -90,8 +87,7 @@ pub(super) struct AsyncMeta {
     pub last_handover: Arc<Mutex<Option<super::ops::history::Handover>>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
-    /// The sizes of the files that were linked or moved, and the growth of resized ones, since the last such
-    /// operation that was synchronous.
+    /// The bytes that they may have added to quotas since the last synchronous mutation.
     pub moved_bytes: Arc<AtomicU64>,
 }
 
@@ -222,6 +218,10 @@ impl ClientState {
 
         let now = self.time_after(&[&dir]);
         let attr = dir.newborn(cred, create, ino?, now);
+        if !self.may_charge(&attr, create.target.len() as u64) {
+            return None;
+        }
+
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
         self.submit_async(cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
         order.0.numbers.used();
@@ -432,7 +432,7 @@ impl ClientState {
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now)?;
         let no_mode = attr.kind() == Kind::Symlink && set.mode.is_some();
-        if no_mode || !set.is_certain(cred, &attr) {
+        if no_mode || !set.is_certain(cred, &attr) || !self.may_give_away(&attr, change) {
             return None;
         }
 
@@ -493,6 +493,11 @@ impl ClientState {
         if !file.written.load(Ordering::Relaxed) {
             return true;
         }
+        // Its unused credit returns with the lease.
+        if file.is_near_quota() {
+            return false;
+        }
+
         let is_leased = |ino| self.session.leases().may_write(ino);
         let mut order = self.async_meta.order();
         // An earlier open may have created it (dpkg reopens what it has unpacked), or it may have moved
@@ -588,6 +593,13 @@ impl ClientState {
 
         let _order = self.async_meta.order();
         let Operand { attr, has_data } = self.operand(ino)?;
+        if let mutation::Op::SetXattr(set) = change {
+            let has_credit = self.files.state(ino).is_some_and(|file| file.is_near_quota());
+            if has_credit || !self.may_charge(&attr, (name.len() + set.value.len()) as u64) {
+                return None;
+            }
+        }
+
         // A later chmod may reach the master first, together with the data.
         let is_permitted = self.overlaid(attr).surely_lets_label(cred, name) && (!has_data || cred.is_root());
         let term = self.session.leases().term(ino).filter(|_| is_permitted)?;
@@ -644,13 +656,8 @@ impl ClientState {
     /// Counts a file that is about to get a name in another directory. False: the master must check its
     /// quotas first.
     fn may_move(&self, file: Attr) -> bool {
-        self.may_charge(self.overlaid(file).size)
-    }
-
-    /// Counts bytes that may enter a quota. False: the master must check them first.
-    fn may_charge(&self, bytes: u64) -> bool {
-        let size = bytes.min(MOVED_BYTES_MAX);
-        self.async_meta.moved_bytes.fetch_add(size, Ordering::Relaxed) + size < MOVED_BYTES_MAX
+        let file = self.overlaid(file);
+        self.may_charge(&file, file.size)
     }
 
     /// Whether this user's operations may be asynchronous at all.

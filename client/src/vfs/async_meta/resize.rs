@@ -9,7 +9,6 @@ use crate::vfs::ClientState;
 use dfs_proto::limits::FILE_SIZE_MAX;
 use dfs_proto::v1::{self, Attr, Cred, Kind, mutation};
 use dfs_proto::{FeatureLevel, FsResult, InodeNo};
-use std::sync::atomic::Ordering;
 
 /// The unit of `Attr::blocks`.
 const SECTOR: u64 = 512;
@@ -90,10 +89,6 @@ impl ClientState {
             }
         }
 
-        if resized.is_none() && self.async_meta.moved_bytes.load(Ordering::Relaxed) >= super::MOVED_BYTES_MAX
-        {
-            self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
-        }
         Ok(resized.map(|attr| self.overlaid(attr)))
     }
 
@@ -112,7 +107,7 @@ impl ClientState {
         let is_plain =
             attr.kind() == Kind::File && attr.flags == 0 && !attr.is_privileged() && size <= FILE_SIZE_MAX;
         let cuts_buffered_data = size == 0 && self.data.dirty(ino).is_some();
-        if !is_plain || cuts_buffered_data || !self.may_charge(size.saturating_sub(shown.size)) {
+        if !is_plain || cuts_buffered_data || !self.may_charge(&shown, size.saturating_sub(shown.size)) {
             return None;
         }
 

@@ -321,7 +321,8 @@ impl ClientState {
         }
 
         let (known, _) = self.cache.attr(ino)?;
-        if !set.is_certain(cred, &self.overlaid(known)) {
+        let shown = self.overlaid(known);
+        if !set.is_certain(cred, &shown) || !self.may_give_away(&shown, change) {
             return None;
         }
 

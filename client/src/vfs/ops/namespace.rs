@@ -265,7 +265,6 @@ impl Client {
 
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
-        self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let began = self.inner.session.leases().now();
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.missed_entry();
@@ -326,7 +325,6 @@ impl Client {
             return Ok(self.inner.overlaid(attr));
         }
 
-        self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let change = v1::Link {
             ino: ino.get(),
             new_parent: new_parent.get(),

@@ -20,8 +20,10 @@ impl Client {
     ) -> Option<FsResult<()>> {
         let inner = &self.inner;
         let waits = file.flags.append || file.flags.sync || inner.was_protected(file.ino);
-        let end = offset.saturating_add(data.len() as u64);
-        if waits || !file.state.has_credit(end) || inner.loses_privileges(file, privileges) {
+        if waits
+            || !inner.fits_quota(&file.state, offset, data.len())
+            || inner.loses_privileges(file, privileges)
+        {
             return None;
         }
 
@@ -142,7 +144,7 @@ impl Client {
             let term = leases.term(ino).filter(|_| leases.lost_at(ino).is_none());
             let offset = inner.attr_now(ino).await?.size;
             check_end(offset, data.len() as u64)?;
-            inner.take_credit(ino, offset + data.len() as u64).await?;
+            inner.take_credit(ino, offset, data.len()).await?;
 
             let write = || {
                 let marked = mark();
@@ -197,7 +199,7 @@ impl ClientState {
         let mut done = 0;
         loop {
             if matches!(under, Under::WriteLease(_)) {
-                self.take_credit(ino, offset + data.len() as u64).await?;
+                self.take_credit(ino, offset, data.len()).await?;
             }
             done += self.data.writer.write(ino, offset + done as u64, &data[done..], under).await?;
             if done == data.len() {
