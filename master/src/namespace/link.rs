@@ -61,7 +61,7 @@ impl SessionLink {
     }
 
     pub fn confinement(&self) -> Confinement<'_> {
-        Confinement { namespace: &self.namespace, session: self.session, rule: &self.rule }
+        Confinement::new(&self.namespace, self.session, &self.rule)
     }
 
     /// The user behind a mutation. A client commits buffered data on its own behalf, so that is the user who

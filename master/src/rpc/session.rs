@@ -170,8 +170,7 @@ async fn attach(
         hello.locks.clone_from(&predecessor.locks);
     }
 
-    let recalls =
-        Confinement { namespace: &namespace, session, rule: &rule }.restrict_hello(&mut hello).await;
+    let recalls = Confinement::new(&namespace, session, &rule).restrict_hello(&mut hello).await;
     let mut locks = held_locks(session, &hello.locks);
     let leases = hello.takes_leases.then(|| held_leases(&hello));
     let mut readers = openers(&rule, &hello, |open| &open.reader);

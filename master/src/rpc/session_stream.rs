@@ -163,7 +163,9 @@ impl Connection {
             return Err(Status::resource_exhausted("too many requests that are not answered yet"));
         }
 
-        self.link.confinement().restrict_frame(&mut frame);
+        let own_link = Arc::clone(&self.link);
+        let confinement = own_link.confinement();
+        confinement.restrict_frame(&mut frame);
         self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
         if frame.goodbye.is_some() {
             self.closing = true;
@@ -231,7 +233,7 @@ impl Connection {
                 .begin(&mut request, &cred)
                 .ok_or_else(|| Status::invalid_argument("two requests have one sequence number"))?;
             let admit = |op| {
-                link.confinement()
+                confinement
                     .admit(op, request.behind.as_ref())
                     .and_then(|()| self.observer.admit(op, seq, &request.earlier))
             };

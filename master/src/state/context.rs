@@ -1,6 +1,8 @@
 //! The apply context: the transaction, the cluster row and the caller that every operation receives, with
 //! common directory lookups.
 
+use super::access::scope::Reached;
+use super::history::coverage::Searches;
 use super::keys;
 use super::kv::{CtimeLimit, Tx};
 use super::rows::{Inode, OpResult, corrupt, refused};
@@ -8,6 +10,7 @@ use super::usage::Directories;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
+use std::collections::BTreeMap;
 use std::io;
 
 const TENANT_RULES_SINCE: u32 = 15;
@@ -28,6 +31,9 @@ pub struct ApplyContext<'k> {
     pub directories: Directories,
     /// The batch's audit records, likewise.
     pub audit_records: Vec<v1::AuditRecord>,
+    /// What the batch's walks up the tree have found: for confinement by session, and for snapshots.
+    pub reached: BTreeMap<SessionId, Reached>,
+    pub coverage: Searches,
 }
 
 /// The caller on whose behalf a mutation runs.

@@ -139,6 +139,8 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         batch_version: version,
         directories: usage::Directories::default(),
         audit_records: Vec::new(),
+        reached: std::collections::BTreeMap::new(),
+        coverage: history::coverage::Searches::default(),
     };
 
     if let Some(init) = init_of(command).filter(|_| fresh) {
@@ -184,6 +186,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
 
     match &command.body {
         Some(command::Body::System(op)) => {
+            state.reached.clear();
             let body = match attempt(state, command, |state| apply_system(state, op))? {
                 Ok(body) => body,
                 Err(error) => system_answer::Body::Failure(error.into()),
@@ -215,7 +218,12 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
 
                 let result = attempt(state, command, |state| {
                     if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
-                        access::scope::check(&state.tx, scope, op)?;
+                        access::scope::check(
+                            &state.tx,
+                            scope,
+                            op,
+                            state.reached.entry(by.session).or_default(),
+                        )?;
                     }
                     // Only for the operation itself: snapshots preserve the rows as they are.
                     state.tx.ctime_limit = state.ctime_limit();
@@ -231,6 +239,9 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                     Ok(body) => body,
                     Err(error) => answer::Body::Failure(error.into()),
                 };
+                if access::scope::outdates_reached(&body) {
+                    state.reached.clear();
+                }
                 audited.map_or(Ok(()), |change| change.end(state, &body))?;
                 Ok(v1::Answer { body: Some(body) })
             })?;

@@ -27,11 +27,17 @@ pub struct Confinement<'c> {
     pub namespace: &'c Namespace,
     pub session: SessionId,
     pub rule: &'c AccessRule,
+    /// Shared by the checks of one frame.
+    reached: parking_lot::Mutex<scope::Reached>,
 }
 
-impl Confinement<'_> {
+impl<'c> Confinement<'c> {
+    pub fn new(namespace: &'c Namespace, session: SessionId, rule: &'c AccessRule) -> Self {
+        Self { namespace, session, rule, reached: parking_lot::Mutex::default() }
+    }
+
     fn locate(&self, scope: &Scope, ino: InodeNo) -> FsResult<Location> {
-        scope::locate(&*self.namespace.kv(), scope, ino)
+        scope::locate_among(&*self.namespace.kv(), scope, ino, &mut self.reached.lock())
             .map_err(|error| store_failed("locating an inode", &error))
     }
 

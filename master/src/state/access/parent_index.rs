@@ -47,6 +47,16 @@ pub fn orphaned(s: &mut ApplyContext<'_>, ino: InodeNo, mut dir: InodeNo) -> io:
     if s.cluster.parent_index.is_none() {
         return Ok(());
     }
+
+    if s.contains_tenants() && s.cluster.tree.as_ref().is_some_and(|tree| tree.ready) {
+        let chain = s.directories.chain(&s.tx, dir)?;
+        if chain.last().is_some_and(|(top, _)| *top == InodeNo::ROOT) {
+            let ancestors = chain.iter().take(DEPTH_MAX).flat_map(|(dir, _)| dir.get().to_be_bytes());
+            s.tx.put(keys::parent(ino, NO_PARENT, &[]), ancestors.collect());
+            return Ok(());
+        }
+    }
+
     let mut ancestors = vec![dir.get().to_be_bytes()];
     while dir != InodeNo::ROOT
         && ancestors.len() < DEPTH_MAX

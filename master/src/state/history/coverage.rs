@@ -14,6 +14,7 @@ use crate::state::kv::Tx;
 use crate::state::rows::{decode, number};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Coverage, HistoryRow, TreeState};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -21,6 +22,8 @@ use std::ops::Range;
 /// The most links that one search reads. Beyond them, every snapshot counts as containing the inode, which
 /// only keeps too much.
 const LINKS_MAX: usize = 4096;
+/// An inode with this many gets one search for all of them.
+const FEW_LINKS: usize = 4;
 
 pub const fn epoch(tree: &TreeState) -> u64 {
     tree.last_snapshot >> 32
@@ -66,6 +69,40 @@ pub fn newest(tx: &Tx<'_>, ino: InodeNo, ids: Range<u64>) -> io::Result<Option<u
     }
 
     Ok(best)
+}
+
+/// The searches of one log entry above directories, so that the files in each share one.
+#[derive(Default)]
+pub struct Searches {
+    /// The newest id and the number of the snapshots for which the results hold.
+    snapshots: (u64, u64),
+    found: BTreeMap<(InodeNo, u64, u64), Option<u64>>,
+}
+
+impl Searches {
+    /// The newest snapshot that contains an inode.
+    pub fn newest(&mut self, tx: &Tx<'_>, tree: &TreeState, ino: InodeNo) -> io::Result<Option<u64>> {
+        let snapshots = (tree.last_snapshot, tree.snapshots);
+        if std::mem::replace(&mut self.snapshots, snapshots) != snapshots {
+            self.found.clear();
+        }
+
+        let mut budget = FEW_LINKS;
+        let links = links(tx, ino, &mut budget)?;
+        if budget == 0 {
+            return newest(tx, ino, 0..NOW);
+        }
+
+        let own = tx.last(&snapshot_root(ino, 0), &snapshot_root(ino, NOW))?;
+        let mut best = own.map(|(key, _)| number(&key, 1)).transpose()?;
+        for (dir, ids) in links {
+            best = best.max(match self.found.entry((dir, ids.start, ids.end)) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(vacant) => *vacant.insert(newest(tx, dir, ids)?),
+            });
+        }
+        Ok(best)
+    }
 }
 
 /// The directories in which an inode has had names, each with the ids that see the name. Incomplete if the

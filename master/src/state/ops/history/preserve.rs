@@ -74,7 +74,11 @@ pub fn rows(s: &mut ApplyContext<'_>, changes: &Changes) -> OpResult<()> {
     for (owner, rows) in by_owner(changes) {
         let Some(mut inode) = s.tx.find_inode(owner)? else { continue };
         if !coverage::is_current(&s.tx, epoch, inode.coverage)? {
-            let snapshot = coverage::newest(&s.tx, owner, 0..NOW)?.unwrap_or(0);
+            let newest = match &s.cluster.tree {
+                Some(tree) if s.contains_tenants() => s.coverage.newest(&s.tx, tree, owner)?,
+                _ => coverage::newest(&s.tx, owner, 0..NOW)?,
+            };
+            let snapshot = newest.unwrap_or(0);
             let holder = if snapshot == inode.coverage.snapshot { inode.coverage.holder } else { 0 };
             inode.coverage = Coverage { epoch, snapshot, holder };
         }

@@ -52,7 +52,7 @@ pub fn prepare(
     mutation: &v1::Mutation,
 ) -> OpResult<()> {
     if let (Some(scope), Some(op)) = (&command.scope, &mutation.op) {
-        scope::check(&s.tx, scope, op)?;
+        scope::check(&s.tx, scope, op, &mut scope::Reached::default())?;
     }
 
     match &mutation.op {
