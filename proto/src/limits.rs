@@ -13,6 +13,10 @@ pub const XATTR_VALUE_MAX: usize = 64 << 10;
 pub const XATTR_LIST_MAX: usize = 64 << 10;
 /// The most hard links an inode may have.
 pub const LINK_MAX: u32 = 65_000;
+/// How deep new directories may nest below the cluster's root.
+pub const DEPTH_MAX: u32 = 1024;
+/// How deep a client nests directories asynchronously below one whose write lease the leader has granted.
+pub const ASYNC_NESTING_MAX: u32 = 32;
 /// The largest file size: what off_t holds.
 pub const FILE_SIZE_MAX: u64 = i64::MAX as u64;
 /// The most supplementary groups a credential carries (Linux: NGROUPS_MAX).

@@ -119,6 +119,8 @@ struct HeldLease {
     is_unshared: bool,
     /// This client has renamed the inode under this lease.
     was_renamed: bool,
+    /// How far this new directory is below one whose write lease the leader has granted.
+    nesting: u32,
     /// It must be returned without waiting for the flush.
     is_revoked: bool,
 }
@@ -140,6 +142,7 @@ impl HeldLease {
             is_unshared: false,
             is_revoked: false,
             was_renamed: false,
+            nesting: 0,
         }
     }
 
@@ -392,6 +395,17 @@ impl Leases {
     /// created.
     pub(crate) fn is_unpublished(&self, ino: InodeNo) -> bool {
         self.is_unshared(ino) && self.shard(ino).peek(&ino).is_some_and(|held| !held.was_renamed)
+    }
+
+    /// The nesting of a new directory in this one. None: it could exceed the depth limit.
+    pub(crate) fn nesting_in(&self, dir: InodeNo) -> Option<u32> {
+        Some(self.shard(dir).peek(&dir)?.nesting + 1).filter(|nesting| *nesting <= limits::ASYNC_NESTING_MAX)
+    }
+
+    pub(crate) fn set_nesting(&self, dir: InodeNo, nesting: u32) {
+        if let Some(held) = self.shard(dir).peek_mut(&dir) {
+            held.nesting = nesting;
+        }
     }
 
     pub(crate) fn renamed(&self, ino: InodeNo) {

@@ -210,6 +210,7 @@ impl ClientState {
             return None;
         }
 
+        let nesting = if create.kind() == Kind::Dir { self.session.leases().nesting_in(parent)? } else { 0 };
         let session = crate::Master::session(&*self.session);
         let (ino, more) = order.0.numbers.next(session);
         if let Some(buckets) = more {
@@ -233,6 +234,7 @@ impl ClientState {
         self.cache.apply_local_names(parent, dir.version, None, Some((&create.name, &attr)));
         if is_dir(&attr) {
             self.cache.apply_local_mkdir(&attr);
+            self.session.leases().set_nesting(ino, nesting);
         }
 
         if !create.open {

@@ -63,6 +63,9 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
         }
     }
 
+    for dir in usage::depth::miscounted(&found.directories, tree) {
+        violations.push(recount(), format!("directory {dir} miscounts the heights of its subdirectories"));
+    }
     if tree.ledger > 0 && !is_being_repaired {
         check_xattr_sizes(found, violations);
     }

@@ -12,6 +12,7 @@ mod repair;
 mod replication_factor;
 mod rules;
 mod safety;
+mod work;
 
 use super::*;
 use dfs_proto::limits::{NAME_MAX, REAP_ROWS_MAX};

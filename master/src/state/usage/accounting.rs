@@ -1,10 +1,10 @@
 //! Accounting: derives the changes of the usage counters from the inode rows, xattrs and links that a command
 //! has changed, and enforces quotas. A *link* is a row of the parent index.
 
-use super::charges;
 use super::deltas::{Deltas, Rule};
 use super::ledger::Ledger;
 use super::totals::{Totals, Weight};
+use super::{charges, depth};
 use crate::state::context::ApplyContext;
 use crate::state::keys::{self, NO_PARENT, tag};
 use crate::state::kv::{Changes, Key};
@@ -108,6 +108,7 @@ impl Postings {
             } else {
                 let row = s.directories.get(&s.tx, dir)?;
                 all().try_for_each(|deltas| deltas.ledger.forget(&mut s.tx, dir, row))?;
+                depth::set_counted(s, dir, false)?;
                 s.directories.remove(&mut s.tx, dir);
             }
         }
@@ -294,10 +295,11 @@ pub fn review_charges(s: &mut ApplyContext<'_>, op: &v1::ReviewCharges) -> OpRes
 }
 
 pub(super) fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result<()> {
+    depth::set_counted(s, dir, false)?;
     let row = s.directories.get_mut(&s.tx, dir)?;
     row.parent = number(link, 1)?;
     row.name = Bytes::copy_from_slice(keys::tail(link, 2).unwrap_or_default());
-    Ok(())
+    depth::set_counted(s, dir, true)
 }
 
 /// Starts the counters of a new cluster, which has nothing to count.

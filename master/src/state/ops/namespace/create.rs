@@ -8,6 +8,7 @@ use crate::state::ops::session;
 use crate::state::permissions::acl::{self, Acl};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult, refused};
+use crate::state::usage::depth;
 use bytes::Bytes;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::limits::{LINK_MAX, PATH_MAX};
@@ -29,6 +30,10 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
 
     permissions::may_add(&s.tx, by.cred, &parent)?;
     check_kind(by, op)?;
+    if op.kind() == Kind::Dir {
+        depth::check_mkdir(s, parent.ino())?;
+    }
+
     let inode = create_unnamed(s, by, &parent, op)?;
     if op.anonymous {
         orphan::put(s, inode.ino(), Orphan::Anonymous);

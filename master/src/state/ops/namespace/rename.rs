@@ -9,6 +9,7 @@ use crate::state::kv::Tx;
 use crate::state::ops::history::{placement, succession};
 use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
+use crate::state::usage::depth;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
@@ -72,6 +73,13 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     }
 
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
+    if ends.moved.is_dir() {
+        depth::check_move(s, ends.moved.ino(), ends.from, ends.to)?;
+    }
+    if let Some(target) = ends.target.as_ref().filter(|target| op.exchange && target.is_dir()) {
+        depth::check_move(s, target.ino(), ends.to, ends.from)?;
+    }
+
     for file in std::iter::once(&ends.moved).chain(&ends.target) {
         placement::before_move(s, file)?;
     }
