@@ -42,6 +42,7 @@ impl ClientState {
     /// Returns when a write fits the file's quotas, or fails with `ErrorQuota`.
     pub(super) async fn take_credit(&self, ino: InodeNo, offset: u64, length: usize) -> DataResult<()> {
         let leases = self.session.leases();
+        let mut has_caught_up = false;
         while let Some(file) = self.files.state(ino).filter(|file| !self.fits_quota(file, offset, length)) {
             self.settle_lost(ino).await?;
             // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting
@@ -55,7 +56,15 @@ impl ClientState {
 
             let generation = leases.window.generation();
             let take = hold::Op::TakeCredit(v1::TakeCredit { ino: ino.get(), size: offset + length as u64 });
-            let credit = match self.master.hold(&own_cred(), take).await? {
+            let result = self.master.hold(&own_cred(), take).await;
+            if !has_caught_up && result.as_ref().is_err_and(|error| error.code == v1::ErrorCode::ErrorQuota) {
+                // The request may have overtaken removals.
+                self.session.caught_up().await?;
+                has_caught_up = true;
+                continue;
+            }
+
+            let credit = match result? {
                 answer::Body::Credit(credit) => credit,
                 other => return Err(unexpected(&other).into()),
             };
@@ -84,6 +93,8 @@ impl ClientState {
         if let Some(file) = self.files.state(InodeNo(attr.ino)) {
             file.exempt_from.store(0, Ordering::Relaxed);
             if file.is_near_quota() {
+                // Its credit is from the old owner's quotas.
+                file.credit.store(0, Ordering::Relaxed);
                 return false;
             }
         }

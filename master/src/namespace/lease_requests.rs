@@ -4,7 +4,7 @@ use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::queries::{self, Read, ReadOp, gone};
 use super::reply::{Done, Shown, answer, failed, leased, reply};
-use super::{quotas, recall_guard, write_barrier};
+use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, history::views};
 use dfs_proto::v1::answer::Body;
@@ -41,12 +41,16 @@ pub async fn take_lease(
 
     if is_dir && kind == Kind::Write {
         let contenders = link.namespace.tables().leases.contenders(link.session, ino);
-        if contenders > CONTENDERS_MAX || quotas::is_near(&link.namespace, ino) {
+        if contenders > CONTENDERS_MAX || !write_grants::may_lease_directory(&link, ino) {
             return refused(ErrorCode::ErrorBusy.into());
         }
     }
 
     recall_guard::take(&link, ino, kind).await?;
+    if is_dir {
+        // The reservation may have ended during the wait.
+        quotas::cover_lease(&link, ino);
+    }
     let credit = pass.filter(|_| !is_dir).and_then(|_| quotas::initial_credit(&link, ino));
     link.namespace.leader.master.confirm().await?;
 

@@ -8,6 +8,7 @@ use crate::chunks::write_quorum;
 use dfs_proto::v1::{Actor, Cred, ErrorCode, mutation};
 use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 
 /// What the session has opened an inode for.
@@ -35,7 +36,10 @@ pub struct SessionLink {
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub async_order: Arc<tokio::sync::Mutex<()>>,
     pub quorum_retries: write_quorum::Retries,
-    pub quota_sampler: super::quotas::Sampler,
+    /// Spares most asynchronous operations and commits the search for their quotas.
+    pub quota_sampler: AtomicU64,
+    /// The client obeys write windows.
+    pub has_window: bool,
 }
 
 impl SessionLink {
@@ -46,6 +50,7 @@ impl SessionLink {
         actor: Actor,
         generation: u64,
         replaced: watch::Receiver<u64>,
+        has_window: bool,
     ) -> Self {
         Self {
             namespace,
@@ -57,6 +62,7 @@ impl SessionLink {
             async_order: Arc::default(),
             quorum_retries: Default::default(),
             quota_sampler: Default::default(),
+            has_window,
         }
     }
 

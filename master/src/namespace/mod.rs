@@ -26,3 +26,4 @@ pub(crate) mod sessions;
 pub(crate) mod state;
 mod tables;
 pub(crate) mod write_barrier;
+mod write_grants;

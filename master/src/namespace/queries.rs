@@ -6,7 +6,7 @@ use super::link::{SessionLink, opened};
 use super::locks::table::{Owner, Range};
 use super::opens::Access;
 use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
-use super::{quotas, recall_guard, write_barrier};
+use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
@@ -410,9 +410,13 @@ fn lease_returned_inodes(
     // The client is about to change this directory's entries one after another.
     let taken = match &query.op {
         Some(Op::ReadDir(read)) if read.take => {
-            Some(InodeNo(read.ino)).filter(|dir| !quotas::is_near(&link.namespace, *dir))
+            Some(InodeNo(read.ino)).filter(|dir| write_grants::may_lease_directory(link, *dir))
         }
         _ => None,
+    };
+    let uncovered = match &answer.body {
+        Some(Body::DirPage(page)) if taken.is_some() => write_grants::with_own_quotas(link, page),
+        _ => Vec::new(),
     };
 
     let mut tables = link.namespace.tables();
@@ -475,7 +479,7 @@ fn lease_returned_inodes(
     let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
     let owns_directory = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
     let mut grant = |ino: &InodeNo| {
-        (owns_directory && tables.leases.grant(session, *ino, Kind::Write, seen))
+        (owns_directory && !uncovered.contains(ino) && tables.leases.grant(session, *ino, Kind::Write, seen))
             || tables.leases.grant(session, *ino, Kind::Read, seen)
     };
     granted.retain(|ino| serving && grant(ino));
@@ -558,7 +562,13 @@ impl Opening {
             Err(error) => return refused(store_failed("opening a file", &error)),
         };
 
-        let buffers = open.write && !quotas::is_near(&self.link.namespace, self.ino);
+        let buffers = open.write && quotas::may_buffer(&self.link, self.ino);
+        if buffers {
+            quotas::admit_owner(&self.link, &attr);
+        } else if open.write {
+            quotas::cover_lease(&self.link, self.ino);
+        }
+
         let mut leases = {
             let mut tables = self.link.namespace.tables();
             if tables.leases.is_hidden(session, self.ino) {

@@ -19,7 +19,7 @@ use crate::state::snapshots;
 use crate::state::usage;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{ErrorCode, tree_change};
-use dfs_proto::{FeatureLevel, FsError, InodeNo};
+use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -224,6 +224,18 @@ async fn below(namespace: &Namespace, top: InodeNo, inos: &[InodeNo]) -> Vec<Ino
 /// Recalls the write leases that exist in a tree now, and returns their number.
 pub async fn recall_writers(namespace: &Arc<Namespace>, top: InodeNo) -> Result<usize, NotLeading> {
     let leased = namespace.tables().leases.write_leased();
+    let inos = below(namespace, top, &leased).await;
+    let count = inos.len();
+    recall(namespace, inos).await.map(|()| count)
+}
+
+/// The same for the leases of one session.
+pub async fn recall_writer(
+    namespace: &Arc<Namespace>,
+    session: SessionId,
+    top: InodeNo,
+) -> Result<usize, NotLeading> {
+    let leased = namespace.tables().leases.write_leased_by(session);
     let inos = below(namespace, top, &leased).await;
     let count = inos.len();
     recall(namespace, inos).await.map(|()| count)

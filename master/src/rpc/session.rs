@@ -99,11 +99,12 @@ async fn hello(
     let rest = ClientFrame { hello: None, ..first };
     let master = &supervisor.master;
     let predecessor = hello.predecessor.as_ref().map(|ended| v1::Predecessor { locks: Vec::new(), ..*ended });
+    let window = hello.window.clone().unwrap_or_default();
     match attach(&supervisor, peer, hello).await {
         Ok((link, observer, welcome)) => {
             let history = link.namespace.leader.history.clone();
             let masters = master.node.voters();
-            let mut connection = Connection::new(link, observer, inbound, rest, predecessor)?;
+            let mut connection = Connection::new(link, observer, inbound, rest, predecessor, window)?;
             let directives = Some(connection.directives());
             let frame = MasterFrame {
                 welcome: Some(welcome),
@@ -200,7 +201,18 @@ async fn attach(
         }
 
         let actor = refusals::actor_of(peer);
-        (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
+        (
+            Arc::new(SessionLink::new(
+                Arc::clone(&namespace),
+                session,
+                rule,
+                actor,
+                generation,
+                replaced,
+                hello.window.is_some(),
+            )),
+            last,
+        )
     };
     namespace.reclaim(last);
 

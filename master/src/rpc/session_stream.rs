@@ -28,7 +28,8 @@ use crate::state::feature_level;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
 use dfs_proto::v1::{
-    ClientFrame, Directives, LeaseKind, MasterFrame, Predecessor, Recall, Timestamp, hold, request,
+    ClientFrame, Directives, LeaseKind, MasterFrame, Predecessor, Recall, Timestamp, WriteWindow, hold,
+    request,
 };
 use dfs_telemetry::Counter;
 use futures::stream::FuturesUnordered;
@@ -63,6 +64,8 @@ pub struct Connection {
     closing: bool,
     /// The client's last expired session, until it is released.
     predecessor: Option<Predecessor>,
+    /// The write window that the client knows.
+    window: WriteWindow,
 }
 
 impl Connection {
@@ -74,7 +77,9 @@ impl Connection {
         inbound: Streaming<ClientFrame>,
         first: ClientFrame,
         predecessor: Option<Predecessor>,
+        window: WriteWindow,
     ) -> Option<Self> {
+        quotas::attached(&link, &window);
         let ended = link.namespace.leader.ended();
         let replaced = link.replaced.clone();
         let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
@@ -93,6 +98,7 @@ impl Connection {
             replaced,
             closing: false,
             predecessor,
+            window,
         };
         connection.accept(first).is_ok().then_some(connection)
     }
@@ -217,6 +223,7 @@ impl Connection {
             if let Some(predecessor) = self.predecessor.take() {
                 namespace.tables().release_predecessor(&predecessor);
             }
+            quotas::release_idle(&self.link);
             self.running.push(alive(Arc::clone(&self.link), frame.keep_alive).boxed());
         }
 
@@ -339,6 +346,7 @@ impl Connection {
     fn take_frame(&mut self) -> Option<MasterFrame> {
         let session = self.link.session;
         let directives = self.directives.has_changed().unwrap_or(false).then(|| self.directives());
+        let window = Some(quotas::window(&self.link)).filter(|window| *window != self.window);
         let masters =
             if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
         let cluster =
@@ -358,11 +366,15 @@ impl Connection {
             || !revoked_leases.is_empty()
             || !asks.is_empty()
             || surplus > 0
+            || window.is_some()
             || directives.is_some();
         if self.replies.is_empty() && self.keep_alive == 0 && !news {
             return None;
         }
 
+        if let Some(window) = &window {
+            self.window.clone_from(window);
+        }
         let mut frame = MasterFrame {
             now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
@@ -372,6 +384,7 @@ impl Connection {
             asks,
             return_leases: surplus,
             revoked_leases,
+            window,
             directives,
             ..MasterFrame::default()
         };

@@ -7,12 +7,11 @@ use crate::chunks::nodes::PendingReplicas;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::namespace::leases::table::{ClaimId, Clock, Intent, Kind};
 use crate::namespace::link::SessionLink;
-use crate::namespace::quotas;
 use crate::namespace::recall_guard::see;
 use crate::namespace::tables::SessionTables;
+use crate::namespace::{quotas, write_grants};
 use crate::state::{self, Applied};
 use dfs_proto::InodeNo;
-use dfs_proto::operation::Cost;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Answer, Command, mutation};
 use dfs_telemetry::trace;
@@ -34,8 +33,6 @@ pub struct Change {
     /// The lease that the session gets on the directories whose entries it changed, if nothing conflicts.
     on_parents: Option<Kind>,
     admission: Admission,
-    /// A file that it may enlarge by any amount.
-    resized: Option<InodeNo>,
     /// The replicas that it allocates. It may be applied even after its client has gone.
     pub(super) pending_replicas: Option<PendingReplicas>,
 }
@@ -82,7 +79,6 @@ impl Change {
             parents: Vec::new(),
             on_parents: None,
             admission: Admission::default(),
-            resized: None,
         })
     }
 
@@ -96,9 +92,6 @@ impl Change {
         admitted: LeaderResult<Admission>,
     ) -> LeaderResult<Self> {
         let admission = admitted?;
-        let resized = op.describe().changes.filter(|_| {
-            op.describe().execution.cost == Cost::ManyRows || matches!(op, mutation::Op::Fallocate(_))
-        });
         let names = state::names_of(op);
         let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
         let seen = link.namespace.tables().leases.clock();
@@ -113,7 +106,6 @@ impl Change {
             parents,
             on_parents,
             admission,
-            resized,
         };
 
         if !names.is_empty() {
@@ -195,11 +187,25 @@ impl Change {
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
     }
 
+    /// The inodes on which the quotas and the depth limit allow a write lease with this response.
+    fn writable(&self, answer: &Answer, opened: bool) -> Vec<InodeNo> {
+        let link = &*self.link;
+        let wanted = self.parents.iter().copied().filter(|_| self.on_parents == Some(Kind::Write));
+        let file = match &answer.body {
+            Some(Body::Entry(entry)) if opened && self.on_parents.is_some() => {
+                entry.attr.map(|attr| InodeNo(attr.ino))
+            }
+            _ => None,
+        };
+
+        let dirs = wanted.filter(|dir| write_grants::may_lease_directory(link, *dir));
+        dirs.chain(file.filter(|file| quotas::may_buffer(link, *file))).collect()
+    }
+
     /// Ends an applied change. Returns the clock since which no other session has changed its inodes, and the
     /// inodes on which the response grants leases.
     pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
-        let near_quota =
-            self.parents.iter().chain(&self.resized).any(|ino| quotas::is_near(&self.link.namespace, *ino));
+        let writable = self.writable(answer, opened);
         let mut tables = self.link.namespace.tables();
         let now = self.link.namespace.now();
         if let Some(claim) = self.claim.take() {
@@ -211,7 +217,7 @@ impl Change {
             // A replaced stream cannot deliver a lease.
             let given = tables.serves(self.link.session, self.link.generation)
                 && !tables.shared.is_shared(ino, now)
-                && !(near_quota && kind == Kind::Write)
+                && (kind == Kind::Read || writable.contains(&ino))
                 && tables.leases.grant(self.link.session, ino, kind, self.seen);
             if given {
                 granted.push(ino);

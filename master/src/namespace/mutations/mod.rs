@@ -13,6 +13,7 @@ use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
 use super::reply::{Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
+use super::write_grants::Effects;
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::space::pacing;
@@ -127,7 +128,7 @@ pub async fn mutate(
 
     let is_audited = link.namespace.leader.master.settings.audit.enabled;
     let actor = is_audited.then(|| v1::Actor { uid: link.author(op, &cred), ..link.actor.clone() });
-    link.quota_sampler.observe(&link.namespace, op, behind.is_some());
+    let effects = Effects::of(op, behind.is_some());
 
     let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
     let holds_leases = leased_change.is_some();
@@ -260,9 +261,7 @@ pub async fn mutate(
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
     }
-    if let Some(Body::Renamed(renamed)) = &answer.body {
-        super::quotas::renamed(&link.namespace, renamed);
-    }
+    effects.applied(&link, &answer);
     settle(&link, &answer, creating, linking);
 
     if let Some(Body::Inos(range)) = &answer.body {
@@ -272,11 +271,13 @@ pub async fn mutate(
     let created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
     if repeated {
         drop(change);
+        effects.ended(&link, &answer).await;
         link.namespace.chunks.complete(link.holder(), &mut answer, appends);
         return Ok(Done::Reply(reply(seq, answer)));
     }
 
     let (seen, leases) = change.end(&answer, opening && created);
+    effects.ended(&link, &answer).await;
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }

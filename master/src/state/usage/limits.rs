@@ -77,7 +77,7 @@ pub fn quotas(kv: &dyn Kv, limit: usize) -> io::Result<Vec<Limit>> {
 /// # Errors
 /// The store's.
 pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
-    at_one_moment(kv, |kv| read_limits(&Tx::new(kv), ino, None))
+    Ok(quotas_above(kv, ino)?.limits)
 }
 
 /// The same, and for a directory the quotas of a file that this user would create in it.
@@ -85,12 +85,12 @@ pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
 /// # Errors
 /// The store's.
 pub fn limits_for(kv: &dyn Kv, ino: InodeNo, cred: &Cred) -> io::Result<Vec<Limit>> {
-    at_one_moment(kv, |kv| read_limits(&Tx::new(kv), ino, Some(cred)))
+    at_one_moment(kv, |kv| read_limits(&Tx::new(kv), ino, Some(cred))).map(|above| above.limits)
 }
 
-fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<Vec<Limit>> {
-    let Some(tree) = tree_with_quotas(tx)? else { return Ok(Vec::new()) };
-    let Some(inode) = tx.find_inode(ino)? else { return Ok(Vec::new()) };
+fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<QuotasAbove> {
+    let Some(tree) = tree_with_quotas(tx)? else { return Ok(QuotasAbove::default()) };
+    let Some(inode) = tx.find_inode(ino)? else { return Ok(QuotasAbove::default()) };
     let ledger = Ledger::in_force(&tree);
     let weight = Weight::of(&inode);
 
@@ -114,9 +114,11 @@ fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<
     }
 
     let mut limits = Vec::new();
+    let mut owner_directories = Vec::new();
     for (dir, row) in directories.ancestry(tx, names_below.keys().copied())? {
         let names = names_below.get(&dir).copied().unwrap_or(1);
         *names_below.entry(InodeNo(row.parent)).or_default() += names;
+        owner_directories.extend((row.owner_quotas > 0).then_some(dir));
 
         for account in accounts.iter().copied() {
             let Some(quota) = owner_quotas::get(tx, dir, row, account)? else { continue };
@@ -124,15 +126,40 @@ fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<
             limits.push(Limit { names, ..Limit::new(dir, account, quota, totals) });
         }
     }
-    Ok(limits)
+    Ok(QuotasAbove { limits, owner_directories })
 }
 
-/// Whether some user or group has a quota at or above an inode.
+/// The [`limits()`] of an inode, and the directories at or above it where some user or group has a quota.
+#[derive(Default)]
+pub struct QuotasAbove {
+    pub limits: Vec<Limit>,
+    pub owner_directories: Vec<InodeNo>,
+}
+
+/// # Errors
+/// The store's.
+pub fn quotas_above(kv: &dyn Kv, ino: InodeNo) -> io::Result<QuotasAbove> {
+    at_one_moment(kv, |kv| read_limits(&Tx::new(kv), ino, None))
+}
+
+/// One quota of a directory.
 ///
 /// # Errors
 /// The store's.
-pub fn has_owner_quotas(kv: &dyn Kv, ino: InodeNo) -> io::Result<bool> {
-    any_above(kv, ino, |row, _| row.owner_quotas > 0)
+pub fn limit(kv: &dyn Kv, dir: InodeNo, account: Account) -> io::Result<Option<Limit>> {
+    at_one_moment(kv, |kv| {
+        let tx = Tx::new(kv);
+        let Some(tree) = tree_with_quotas(&tx)? else { return Ok(None) };
+        let row = super::row(&tx, dir)?;
+        let Some(quota) = owner_quotas::get(&tx, dir, &row, account)? else { return Ok(None) };
+        Ok(Some(Limit::new(dir, account, quota, Ledger::in_force(&tree).get(&tx, dir, &row, account)?)))
+    })
+}
+
+/// # Errors
+/// The store's.
+pub fn has_own_quotas(kv: &dyn Kv, dir: InodeNo) -> io::Result<bool> {
+    Ok(policy::has_quotas(&super::row(&Tx::new(kv), dir)?))
 }
 
 /// Whether open orphans count in a quota at or above an inode.

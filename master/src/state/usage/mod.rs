@@ -7,6 +7,8 @@ pub(super) mod accounting;
 pub mod allowance;
 pub mod charges;
 mod deltas;
+pub mod depth;
+mod directories;
 pub(super) mod ledger;
 mod limits;
 pub(super) mod owner_quotas;
@@ -15,18 +17,18 @@ pub mod recount;
 pub(super) mod report;
 mod totals;
 
-pub use limits::{Limit, filter_below, has_charges, has_owner_quotas, limits, limits_for, quotas};
+pub use directories::Directories;
+pub use limits::{
+    Limit, QuotasAbove, filter_below, has_charges, has_own_quotas, limit, limits, limits_for, quotas,
+    quotas_above,
+};
 pub(super) use totals::{Totals, Weight};
 
-use super::access::parent_index::NO_PARENT;
 use super::keys::{self, tag};
 use super::kv::Tx;
 use super::rows::number;
 use dfs_proto::v1::{DirectoryRow, ErrorCode, TreeState};
 use dfs_proto::{FsError, InodeNo};
-use smallvec::SmallVec;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 pub(super) fn key(dir: InodeNo) -> Vec<u8> {
@@ -60,73 +62,4 @@ pub fn policies(tx: &Tx<'_>, after: InodeNo, limit: usize) -> io::Result<Vec<(In
     let range = (keys::successor(&policy_key(after)), keys::table(tag::POLICY).1);
     let dirs = tx.collect(&range, limit, |key, _| number(key, 0).map(InodeNo))?;
     dirs.into_iter().map(|dir| Ok((dir, row(tx, dir)?))).collect()
-}
-
-/// A write-back cache of directory rows. It has no rollback, so a command changes it only once it can no
-/// longer be refused.
-#[derive(Default)]
-pub struct Directories {
-    rows: BTreeMap<InodeNo, DirectoryRow>,
-    dirty: BTreeSet<InodeNo>,
-}
-
-impl Directories {
-    pub(super) fn get(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&DirectoryRow> {
-        self.load(tx, dir).map(|row| &*row)
-    }
-
-    fn get_mut(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&mut DirectoryRow> {
-        self.dirty.insert(dir);
-        self.load(tx, dir)
-    }
-
-    fn load(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&mut DirectoryRow> {
-        Ok(match self.rows.entry(dir) {
-            Entry::Occupied(cached) => cached.into_mut(),
-            Entry::Vacant(vacant) => vacant.insert(row(tx, dir)?),
-        })
-    }
-
-    pub(super) fn remove(&mut self, tx: &mut Tx<'_>, dir: InodeNo) {
-        self.dirty.remove(&dir);
-        if self.rows.remove(&dir).is_none_or(|row| policy::is_listed(&row)) {
-            tx.delete(policy_key(dir));
-        }
-        tx.delete(key(dir));
-    }
-
-    /// A directory and its ancestors, nearest first.
-    pub(super) fn chain(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
-        self.ancestry(tx, [dir])
-    }
-
-    /// Some directories and their ancestors, each once and before its parent.
-    fn ancestry(
-        &mut self,
-        tx: &Tx<'_>,
-        starts: impl IntoIterator<Item = InodeNo>,
-    ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
-        let mut top_down = SmallVec::<[InodeNo; 16]>::new();
-        let mut seen = BTreeSet::from([NO_PARENT]);
-        for mut dir in starts {
-            let known = top_down.len();
-            while seen.insert(dir) {
-                top_down.push(dir);
-                dir = InodeNo(self.get(tx, dir)?.parent);
-            }
-            top_down[known..].reverse();
-        }
-        Ok(top_down.into_iter().rev().map(|dir| (dir, &self.rows[&dir])).collect())
-    }
-
-    /// The trash retention in a directory: the nearest setting at or above it.
-    pub(super) fn trash_seconds(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<u64> {
-        Ok(self.chain(tx, dir)?.iter().find_map(|(_, row)| row.trash_s).unwrap_or(0))
-    }
-
-    pub(super) fn flush(&mut self, tx: &mut Tx<'_>) {
-        for dir in std::mem::take(&mut self.dirty) {
-            tx.put_row(key(dir), &self.rows[&dir]);
-        }
-    }
 }

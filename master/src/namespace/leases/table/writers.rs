@@ -14,6 +14,12 @@ impl LeaseTable {
         inos
     }
 
+    /// Those of one session.
+    #[must_use]
+    pub fn write_leased_by(&self, session: SessionId) -> Vec<InodeNo> {
+        self.of(session).filter(|ino| self.held(session, *ino) == Some(Kind::Write)).collect()
+    }
+
     /// The sessions that may hold write leases, by their hints.
     pub fn possible_writers(&self) -> impl Iterator<Item = SessionId> {
         self.holders.iter().filter(|(_, holder)| !holder.notes.write.is_empty()).map(|(session, _)| *session)

@@ -1,0 +1,45 @@
+//! Makes a client fail a call with EDQUOT, instead of acknowledging a change that the state machine will
+//! refuse (`docs/design/credit.md`).
+//!
+//! Each write lease below a quota is covered by a reservation for its session, or by credit for its file.
+
+mod credit;
+mod ledger;
+mod table;
+mod windows;
+
+pub use credit::{initial_credit, take_credit};
+pub use ledger::{Quotas, RECALLS};
+pub use windows::{
+    Growth, admit_owner, attached, cover_lease, may_buffer, quota_changed, release_idle, window,
+};
+
+use super::state::Namespace;
+use crate::leader::store_failed;
+use crate::state::usage::{self, Limit};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{self, FsStats};
+
+/// Makes statfs show the nearest limits above an inode.
+pub fn limit_stats(namespace: &Namespace, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
+    let limits = usage::limits_for(&*namespace.kv(), ino, cred)
+        .map_err(|error| store_failed("reading quotas", &error))
+        .unwrap_or_default();
+    if let Some((total, used)) =
+        limits.iter().filter_map(|limit| Some((limit.quota.bytes?, limit.usage.bytes))).min()
+    {
+        stats.total_bytes = total;
+        stats.used_bytes = used.min(total);
+        stats.is_quota = true;
+        stats.free_bytes = limits.iter().filter_map(Limit::free_bytes).fold(stats.free_bytes, u64::min);
+    }
+
+    if let Some((free, used)) = limits
+        .iter()
+        .filter_map(|limit| Some((limit.free_files()?, limit.usage.files + limit.usage.directories)))
+        .min()
+    {
+        stats.free_files = Some(free);
+        stats.files = used;
+    }
+}
