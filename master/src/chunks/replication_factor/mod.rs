@@ -3,5 +3,6 @@
 
 pub mod plan;
 mod run;
+mod sweep;
 
 pub(crate) use run::ReplicationUpdater;

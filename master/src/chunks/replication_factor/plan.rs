@@ -13,6 +13,7 @@
 //!
 //! The planner reads in pages and uses bounded memory for files of any size. `run.rs` proposes the changes.
 
+use crate::state::kv::Tx;
 use crate::state::{self, FurtherUser, Kv};
 use dfs_proto::limits::{REVIEW_CHUNKS, WISHES_PER_COMMAND};
 use dfs_proto::v1::chunk_state::Phase;
@@ -181,7 +182,7 @@ impl<'f> ReplicationPlanner<'f> {
         } else if self.justified.get(&id) == Some(&(wanted, chunk.joined)) {
             wanted
         } else {
-            most(kv, &chunk).await?.max(factor)
+            most(kv, &chunk, factor_of).await?.max(factor)
         };
 
         if replicas >= wanted {
@@ -219,10 +220,22 @@ fn factor_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
     Ok(attr.zip(cluster).map(|(attr, cluster)| state::replication_factor_of(&cluster, &attr)))
 }
 
+type FactorOf = fn(&dyn Kv, InodeNo) -> io::Result<Option<u32>>;
+
+/// The highest replication factor among a chunk's users, without the trash, snapshots and versions.
+pub(super) async fn most_of_live_files(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
+    let if_live: FactorOf = |kv, ino| {
+        let is_retained = Tx::new(kv).find_inode(ino)?.is_some_and(|inode| inode.is_retained());
+        if is_retained { Ok(None) } else { factor_of(kv, ino) }
+    };
+    most(kv, chunk, if_live).await
+}
+
 /// Finds the highest replication factor among a chunk's users. The search stops once it reaches the chunk's
 /// current factor.
 struct Users<'k> {
     kv: &'k dyn Kv,
+    factor_of: FactorOf,
     enough: u32,
     most: u32,
     /// Slices of one file lie side by side.
@@ -233,7 +246,7 @@ impl Users<'_> {
     /// Includes one file. Returns whether the search can stop.
     fn include(&mut self, ino: InodeNo) -> io::Result<bool> {
         if self.last.replace(ino) != Some(ino) {
-            self.most = factor_of(self.kv, ino)?.unwrap_or(0).max(self.most);
+            self.most = (self.factor_of)(self.kv, ino)?.unwrap_or(0).max(self.most);
         }
         Ok(self.most >= self.enough)
     }
@@ -241,10 +254,10 @@ impl Users<'_> {
 
 /// The highest replication factor among the files that use a chunk. Reads the first users of extents before
 /// the further users: a further user cannot become a first user without changing [`ChunkState::joined`].
-async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
+async fn most(kv: &dyn Kv, chunk: &ChunkState, factor_of: FactorOf) -> io::Result<u32> {
     let id = ChunkId(chunk.chunk);
     let mut from = ByteOffset(0);
-    let mut users = Users { kv, enough: chunk.wanted_replicas, most: 0, last: None };
+    let mut users = Users { kv, factor_of, enough: chunk.wanted_replicas, most: 0, last: None };
     loop {
         let page = state::extents(kv, id, from, PAGE)?;
         for (_, extent) in page.iter().filter(|(_, extent)| extent.has_first) {

@@ -3,7 +3,8 @@
 //!
 //! Pending changes are in the replicated state, so a new leader continues where the last one stopped.
 
-use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner};
+use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
+use super::sweep::Sweep;
 use crate::chunks::convert;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;
@@ -40,9 +41,10 @@ impl BackgroundJob for ReplicationUpdater {
         // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any
         // new one. So once a new one has been applied, only this job lowers a chunk's factor.
         let mut settled = false;
+        let mut sweep = Sweep::default();
 
         loop {
-            match pass(&manager, &mut settled).await {
+            match pass(&manager, &mut settled, &mut sweep).await {
                 Ok(Pass { done: 0, left }) if left > 0 => pause = (pause * 2).min(BACKOFF_MAX),
                 Ok(_) => pause = TICK,
                 Err(LeaderError::NotLeading(_)) => return,
@@ -69,7 +71,10 @@ struct Pass {
     left: usize,
 }
 
-async fn pass(manager: &ChunkManager, settled: &mut bool) -> LeaderResult<Pass> {
+async fn pass(manager: &ChunkManager, settled: &mut bool, sweep: &mut Sweep) -> LeaderResult<Pass> {
+    let todo = sweep.step(manager).await?;
+    execute(manager, todo).await?;
+
     let mut pass = Pass::default();
     let mut after = InodeNo(0);
     loop {
@@ -108,14 +113,16 @@ async fn update_files(manager: &ChunkManager, files: &[PendingChange]) -> Leader
     let kv = manager.kv();
     let mut planner = ReplicationPlanner::of(files);
     while let Some(todo) = planner.next(&*kv).await? {
-        for chunk in todo.seals {
-            manager.tasks.seal(chunk, false);
-        }
-        if !todo.wishes.is_empty() {
-            set_factors(manager, todo.wishes).await?;
-        }
+        execute(manager, todo).await?;
     }
     Ok(planner.end())
+}
+
+async fn execute(manager: &ChunkManager, todo: Todo) -> LeaderResult {
+    for chunk in todo.seals {
+        manager.tasks.seal(chunk, false);
+    }
+    if todo.wishes.is_empty() { Ok(()) } else { set_factors(manager, todo.wishes).await }
 }
 
 /// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are

@@ -9,7 +9,7 @@ use crate::state::rows::Inode;
 use dfs_proto::limits::{FILE_SIZE_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, ClusterRow};
-use dfs_proto::{ChunkId, InodeNo};
+use dfs_proto::{ChunkId, FeatureLevel, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Totals computed from the slices.
@@ -116,7 +116,9 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
         let factor = replication_factor::of(cluster, &inode.attr);
         let wanted = chunk.wanted_replicas;
         let wants_too_few = factor > wanted && inode.is_file() && !found.pending_changes.contains(ino);
-        if wants_too_few && reported.insert((*ino, slice.chunk)) {
+        // See `forms/ceiling.rs`. A purged file is an orphan until it is freed.
+        let is_exempt = inode.attr.nlink == 0 && FeatureLevel::of(cluster.format) >= FeatureLevel::V7;
+        if wants_too_few && !is_exempt && reported.insert((*ino, slice.chunk)) {
             violations.push(
                 Subject::Wish(*ino),
                 format!(

@@ -1,8 +1,9 @@
 //! Policy evaluation: the form that an extent is due for.
 
+use super::ceiling::Ceiling;
 use crate::state::keys;
 use crate::state::kv::{Kv, Tx};
-use crate::state::rows::number;
+use crate::state::rows::{Inode, number};
 use dfs_proto::v1::{Attr, ChunkState, ExtentRow, Form, TiersRow, Timestamp};
 use dfs_proto::{ByteOffset, ChunkId, InodeNo};
 use std::collections::BTreeMap;
@@ -19,12 +20,14 @@ pub struct Policies {
     pub changes_at_s: i64,
     /// By inode and current form. None: the inode is gone.
     known: BTreeMap<(u64, Form), Option<Form>>,
+    /// Read when it is first needed.
+    ceiling: Option<Ceiling>,
 }
 
 impl Policies {
     #[must_use]
     pub fn new(tiers: TiersRow, now_s: i64) -> Self {
-        Self { tiers, now_s, changes_at_s: i64::MAX, known: BTreeMap::new() }
+        Self { tiers, now_s, changes_at_s: i64::MAX, known: BTreeMap::new(), ceiling: None }
     }
 
     fn has_passed(&mut self, time_s: i64) -> bool {
@@ -62,13 +65,22 @@ impl Policies {
             return Ok(*known);
         }
 
-        let mut attr = tx.find_inode(InodeNo(ino))?.map(|inode| inode.attr);
+        let user = tx.find_inode(InodeNo(ino))?;
+        let mut is_removed = user.as_ref().is_some_and(Inode::is_retained);
+        let mut attr = user.map(|inode| inode.attr);
         // The old slices in snapshots and versions follow their file's policy while that file exists.
         if let Some(holder) = attr.as_mut().filter(|_| !InodeNo(ino).is_live())
             && let Some(file) = tx.find_inode(InodeNo(holder.parent))?
         {
             holder.erasure = file.attr.erasure;
             holder.tier = file.attr.tier;
+            is_removed = file.trashed;
+        }
+
+        if let Some(attr) = attr.as_mut().filter(|attr| is_removed && attr.erasure.is_some()) {
+            let ceiling = self.ceiling.map_or_else(|| Ceiling::read(tx), Ok)?;
+            self.ceiling = Some(ceiling);
+            attr.erasure.take_if(|code| code.form().width() > ceiling.fragments);
         }
 
         let form = attr.map(|attr| self.of_file(&attr, current));
