@@ -1,6 +1,7 @@
 //! What the servers and the `dfs` command share for monitoring: operation names, activity sums and the audit
 //! log's hash chain.
 
+pub mod alerts;
 pub mod chain;
 pub mod health;
 mod names;
@@ -53,7 +54,7 @@ impl alert::Rule {
 }
 
 impl ClusterRow {
-    /// Whether an alert keeps trash entries, versions and scheduled snapshots beyond their retention.
+    /// Whether a mass-change alert is open, which keeps some history beyond its retention.
     #[must_use]
     pub fn pauses_expiry(&self) -> bool {
         self.audit.as_ref().is_some_and(|audit| audit.pauses_expiry)

@@ -3,6 +3,7 @@
 
 use super::owner_quotas;
 use crate::state::context::{ApplyContext, Caller};
+use crate::state::ops::history::snapshots::Author;
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
@@ -154,5 +155,13 @@ pub fn set_schedule(
     if belongs_to_another {
         return refused(ErrorCode::ErrorNotPermitted, "another user set this schedule");
     }
-    update(s, dir.ino(), |row| row.schedule = (most > 0).then_some(Schedule { uid: by.cred.uid, ..schedule }))
+    if let DirectoryRow { schedule: Some(old), schedule_scope, .. } = *s.directories.get(&s.tx, dir.ino())? {
+        Author { uid: old.uid, scope: schedule_scope }.admit(s, by, "schedule")?;
+    }
+
+    let author = Author::calling(s, by);
+    update(s, dir.ino(), |row| {
+        row.schedule = (most > 0).then_some(Schedule { uid: author.uid, ..schedule });
+        row.schedule_scope = if most > 0 { author.scope } else { 0 };
+    })
 }

@@ -1,5 +1,6 @@
 //! Snapshots of directories: their rows, and the commands that create, lock and delete them.
 
+use crate::state::access::scope;
 use crate::state::context::{ApplyContext, Caller, check_name, is_dots};
 use crate::state::history::keys::{listed, listed_by, release, snapshot, snapshot_name, snapshot_root};
 use crate::state::history::{coverage, views};
@@ -9,12 +10,70 @@ use crate::state::rows::{Inode, OpResult, decode, number, refused};
 use crate::state::usage::policy;
 use crate::time::start_of_extended_lock;
 use dfs_proto::InodeNo;
+use dfs_proto::monitor::alerts;
 use dfs_proto::tree::{LIVE_END, SNAPSHOT_IDS_END, SNAPSHOTS_MAX};
 use dfs_proto::v1::{self, DentryRow, ErrorCode, Kind, Period, SnapshotRow, TreeReport};
 use std::io;
 
 /// Why a locked snapshot is not deleted.
 pub const LOCKED: &str = "the snapshot is locked; `dfs snapshot ls` shows until when";
+
+/// Who has taken a snapshot, or set a schedule.
+#[derive(Clone, Copy)]
+pub struct Author {
+    pub uid: u32,
+    /// The directory that its identity is confined to. 0: none, or unknown because it was below level 7.
+    pub scope: u64,
+}
+
+impl Author {
+    #[must_use]
+    pub fn of(row: &SnapshotRow) -> Self {
+        Self { uid: row.uid, scope: row.scope }
+    }
+
+    pub(in crate::state) fn calling(s: &ApplyContext<'_>, by: &Caller<'_>) -> Self {
+        let is_confined = s.contains_tenants() && by.root != InodeNo::ROOT;
+        Self { uid: by.cred.uid, scope: if is_confined { by.root.get() } else { 0 } }
+    }
+
+    /// The owner of `/` runs a cluster without being root.
+    fn is_operator(self, tx: &Tx<'_>) -> io::Result<bool> {
+        Ok(self.uid == 0 || tx.find_inode(InodeNo::ROOT)?.is_some_and(|root| root.attr.uid == self.uid))
+    }
+
+    fn is_admin(self, tx: &Tx<'_>) -> io::Result<bool> {
+        Ok(self.scope == 0 && self.is_operator(tx)?)
+    }
+
+    /// Whether its work binds an identity that is confined to `root`, whichever user that acts as.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn outranks(self, tx: &Tx<'_>, root: u64) -> io::Result<bool> {
+        if root == 0 || root == self.scope || !self.is_operator(tx)? {
+            return Ok(false);
+        }
+        let Some(own_root) = tx.find_inode(InodeNo(self.scope))? else { return Ok(true) };
+        Ok(!scope::contains(tx, &v1::Scope { root, user: None }, &own_root)?)
+    }
+
+    /// Refuses a caller whom it outranks.
+    pub(in crate::state) fn admit(self, s: &ApplyContext<'_>, by: &Caller<'_>, what: &str) -> OpResult<()> {
+        if self.outranks(&s.tx, Self::calling(s, by).scope)? {
+            return refused(ErrorCode::ErrorNotPermitted, format!("this {what} belongs to an admin"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the cluster's admin, one of its schedules or an alert has taken a snapshot.
+///
+/// # Errors
+/// The store's.
+pub fn is_admins(tx: &Tx<'_>, row: &SnapshotRow) -> io::Result<bool> {
+    Ok(!row.name.is_empty() && Author::of(row).is_admin(tx)?)
+}
 
 /// All snapshots of a directory, in no particular order.
 ///
@@ -110,21 +169,30 @@ pub(in crate::state) fn create(
         return refused(ErrorCode::ErrorExists, "the directory has a snapshot of this name");
     }
 
-    if op.period() == Period::None && count(&s.tx, dir.ino(), SNAPSHOTS_MAX)? == SNAPSHOTS_MAX {
+    if s.contains_tenants() && by.session.get() != 0 && alerts::is_reserved(&op.name) {
+        return refused(ErrorCode::ErrorNotPermitted, "such names belong to intrusion alerts");
+    }
+
+    // The limit of others, and all that a schedule adds to it, leave room for the admin.
+    let caller = Author::calling(s, by);
+    let limit =
+        if s.contains_tenants() && caller.is_admin(&s.tx)? { 2 * SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
+    if op.period() == Period::None && count(&s.tx, dir.ino(), limit)? == limit {
         return refused(
             ErrorCode::ErrorTooManyLinks,
-            format!("a directory can have at most {SNAPSHOTS_MAX} snapshots"),
+            format!("a directory can have at most {limit} snapshots"),
         );
     }
 
     let looks_periodic =
         ["hourly-", "daily-", "weekly-"].iter().any(|prefix| op.name.starts_with(prefix.as_bytes()));
-    let uid = match s.directories.get(&s.tx, dir.ino())?.schedule {
+    let v1::DirectoryRow { schedule, schedule_scope, .. } = *s.directories.get(&s.tx, dir.ino())?;
+    let author = match schedule {
         Some(schedule) if looks_periodic && !by.cred.is_root() && by.cred.uid != schedule.uid => {
             return refused(ErrorCode::ErrorNotPermitted, "such names belong to the directory's schedule");
         }
-        _ if op.period() == Period::None => by.cred.uid,
-        Some(schedule) if by.session.get() == 0 => schedule.uid,
+        _ if op.period() == Period::None => caller,
+        Some(schedule) if by.session.get() == 0 => Author { uid: schedule.uid, scope: schedule_scope },
         _ => return refused(ErrorCode::ErrorInvalid, "only a schedule takes periodic snapshots"),
     };
 
@@ -144,7 +212,8 @@ pub(in crate::state) fn create(
         name: op.name.clone(),
         number: 0,
         created: Some(s.now),
-        uid,
+        uid: author.uid,
+        scope: author.scope,
         locked_until: op.locked_until,
         locked_since: None,
         period: op.period().into(),
@@ -224,6 +293,8 @@ pub(in crate::state) fn delete(
     if row.locked_until.is_some_and(|until| until.key() > s.now.key()) {
         return refused(ErrorCode::ErrorNotPermitted, LOCKED);
     }
+
+    Author::of(&row).admit(s, by, "snapshot")?;
 
     remove(s, &row);
     let has_snapshots = count(&s.tx, dir.ino(), 1)? > 0;
