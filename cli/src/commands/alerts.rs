@@ -4,7 +4,8 @@ use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::output::table;
 use crate::{Result, format, json};
-use dfs_client::v1::{Alert, ClearAlertRequest, ListAlertsRequest, Timestamp};
+use dfs_client::v1::{Alert, AlertsRow, ClearAlertRequest, ListAlertsRequest, Timestamp};
+use std::collections::BTreeSet;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -19,7 +20,7 @@ enum Command {
     /// Close an alert: expiry continues, and its identity can write again
     Clear {
         id: u64,
-        /// Also delete its locked snapshot now. Needs the cluster key, even with an admin credential
+        /// Also delete its locked snapshots now. Needs the cluster key, even with an admin credential
         #[arg(long)]
         delete_snapshot: bool,
     },
@@ -36,21 +37,41 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
         return context.output.summary(&cleared, &format!("alert {id} is closed"));
     }
 
-    let alerts = admin.call(ListAlertsRequest::default()).await?.alerts;
+    let all = admin.call(ListAlertsRequest::default()).await?;
+    let alerts = &all.alerts;
     if context.output.json || alerts.is_empty() {
-        return context.output.summary(&alerts.iter().map(to_json).collect::<Vec<_>>(), "no alerts");
+        return context
+            .output
+            .summary(&alerts.iter().map(|alert| to_json(&all, alert)).collect::<Vec<_>>(), "no alerts");
     }
-    context.output.text(&table(&HEADINGS, &alerts.iter().map(row).collect::<Vec<_>>()))
+    context.output.text(&table(&HEADINGS, &alerts.iter().map(|alert| row(&all, alert)).collect::<Vec<_>>()))
 }
 
-const HEADINGS: [&str; 10] =
-    [">ID", "RAISED", "STATE", "RULE", ">COUNT", "IDENTITY", ">UID", "ADDRESS", "SNAPSHOT", "LAST PATH"];
+const HEADINGS: [&str; 11] = [
+    ">ID",
+    "RAISED",
+    "STATE",
+    "RULE",
+    ">COUNT",
+    "IDENTITY",
+    ">UID",
+    "ADDRESS",
+    "SNAPSHOT",
+    "LAST PATH",
+    "PROTECTS",
+];
 
 fn snapshot(alert: &Alert) -> Option<&str> {
     Some(alert.snapshot.as_str()).filter(|name| alert.snapshot_taken && !name.is_empty())
 }
 
-fn row(alert: &Alert) -> Vec<String> {
+fn directories<'a>(all: &'a AlertsRow, alert: &Alert) -> BTreeSet<&'a [u8]> {
+    all.protections_of(alert.id)
+        .map(|one| if one.path.is_empty() { &b"/"[..] } else { &one.path[..] })
+        .collect()
+}
+
+fn row(all: &AlertsRow, alert: &Alert) -> Vec<String> {
     let state = match (alert.open, alert.read_only) {
         (true, true) => "open, read-only",
         (true, false) => "open",
@@ -58,6 +79,7 @@ fn row(alert: &Alert) -> Vec<String> {
     };
 
     let [identity, uid, address] = format::actor_cells(alert.actor.as_ref());
+    let protected: Vec<_> = directories(all, alert).into_iter().map(format::name).collect();
     vec![
         alert.id.to_string(),
         format::local_time(Some(Timestamp::from_millis(alert.raised_ms))),
@@ -69,10 +91,11 @@ fn row(alert: &Alert) -> Vec<String> {
         address,
         snapshot(alert).unwrap_or("-").to_owned(),
         format::name(&alert.path),
+        if protected.is_empty() { "-".to_owned() } else { protected.join(" ") },
     ]
 }
 
-fn to_json(alert: &Alert) -> json::Alert {
+fn to_json(all: &AlertsRow, alert: &Alert) -> json::Alert {
     let actor = alert.actor.clone().unwrap_or_default();
 
     json::Alert {
@@ -87,6 +110,7 @@ fn to_json(alert: &Alert) -> json::Alert {
         address: actor.address,
         path: json::Name::new(&alert.path),
         snapshot: snapshot(alert).map(str::to_owned),
+        directories: directories(all, alert).into_iter().map(json::Name::new).collect(),
         read_only: alert.read_only && alert.open,
     }
 }

@@ -352,6 +352,10 @@ async fn restore(
         )));
     };
 
+    if to.is_none() && dfs_proto::monitor::alerts::is_of_removed_directory(&snapshot.name) {
+        return Err(CliError::Usage("this snapshot shows a removed directory: restore it with --to".into()));
+    }
+
     let mut source = snapshot_root(remote, dir, &snapshot.name).await?;
     let mut steps = Vec::new();
     for name in names {

@@ -321,8 +321,10 @@ pub struct Alert {
     pub address: String,
     /// The path of the last event; may be empty.
     pub path: Name,
-    /// The name of the locked snapshot that it took, if any.
+    /// The name of the locked snapshots that it took, if any.
     pub snapshot: Option<String>,
+    /// The directories that it protects, with the paths that they had then.
+    pub directories: Vec<Name>,
     /// Whether it keeps the identity from writing.
     pub read_only: bool,
 }

@@ -3,11 +3,13 @@
 
 use crate::leader::audit_settings::AuditSettings;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED};
+use bytes::Bytes;
+use dfs_proto::InodeNo;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::loss::Cause;
-use dfs_proto::v1::{Alert, AuditRecord, Loss};
+use dfs_proto::v1::{Actor, Alert, AuditRecord, Loss};
 use lru::LruCache;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroUsize;
 
@@ -18,11 +20,61 @@ const DENIALS: u64 = 50;
 /// A new file counts if its overwrite and its rename are no further apart than this many others.
 const PAIR_DISTANCE: usize = 256;
 const SOURCES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+/// A mass change that goes on is reported again after this fraction of the limit.
+const FOLLOW_UP_DIVISOR: usize = 10;
+/// A deeper directory counts as its ancestor within these bounds.
+const DIRECTORY_BYTES_MAX: usize = 512;
+const DIRECTORY_DEPTH_MAX: usize = 24;
+
+/// The directory of a path. That of the root is empty.
+pub fn directory_of(path: &[u8]) -> Bytes {
+    let slashes = path.iter().take(DIRECTORY_BYTES_MAX).enumerate().filter(|(_, byte)| **byte == b'/');
+    let end = slashes.take(DIRECTORY_DEPTH_MAX + 1).last().map_or(0, |(at, _)| at);
+    Bytes::copy_from_slice(&path[..end])
+}
+
+#[derive(Clone)]
+pub struct LostFile {
+    pub ino: InodeNo,
+    pub dir: Bytes,
+    pub is_removed: bool,
+}
+
+pub struct Detection {
+    /// It has only its rule, actor, count and path.
+    pub alert: Alert,
+    pub files: Vec<LostFile>,
+    /// It shows where a mass change has gone on, and raises no alert of its own.
+    pub is_follow_up: bool,
+}
+
+impl Detection {
+    fn new(rule: Rule, last: &AuditRecord, events: &[Event], is_follow_up: bool) -> Self {
+        // On a shared mount, the last event may be a bystander's.
+        let mut by_user = BTreeMap::<Option<u32>, usize>::new();
+        events.iter().for_each(|event| *by_user.entry(event.uid).or_default() += 1);
+        let uid = by_user.into_iter().max_by_key(|(_, events)| *events).and_then(|(uid, _)| uid);
+
+        let alert = Alert {
+            rule: rule.into(),
+            actor: last.actor.clone().map(|actor| Actor { uid, ..actor }),
+            count: total(events),
+            path: last.path.clone(),
+            ..Alert::default()
+        };
+        Self { alert, files: events.iter().filter_map(|event| event.file.clone()).collect(), is_follow_up }
+    }
+}
+
+fn total<'e>(events: impl IntoIterator<Item = &'e Event>) -> u64 {
+    events.into_iter().map(|event| event.count).fold(0, u64::saturating_add)
+}
 
 struct Event {
     time_ms: u64,
     count: u64,
-    ino: u64,
+    uid: Option<u32>,
+    file: Option<LostFile>,
     /// The hash of the path, if the file was unlinked.
     unlinked: Option<u64>,
 }
@@ -32,6 +84,9 @@ struct Event {
 struct Source {
     events: VecDeque<Event>,
     new_files: VecDeque<(u64, Cause)>,
+    /// When it last reached the limit, and the events that have not been reported since.
+    detected_ms: Option<u64>,
+    unreported: usize,
 }
 
 impl Source {
@@ -63,8 +118,8 @@ impl Detector {
         Self { settings, sources: LruCache::new(SOURCES_MAX) }
     }
 
-    /// Examines the next record. An alert has only its rule, actor, count and path.
-    pub fn examine(&mut self, time_ms: u64, record: &AuditRecord) -> Option<Alert> {
+    /// Examines the next record.
+    pub fn examine(&mut self, time_ms: u64, record: &AuditRecord) -> Option<Detection> {
         let detects_mass_changes = self.settings.mass_change_files > 0;
         let affects_losses = record.loss.is_some() || record.op == "create";
         let (rule, limit) = match record.error.as_str() {
@@ -79,32 +134,48 @@ impl Detector {
         let source = self.sources.get_or_insert_mut(key, Source::default);
         while source.events.pop_front_if(|event| event.time_ms.abs_diff(time_ms) > WINDOW_MS).is_some() {}
 
-        let mut event = Event { time_ms, count: record.repeats.saturating_add(1), ino: 0, unlinked: None };
+        let uid = record.actor.as_ref().and_then(|actor| actor.uid);
+        let mut event =
+            Event { time_ms, count: record.repeats.saturating_add(1), uid, file: None, unlinked: None };
         if let Some(loss) = record.loss {
             let counts = loss.age_s >= self.settings.new_file_s || source.completes_pair(loss);
-            if !counts || source.events.iter().any(|event| event.ino == loss.ino) {
+            let ino = InodeNo(loss.ino);
+            if !counts || source.events.iter().flat_map(|event| &event.file).any(|file| file.ino == ino) {
                 return None;
             }
-            event.ino = loss.ino;
+
+            let is_removed = loss.cause() == Cause::Removed;
+            let is_replaced = is_removed && !record.new_path.is_empty();
+            let dir = directory_of(if is_replaced { &record.new_path } else { &record.path });
+            event.file = Some(LostFile { ino, dir, is_removed });
             event.unlinked = (record.op == "unlink").then(|| hash(&record.path));
         } else if rule == Rule::MassChange {
             // git and tar update a file by removing it and creating it again.
             let created = Some(hash(&record.path));
+            let before = source.events.len();
             source.events.retain(|event| event.unlinked != created);
+            source.unreported = source.unreported.saturating_sub(before - source.events.len());
             return None;
         }
 
         source.events.push_back(event);
-        let count = source.events.iter().map(|event| event.count).fold(0, u64::saturating_add);
-        (count >= limit).then(|| {
-            source.events.clear();
-            Alert {
-                rule: rule.into(),
-                actor: record.actor.clone(),
-                count,
-                path: record.path.clone(),
-                ..Alert::default()
-            }
+        if total(&source.events) >= limit {
+            source.detected_ms = Some(time_ms);
+            source.unreported = 0;
+            return Some(Detection::new(
+                rule,
+                record,
+                std::mem::take(&mut source.events).make_contiguous(),
+                false,
+            ));
+        }
+
+        source.unreported = source.events.len().min(source.unreported + 1);
+        let goes_on = source.detected_ms.is_some_and(|then| then.abs_diff(time_ms) <= WINDOW_MS);
+        let is_due = source.unreported * FOLLOW_UP_DIVISOR >= self.settings.mass_change_files;
+        (rule == Rule::MassChange && goes_on && is_due).then(|| {
+            let first = source.events.len() - std::mem::take(&mut source.unreported);
+            Detection::new(rule, record, &source.events.make_contiguous()[first..], true)
         })
     }
 }
@@ -137,7 +208,11 @@ mod tests {
                 },
             )
         };
-        (1..=2000).flat_map(|ino| ops.iter().map(move |op| (ino, op))).filter_map(examine).count()
+        (1..=2000)
+            .flat_map(|ino| ops.iter().map(move |op| (ino, op)))
+            .filter_map(examine)
+            .filter(|found| !found.is_follow_up)
+            .count()
     }
 
     #[test]
@@ -154,6 +229,23 @@ mod tests {
             (alerts(&["unlink", "create"], OLD, 1), alerts(&["create", "rename", "unlink"], 0, 1)),
             (0, 0)
         );
+    }
+
+    #[test]
+    fn a_change_that_goes_on_is_reported_early_and_in_its_authors_name() {
+        let mut detector = Detector::new(AuditSettings::default());
+        let examine = |ino| {
+            let record = AuditRecord {
+                actor: Some(Actor { uid: Some(if ino == 500 { 8 } else { 7 }), ..Actor::default() }),
+                loss: Some(Loss { cause: Cause::Overwritten.into(), ino, age_s: OLD }),
+                ..AuditRecord::default()
+            };
+            let found = detector.examine(ino, &record)?;
+            Some((ino, found.files.len(), found.alert.actor?.uid?))
+        };
+
+        let found: Vec<_> = (1..=600).filter_map(examine).collect();
+        assert_eq!(found, [(500, 500, 7), (550, 50, 7), (600, 50, 7)]);
     }
 
     #[test]

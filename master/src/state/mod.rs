@@ -55,8 +55,8 @@ pub use ops::chunks::defragment::kept_by_snapshots;
 pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
 pub use ops::history::trim;
-pub use ops::history::{handovers, placement, release, snapshots};
-pub use ops::namespace::trash;
+pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots};
+pub use ops::namespace::{storage_policy, trash};
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
 

@@ -11,13 +11,9 @@ from harness.calls import sync
 from .audited import LIMIT, identity, populate, reconfigure, records
 
 
-def alert(cluster, rule, seconds=PATIENCE):
+def alert(cluster, rule, seconds=PATIENCE, has_snapshot=False):
     def found():
-        return [
-            one
-            for one in cluster.json("alerts")
-            if one["open"] and one["rule"] == rule and (one["snapshot"] or rule != "mass_change")
-        ]
+        return [one for one in cluster.json("alerts") if one["open"] and one["rule"] == rule and (one["snapshot"] or not has_snapshot)]
 
     cluster.wait_for(f"a {rule} alert is open", found, seconds=seconds)
     return found()[0]
@@ -54,9 +50,7 @@ def test_denials_are_recorded_and_raise_an_alert(cluster, top):
     user = identity(cluster, "guest", "--user", "1001:1001")
     cluster.dfs(*user, "mkdir", *(f"/work/{number}" for number in range(50)), check=False)
     denied = records(cluster, "--identity", "guest")
-    assert [one["path"] for one in denied if one["error"]] == [f"/work/{number}" for number in range(50)], (
-        denied
-    )
+    assert [one["path"] for one in denied if one["error"]] == [f"/work/{number}" for number in range(50)], denied
     assert alert(cluster, "denials")["identity"] == "guest"
     for command in ("audit", "alerts", "top", "logs"):
         cluster.refused(1, "role", *user, command)
@@ -79,17 +73,13 @@ def test_a_mass_change_preserves_the_data(cluster, top):
             opened.write(os.urandom(32))
         file.rename(file.with_suffix(".locked"))
 
-    raised = alert(cluster, "mass_change", 10)
+    raised = alert(cluster, "mass_change", 10, has_snapshot=True)
     took = float(run("date", "-d", raised["time"], "+%s.%N").stdout) - began
-    intact = [
-        file
-        for file in (top.parent / ".snapshots" / raised["snapshot"] / top.name).iterdir()
-        if not file.suffix
-    ]
+    intact = [file for file in (top / ".snapshots" / raised["snapshot"]).iterdir() if not file.suffix]
     print(f"raised {took:.1f} s after the start, with {len(intact)} of {4 * LIMIT} files not renamed")
     assert cluster.metric(cluster.leader(), 'dfs_cluster_open_alerts{rule="mass_change"}') == 1
     assert "mass_change" in cluster.dfs("logs").stdout
-    cluster.refused(1, "locked", "snapshot", "rm", "/", raised["snapshot"])
+    cluster.refused(1, "locked", "snapshot", "rm", "/work", raised["snapshot"])
 
     cluster.dfs("set", "--trash", "1s", "/work")
     cluster.dfs("rm", "/work/f0.locked")
@@ -102,7 +92,7 @@ def test_a_mass_change_preserves_the_data(cluster, top):
     cluster.dfs("alerts", "clear", str(raised["id"]), "--delete-snapshot")
     cluster.wait_for(
         "both are gone",
-        lambda: cluster.json("trash", "ls", "/work") == cluster.json("snapshot", "ls", "/") == [],
+        lambda: cluster.json("trash", "ls", "/work") == cluster.json("snapshot", "ls", "/work") == [],
     )
 
 

@@ -221,7 +221,8 @@ def monitoring(sandbox, dfs):
     dfs("audit verify")
     dfs("audit verify --anchor 1:00", status=1)
 
-    cluster.dfs("rm", "-r", "/d")
+    cluster.dfs("set", "--trash", "off", "/d")
+    cluster.dfs("rm", *(f"/d/{number}" for number in range(1, 12)))
     alerts = dfs("alerts", until=lambda alerts: any(alert["snapshot"] for alert in alerts))
     dfs("alerts clear {}", alerts[0]["id"])
     dfs("alerts clear 999", status=1)

@@ -22,6 +22,7 @@ FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
 ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
+ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
 ADDED_FIELDS |= {f"Usage.{key}" for key in ("used_bytes", "used_files", "uid", "user", "gid", "group")}
 ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports", "Setup.ports.[]", "Snapshot.lock_postponed_until"}
 ADDED_FIELDS |= {"Space.uses", "Space.uses.[]", "SpaceUse.name"}

@@ -10,13 +10,15 @@
 //! * a locked snapshot;
 //! * one that is surplus only because the time has jumped;
 //! * another user's snapshot, unless root has set the schedule;
-//! * anything while a mass-change alert is open. That is checked just before each deletion.
+//! * a snapshot from outside, if a confined identity has set the schedule;
+//! * one that a mass-change alert protects. These two are checked just before each deletion.
 
 use crate::history::{seconds_now_since, seconds_of};
 use crate::time::{Reading, TOLERANCE_MS};
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{CreateSnapshot, Period, Schedule, SnapshotRow, Timestamp};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 const HOUR: u64 = 3600;
@@ -60,9 +62,9 @@ pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, time: &Readin
 
     let mut ops = Vec::new();
     for (period, prefix, length, keep) in periods.into_iter().filter(|(.., keep)| *keep > 0) {
-        let name = snapshot_name(prefix, length, now);
-        let is_due = existing.iter().all(|row| row.name != name);
-        if is_due {
+        let name = free_name(&snapshot_name(prefix, length, now), period, schedule, &existing);
+        let is_due = name.is_some();
+        if let Some(name) = name {
             let create = CreateSnapshot { name: name.into(), locked_until: None, period: period.into() };
             ops.push(Op::CreateSnapshot(create));
         }
@@ -76,6 +78,19 @@ pub fn changes(schedule: Schedule, mut existing: Vec<SnapshotRow>, time: &Readin
         ops.extend(expired.map(|row| Op::DeleteSnapshot(row.name.clone())));
     }
     ops
+}
+
+/// The name for a period's snapshot; None if it exists. Another user's manual snapshot does not stand for it.
+fn free_name(usual: &str, period: Period, schedule: Schedule, existing: &[SnapshotRow]) -> Option<String> {
+    let alike = || existing.iter().filter(|row| row.name.starts_with(usual.as_bytes()));
+    let is_own = |row: &SnapshotRow| row.name == usual && row.uid == schedule.uid && row.scope == 0;
+    if alike().any(|row| row.period() == period || is_own(row)) {
+        return None;
+    }
+
+    let taken: BTreeSet<&[u8]> = alike().map(|row| &row.name[..]).collect();
+    let numbered = (1..=taken.len()).map(|number| format!("{usual}.{number}"));
+    std::iter::once(usual.to_owned()).chain(numbered).find(|name| !taken.contains(name.as_bytes()))
 }
 
 /// Whether `keep` periods have begun since a snapshot. One from the future ages from the last rewind. Without
@@ -96,9 +111,14 @@ fn period_start(period_s: u64, now: u64) -> u64 {
     now.saturating_sub((now + SINCE_MONDAY) % period_s)
 }
 
-/// Whether a change is left out because of an alert.
-pub fn is_suspended(op: &Op, is_expiry_paused: impl FnOnce() -> bool) -> bool {
-    matches!(op, Op::DeleteSnapshot(_)) && is_expiry_paused()
+/// How long a schedule keeps the snapshots of a period.
+pub fn retention_ms(schedule: Schedule, period: Period) -> u64 {
+    1000 * match period {
+        Period::None => 0,
+        Period::Hourly => HOUR * u64::from(schedule.hourly),
+        Period::Daily => DAY * u64::from(schedule.daily),
+        Period::Weekly => 7 * DAY * u64::from(schedule.weekly),
+    }
 }
 
 fn snapshot_name(prefix: &str, period_s: u64, now: u64) -> String {
@@ -149,12 +169,9 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_comes_first_and_an_alert_suspends_only_the_deletion() {
+    fn the_successor_comes_first() {
         let ops = changes_of(ONE_HOURLY);
         assert!(matches!(ops[..], [Op::CreateSnapshot(_), Op::DeleteSnapshot(_)]));
-        assert!(!is_suspended(&ops[0], || true));
-        assert!(is_suspended(&ops[1], || true));
-        assert!(!is_suspended(&ops[1], || false));
     }
 
     #[test]

@@ -5,6 +5,8 @@ use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::namespace::state::Namespace;
 use crate::namespace::write_barrier::Barrier;
+use crate::state::access::author::Author;
+use crate::state::audit::protection::Protected;
 use crate::state::kv::Tx;
 use crate::state::snapshots;
 use crate::state::{Applied, usage};
@@ -56,7 +58,7 @@ impl PeriodicJob for Scheduler {
                 let now = self.namespace.leader.master.env.clock.system_ms() / 1000;
                 let run = match previous.get(&dir) {
                     Some(run) if run.is_current(schedule, now) => *run,
-                    _ => run_schedule(&self.namespace, dir, schedule, now).await?,
+                    _ => run_schedule(&self.namespace, dir, schedule, row.schedule_scope, now).await?,
                 };
                 self.last_runs.insert(dir, run);
             }
@@ -65,18 +67,22 @@ impl PeriodicJob for Scheduler {
     }
 }
 
+/// `scope`: the directory that the schedule's author is confined to, or 0.
 async fn run_schedule(
     namespace: &Arc<Namespace>,
     dir: InodeNo,
     schedule: Schedule,
+    scope: u64,
     now: u64,
 ) -> LeaderResult<LastRun> {
-    let is_expiry_paused = || namespace.leader.master.cluster().is_ok_and(|cluster| cluster.pauses_expiry());
     let existing = snapshots::of_directory(&*namespace.kv(), dir)?;
     let time = namespace.leader.master.clock.reading();
 
-    for op in plan::changes(schedule, existing, &time) {
-        if plan::is_suspended(&op, is_expiry_paused) {
+    for op in plan::changes(schedule, existing.clone(), &time) {
+        if let Op::DeleteSnapshot(name) = &op
+            && let Some(snapshot) = existing.iter().find(|row| row.name == *name)
+            && must_stay(namespace, snapshot, schedule, scope)?
+        {
             continue;
         }
 
@@ -90,6 +96,22 @@ async fn run_schedule(
         total.add(1);
     }
     Ok(LastRun::succeeded(schedule, now))
+}
+
+fn must_stay(
+    namespace: &Namespace,
+    snapshot: &v1::SnapshotRow,
+    schedule: Schedule,
+    scope: u64,
+) -> LeaderResult<bool> {
+    let master = &namespace.leader.master;
+    let kv = namespace.kv();
+    let tx = Tx::new(&*kv);
+    let protected = Protected::load(&tx, &master.cluster()?)?.at(master.clock.reading());
+
+    let is_protected =
+        protected.keeps_scheduled(&tx, snapshot, plan::retention_ms(schedule, snapshot.period()))?;
+    Ok(is_protected || Author::of(snapshot).outranks(&tx, scope)?)
 }
 
 /// Takes or deletes a snapshot on behalf of the cluster.

@@ -1,17 +1,19 @@
 //! The jobs that raise and end alerts, and that take and delete their snapshots.
 
-use super::plan::{self, SnapshotStep};
+use super::plan::{self, Incident};
+use super::survey::Survey;
 use crate::history::change_snapshots;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::monitor::Monitor;
-use crate::monitor::detector::{Detector, WINDOW_MS};
+use crate::monitor::detector::{Detection, Detector, WINDOW_MS};
+use crate::state::alert_snapshots;
 use crate::state::audit::read;
-use crate::state::snapshots;
-use dfs_proto::monitor::chain;
+use crate::state::kv::{Tx, at_one_moment};
+use dfs_proto::monitor::{alerts, chain};
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{self, Alert, AlertsRow, ErrorCode, Timestamp, audit_step, tree_change};
-use dfs_proto::{FsError, InodeNo};
+use dfs_proto::{FeatureLevel, FsError, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,18 +32,20 @@ fn ignore_code(harmless: ErrorCode, result: LeaderResult) -> LeaderResult {
 }
 
 impl Monitor {
-    /// Commits a change of the alerts, if `change` returns one of them.
-    async fn change_alerts(
-        &self,
-        change: impl FnOnce(&mut AlertsRow) -> Option<Alert>,
-    ) -> LeaderResult<Option<Alert>> {
+    /// Commits what `change` does to the alerts.
+    async fn change_alerts<T>(&self, change: impl FnOnce(&mut AlertsRow) -> T) -> LeaderResult<T> {
         let _changing = self.changing_alerts.lock().await;
-        let mut row = read::alerts(&*self.namespace.kv())?;
-        let Some(changed) = change(&mut row) else { return Ok(None) };
-        row.version += 1;
-        self.propose_step(audit_step::Op::SetAlerts(row)).await?;
-        self.refresh()?;
-        Ok(Some(changed))
+        let before = read::alerts(&*self.namespace.kv())?;
+        let mut row = before.clone();
+        let result = change(&mut row);
+        plan::tidy(&mut row);
+
+        if row != before {
+            row.version += 1;
+            self.propose_step(audit_step::Op::SetAlerts(row)).await?;
+            self.refresh()?;
+        }
+        Ok(result)
     }
 
     async fn update(&self, id: u64, change: impl FnOnce(&mut Alert)) -> LeaderResult<Alert> {
@@ -55,28 +59,52 @@ impl Monitor {
         })
     }
 
-    /// `block`: the first record of the block that completed the alert.
-    async fn raise(&self, mut alert: Alert, block: u64) -> LeaderResult {
+    /// The incident with its areas. None: it is the follow-up of an alert that has ended.
+    fn investigate(&self, detection: Detection) -> LeaderResult<Option<(Incident, Vec<plan::Area>)>> {
+        let Detection { mut alert, files, is_follow_up } = detection;
         let settings = self.master.settings.audit;
         let actor = alert.actor.clone().unwrap_or_default();
         alert.open = true;
         alert.raised_ms = self.now_ms();
-        alert.until_ms = self.now_ms() + settings.hold_s * 1000;
+        alert.until_ms = alert.raised_ms + settings.hold_s * 1000;
+        alert.read_only =
+            alert.rule() == Rule::MassChange && settings.make_read_only && !actor.identity.is_empty();
 
-        if alert.rule() == Rule::MassChange {
+        let kv = self.namespace.kv();
+        let survey = Survey::new(&*kv, &actor)?;
+        let incident = Incident {
+            alert,
             // No client can take a random name in advance.
-            alert.snapshot = format!("alert-{:012x}", self.master.env.random() >> 16);
-            alert.read_only = settings.make_read_only && !actor.identity.is_empty();
-        }
+            snapshot_name: alerts::snapshot_name(self.master.env.random()),
+            is_confined: survey.is_confined(),
+            is_scoped: self.master.level()? >= FeatureLevel::V7,
+        };
+
+        let row = read::alerts(&*kv)?;
+        let earlier: Vec<_> = match incident.repeats(&row) {
+            Some(id) => row.protections_of(id).cloned().collect(),
+            None if is_follow_up => return Ok(None),
+            None => Vec::new(),
+        };
+        Ok(Some((incident, survey.areas(&files, &earlier)?)))
+    }
+
+    /// `block`: the first record of the block that completed the alert.
+    async fn raise(&self, detection: Detection, block: u64) -> LeaderResult {
+        let is_follow_up = detection.is_follow_up;
+        let Some((incident, areas)) = self.investigate(detection)? else { return Ok(()) };
 
         let raised = self.change_alerts(|row| {
-            row.examined = block + 1;
-            plan::insert(row, alert)
+            let open = incident.repeats(row);
+            let new = if open.is_some() || is_follow_up { None } else { incident.insert(row) };
+            incident.protect(row, open.or(new)?, &areas);
+            new.inspect(|_| row.examined = block + 1)
         });
-        if let Some(alert) = raised.await? {
-            let v1::Actor { identity, address, uid } = actor;
+        if let Some(id) = raised.await? {
+            let alert = &incident.alert;
+            let v1::Actor { identity, address, uid } = alert.actor.clone().unwrap_or_default();
             tracing::warn!(
-                id = alert.id,
+                id,
                 rule = alert.rule().name(),
                 identity,
                 address,
@@ -99,32 +127,45 @@ impl Monitor {
                 ErrorCode::ErrorNotFound,
                 self.propose_step(audit_step::Op::UnlockSnapshot(id)).await,
             )?;
-            self.delete_snapshot(&alert).await?;
+            self.delete_snapshots(&alert).await?;
         }
         Ok(())
     }
 
-    async fn change_root(&self, op: tree_change::Op) -> LeaderResult {
-        change_snapshots(&self.namespace, InodeNo::ROOT, op).await
-    }
-
-    async fn take_snapshot(&self, alert: &Alert) -> LeaderResult {
+    async fn take_snapshot(&self, alert: &Alert, dir: InodeNo) -> LeaderResult {
         let name = alert.snapshot.clone().into();
         let locked_until = Some(Timestamp::from_millis(alert.until_ms));
         let create =
             tree_change::Op::CreateSnapshot(v1::CreateSnapshot { name, locked_until, ..Default::default() });
-        ignore_code(ErrorCode::ErrorExists, self.change_root(create).await)?;
-        self.update(alert.id, |alert| alert.snapshot_taken = true).await?;
-        tracing::info!(id = alert.id, snapshot = alert.snapshot, "took a locked snapshot for an alert");
-        TAKEN.add(1);
+
+        let result =
+            ignore_code(ErrorCode::ErrorExists, change_snapshots(&self.namespace, dir, create).await);
+        // An earlier leader may have taken it before the directory was removed.
+        let is_taken = result.is_ok() || self.snapshots_of(alert)?.iter().any(|row| row.root == dir.get());
+        ignore_code(ErrorCode::ErrorNotFound, ignore_code(ErrorCode::ErrorStale, result))?;
+        self.change_alerts(|row| plan::settle_snapshot(row, alert.id, dir, is_taken)).await?;
+
+        if is_taken {
+            tracing::info!(id = alert.id, snapshot = alert.snapshot, "took a locked snapshot for an alert");
+            TAKEN.add(1);
+        }
         Ok(())
     }
 
-    async fn delete_snapshot(&self, alert: &Alert) -> LeaderResult {
-        let existing = snapshots::of_directory(&*self.namespace.kv(), InodeNo::ROOT)?;
-        if existing.iter().any(|snapshot| plan::owns_snapshot(alert, snapshot)) {
-            self.change_root(tree_change::Op::DeleteSnapshot(alert.snapshot.clone().into())).await?;
-            DELETED.add(1);
+    fn snapshots_of(&self, alert: &Alert) -> LeaderResult<Vec<v1::SnapshotRow>> {
+        let hash_key = self.master.cluster()?.hash_key.as_ref().try_into().unwrap_or_default();
+        Ok(at_one_moment(&*self.namespace.kv(), |kv| {
+            alert_snapshots::find(&Tx::new(kv), &hash_key, &read::alerts(kv)?, alert)
+        })?)
+    }
+
+    async fn delete_snapshots(&self, alert: &Alert) -> LeaderResult {
+        for snapshot in self.snapshots_of(alert)? {
+            if plan::owns_snapshot(alert, &snapshot) {
+                let delete = tree_change::Op::DeleteSnapshot(snapshot.name);
+                change_snapshots(&self.namespace, InodeNo(snapshot.owner), delete).await?;
+                DELETED.add(1);
+            }
         }
         self.update(alert.id, |alert| alert.snapshot.clear()).await.map(drop)
     }
@@ -174,8 +215,8 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
         // `dfs fsck` and `dfs audit verify` report a corrupt block.
         for block in page.blocks.iter().flat_map(|block| chain::decode(block)).collect::<Vec<_>>() {
             for record in &block.records {
-                if let Some(alert) = detector.examine(block.time_ms, record) {
-                    monitor.raise(alert, block.first).await?;
+                if let Some(detection) = detector.examine(block.time_ms, record) {
+                    monitor.raise(detection, block.first).await?;
                 }
             }
             EXAMINED.add(block.records.len());
@@ -206,18 +247,21 @@ impl PeriodicJob for AlertKeeper {
 
         // One snapshot's failure must not hold up the others.
         let mut result = Ok(());
-        for alert in read::alerts(&*monitor.namespace.kv())?.alerts {
+        let row = read::alerts(&*monitor.namespace.kv())?;
+        for alert in &row.alerts {
             let now_ms = monitor.master.clock.reading().now_since(alert.raised_ms);
-            if alert.open && plan::is_over(&alert, now_ms) {
+            let is_over = plan::is_over(alert, now_ms);
+            if alert.open && is_over {
                 monitor.update(alert.id, |alert| alert.open = false).await?;
             }
 
-            let outcome = match plan::snapshot_step(&alert, now_ms) {
-                Some(SnapshotStep::Take) => monitor.take_snapshot(&alert).await,
-                Some(SnapshotStep::Delete) => monitor.delete_snapshot(&alert).await,
-                None => Ok(()),
-            };
-            result = result.and(outcome);
+            if !is_over {
+                for dir in plan::awaited_snapshots(&row, alert) {
+                    result = result.and(monitor.take_snapshot(alert, dir).await);
+                }
+            } else if !alert.snapshot.is_empty() {
+                result = result.and(monitor.delete_snapshots(alert).await);
+            }
         }
         result
     }

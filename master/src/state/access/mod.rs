@@ -1,6 +1,8 @@
 //! Access control in the state machine: the rows of identities, the parent index, and the check of a
 //! session's scope (I13).
 
+pub mod author;
+pub mod hard_links;
 pub(super) mod parent_index;
 pub(super) mod removed_paths;
 pub mod scope;

@@ -6,11 +6,12 @@ pub(super) mod change;
 pub mod paths;
 pub mod read;
 
+pub use super::ops::history::protection;
+
 use super::context::ApplyContext;
 use super::keys::{self, tag};
-use super::ops::history::snapshots;
+use super::ops::history::{alert_snapshots, snapshots};
 use super::rows::{OpResult, number, refused};
-use dfs_proto::InodeNo;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, AlertsRow, ErrorCode, SnapshotRow, Timestamp, alert, audit_step};
 use std::io;
@@ -83,10 +84,11 @@ fn set_alerts(s: &mut ApplyContext<'_>, row: &AlertsRow) -> OpResult<()> {
 fn unlock_snapshot(s: &mut ApplyContext<'_>, id: u64) -> OpResult<()> {
     let row: AlertsRow = s.tx.row(&ALERTS_KEY)?.unwrap_or_default();
     let alert = row.alerts.iter().find(|alert| alert.id == id).ok_or(ErrorCode::ErrorNotFound)?;
-    let snapshot = snapshots::named(&s.tx, &s.hash_key, InodeNo::ROOT, alert.snapshot.as_bytes())?;
-    if snapshot.locked_until.is_some_and(|until| until != Timestamp::from_millis(alert.until_ms)) {
-        return refused(ErrorCode::ErrorNotPermitted, "the lock of its snapshot was extended");
+    for snapshot in alert_snapshots::find(&s.tx, &s.hash_key, &row, alert)? {
+        if snapshot.locked_until.is_some_and(|until| until != Timestamp::from_millis(alert.until_ms)) {
+            return refused(ErrorCode::ErrorNotPermitted, "the lock of its snapshot was extended");
+        }
+        snapshots::put(s, &SnapshotRow { locked_until: None, ..snapshot });
     }
-    snapshots::put(s, &SnapshotRow { locked_until: None, ..snapshot });
     Ok(())
 }

@@ -97,6 +97,11 @@ impl Paths<'_, '_> {
         if self.is_directory(ino)? { Ok(ino) } else { Ok(self.entries(ino, 1)?[0].0) }
     }
 
+    /// The trash retention in effect in a directory.
+    pub fn trash_seconds(&mut self, dir: InodeNo) -> io::Result<u64> {
+        self.directories.trash_seconds(self.tx, dir)
+    }
+
     /// The path for the record of an open. None: it needs no record. The original of a file in a snapshot may
     /// have moved, so those always need one.
     pub fn of_audited(&mut self, ino: InodeNo) -> io::Result<Option<Bytes>> {

@@ -169,7 +169,9 @@ impl Source {
         match (&self.snapshot, self.shown.class()) {
             _ if attr.kind() != Kind::Dir => attr,
             (Some(row), _) if row.root == stored.ino => {
-                Attr { parent: InodeClass::Listing(self.stored).number().get(), ..attr }
+                // The directories that guarded a removed one may be gone too.
+                let mode = if row.owner == row.root { attr.mode } else { attr.mode & !0o077 };
+                Attr { parent: InodeClass::Listing(InodeNo(row.owner)).number().get(), mode, ..attr }
             }
             (Some(row), _) => Attr { parent: number_in(row, stored.parent), ..attr },
             // A link count of 1 means to find(1) that the number of subdirectories is unknown.

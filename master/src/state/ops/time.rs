@@ -10,17 +10,17 @@
 //! | inodes | by their next mutation, which recalls their leases anyway |
 //! | audit records | never, because of their hash chain; searches use the list of rewinds |
 
-use super::history::snapshots;
+use super::history::{alert_snapshots, snapshots};
 use crate::state::context::ApplyContext;
 use crate::state::dedup::ended_sessions;
 use crate::state::keys::{self, tag};
 use crate::state::retention;
 use crate::state::rows::{OpResult, decode, number};
 use crate::time::backup_dates;
+use dfs_proto::SessionId;
 use dfs_proto::limits::BACKUP_HOLDS_MAX;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, AlertsRow, BackupHold, EndedRow, TimeRewind, Timestamp, TrashRow};
-use dfs_proto::{InodeNo, SessionId};
 use std::io;
 
 const REWINDS_MAX: usize = 8;
@@ -88,13 +88,14 @@ fn rewind_alerts(s: &mut ApplyContext<'_>) -> io::Result<()> {
         return Ok(());
     }
 
+    let before = row.clone();
     for alert in row.alerts.iter_mut().filter(|alert| alert.raised_ms > now_ms) {
         let own_lock = Some(Timestamp::from_millis(alert.until_ms));
         alert.until_ms = now_ms + alert.until_ms.saturating_sub(alert.raised_ms);
         alert.raised_ms = now_ms;
 
-        let snapshot = snapshots::find(&s.tx, &s.hash_key, InodeNo::ROOT, alert.snapshot.as_bytes())?;
-        if let Some(mut snapshot) = snapshot.filter(|snapshot| snapshot.locked_until == own_lock) {
+        let taken = alert_snapshots::find(&s.tx, &s.hash_key, &before, alert)?;
+        for mut snapshot in taken.into_iter().filter(|snapshot| snapshot.locked_until == own_lock) {
             snapshot.locked_since = Some(s.now);
             snapshot.locked_until = Some(Timestamp::from_millis(alert.until_ms));
             snapshots::put(s, &snapshot);

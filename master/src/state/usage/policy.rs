@@ -3,7 +3,7 @@
 
 use super::owner_quotas;
 use crate::state::context::{ApplyContext, Caller};
-use crate::state::ops::history::snapshots::Author;
+use crate::state::access::author::Author;
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;

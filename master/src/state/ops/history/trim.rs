@@ -1,8 +1,8 @@
 //! Enforces history allowances: removes the oldest trash entries and versions beyond one, and refuses further
 //! versions if nothing can give way.
 
+use super::protection::Protected;
 use super::snapshots;
-use crate::state::audit::protection::Protected;
 use crate::state::context::ApplyContext;
 use crate::state::history::keys as history_keys;
 use crate::state::kv::{Kv, Tx, at_one_moment};

@@ -5,7 +5,7 @@ pub(crate) mod create;
 pub(crate) mod orphan;
 pub(crate) mod remove;
 pub(crate) mod rename;
-mod storage_policy;
+pub mod storage_policy;
 pub mod trash;
 pub(crate) mod trash_listing;
 pub(crate) mod xattr;

@@ -3,9 +3,10 @@
 use super::orphan::{self, Orphan};
 use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
+use crate::state::ops::history::alert_snapshots;
 use crate::state::ops::namespace::trash;
 use crate::state::permissions::{self, EXEC};
-use crate::state::rows::{Inode, OpResult, refused};
+use crate::state::rows::{Inode, OpResult};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
@@ -56,7 +57,7 @@ pub fn lose_name(
     deletion: &trash::Deletion<'_>,
 ) -> OpResult<()> {
     if inode.attr.has_snapshots {
-        return refused(ErrorCode::ErrorNotEmpty, "the directory has snapshots");
+        alert_snapshots::pass_up(s, inode, dir)?;
     }
     trash::record(s, inode, dir, name, deletion)?;
     s.unindex(inode.ino(), dir, name);

@@ -15,7 +15,7 @@ use dfs_proto::v1::{self, Attr, ErrorCode, SetAttr};
 
 /// A storage policy xattr.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub(in crate::state) enum Policy {
     Replication,
     ChunkSize,
 }
@@ -64,13 +64,17 @@ impl Policy {
             return Err(ErrorCode::ErrorNoData.into());
         }
 
+        attr::set_attr(s, by, &self.parse(op)?)
+    }
+
+    fn parse(self, op: &v1::SetXattr) -> OpResult<SetAttr> {
         let text = std::str::from_utf8(&op.value).unwrap_or_default();
         let number = match self {
             Self::Replication => text.trim().parse().ok(),
             Self::ChunkSize => parse_bytes(text.trim()).ok(),
         };
         match number.filter(|number| *number != 0) {
-            Some(number) => attr::set_attr(s, by, &self.change(InodeNo(op.ino), number)?),
+            Some(number) => self.change(InodeNo(op.ino), number),
             None => refused(ErrorCode::ErrorInvalid, "the value is not a number, or not a size"),
         }
     }
@@ -82,4 +86,10 @@ impl Policy {
         }
         attr::set_attr(s, by, &self.change(ino, 0)?)
     }
+}
+
+/// The setattr that an xattr stands for. None: it sets no policy.
+#[must_use]
+pub fn set_by(op: &v1::SetXattr) -> Option<SetAttr> {
+    Policy::named(&op.name).ok()??.parse(op).ok()
 }
