@@ -3,6 +3,7 @@
 
 use crate::encryption::EncryptionConfig;
 use crate::leader::audit_settings::AuditSettings;
+use crate::leader::confined_settings::ConfinedSettings;
 use crate::raft::RaftConfig;
 use crate::storage::Storage;
 use dfs_env::Env;
@@ -96,6 +97,10 @@ pub struct Config {
     pub encryption: EncryptionConfig,
     /// The audit log and intrusion alerts.
     pub audit: AuditSettings,
+    /// The bounds of the policies that confined identities set.
+    pub confined: ConfinedSettings,
+    /// Whether a hard link needs a file that the user owns, or may read and write.
+    pub protected_hardlinks: bool,
     /// Metrics, traces and logs.
     pub telemetry: dfs_telemetry::Settings,
     /// Real disks, or the simulator's.
@@ -177,6 +182,9 @@ struct File {
     raft_election_ms: u64,
     #[serde(default)]
     audit: AuditSettings,
+    #[serde(default)]
+    confined: ConfinedSettings,
+    protected_hardlinks: Option<bool>,
     #[serde(default)]
     telemetry: dfs_telemetry::Settings,
 }
@@ -288,6 +296,8 @@ impl Config {
             raft_election_ms: raft_election_ms(),
             encryption: EncryptionConfig::default(),
             audit: AuditSettings::default(),
+            confined: ConfinedSettings::default(),
+            protected_hardlinks: true,
             telemetry: dfs_telemetry::Settings::default(),
             storage: Storage::Disk,
         }
@@ -504,6 +514,8 @@ impl File {
             raft_heartbeat_ms: self.raft_heartbeat_ms,
             raft_election_ms: self.raft_election_ms,
             audit: self.audit,
+            confined: self.confined,
+            protected_hardlinks: self.protected_hardlinks.unwrap_or(true),
             telemetry: self.telemetry,
             encryption: EncryptionConfig::new(
                 self.encrypt,

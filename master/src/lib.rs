@@ -59,6 +59,7 @@ use tokio::task::JoinHandle;
 
 pub use config::{Config, ConfigError};
 pub use leader::audit_settings::AuditSettings;
+pub use leader::confined_settings::ConfinedSettings;
 pub use start_error::StartError;
 
 /// How long a stop waits for streams to end, and for everything together.
@@ -131,6 +132,8 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         conversion_bandwidth: config.conversion_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
         audit: config.audit,
+        confined: config.confined.clone(),
+        protected_hardlinks: config.protected_hardlinks,
         data: config.data,
     };
 

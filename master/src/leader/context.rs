@@ -3,6 +3,7 @@
 
 use super::audit_settings::AuditSettings;
 use super::authority::MasterAuthority;
+use super::confined_settings::ConfinedSettings;
 use super::refusals::Refusals;
 use super::{LeaderResult, NotLeading, store_failed};
 use crate::encryption::KeyStore;
@@ -91,6 +92,8 @@ pub struct Settings {
     /// The bandwidth limit for each conversion between forms; 0: none.
     pub conversion_bandwidth: u64,
     pub audit: AuditSettings,
+    pub confined: ConfinedSettings,
+    pub protected_hardlinks: bool,
     /// The data directory.
     pub data: std::path::PathBuf,
 }

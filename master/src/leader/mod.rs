@@ -7,6 +7,7 @@
 pub(crate) mod audit_settings;
 pub(crate) mod authority;
 pub(crate) mod clock_skew;
+pub(crate) mod confined_settings;
 pub(crate) mod context;
 mod error;
 pub(crate) mod job;

@@ -168,7 +168,7 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
         (op!(query StatFs {}), "......."),
         (op!(query ResolvePath { path: "/..".into() }), "......."),
         (op!(mutation Create { parent: dir, name: "new".into(), kind: v1::Kind::File.into() }), "...raas"),
-        (op!(mutation Link { ino: file, new_parent: dir, new_name: "link".into() }), "...raas"),
+        (op!(mutation Link { ino: file, new_parent: dir, new_name: "link".into() }), "...rpps"),
         (
             op!(mutation Rename { parent: dir, name: "symlink".into(), new_parent: dir, new_name: "moved".into() }),
             "...raas",

@@ -4,7 +4,9 @@
 //! Frames are checked as they arrive, and queries when they read the state. The state machine checks
 //! mutations again.
 
+mod bounds;
 mod rule;
+mod safeguards;
 
 pub use rule::AccessRule;
 

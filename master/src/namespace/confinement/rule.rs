@@ -2,7 +2,7 @@
 //! inode 1.
 
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{Cred, IdentityRow, MasterFrame, Scope};
+use dfs_proto::v1::{Cred, IdentityRow, MasterFrame, Role, Scope};
 
 /// What a session may do. It is fixed when a stream attaches.
 pub struct AccessRule {
@@ -13,6 +13,7 @@ pub struct AccessRule {
     pub read_only: bool,
     /// Its identity cannot open every file, so its tokens must not open whole chunks.
     pub restricts_reads: bool,
+    pub(super) is_admin: bool,
     squashes_root: bool,
 }
 
@@ -24,7 +25,14 @@ impl AccessRule {
         let scope = (identity.root != 0 || user.is_some())
             .then(|| Scope { root: identity.root.max(InodeNo::ROOT.get()), user });
         let restricts_reads = scope.is_some() || identity.root_squash;
-        Self { identity: identity.id, scope, read_only: identity.read_only, restricts_reads, squashes_root }
+        Self {
+            identity: identity.id,
+            scope,
+            read_only: identity.read_only,
+            restricts_reads,
+            is_admin: identity.role() == Role::Admin,
+            squashes_root,
+        }
     }
 
     pub fn is_restricted(&self) -> bool {

@@ -184,9 +184,15 @@ pub async fn mutate(
         }
     }
 
+    let open_inodes = super::charges::open_inodes(&link.namespace, op, behind.as_ref());
+    if let Some(op) = mutation.op.as_mut().filter(|_| !repeated)
+        && let Err(error) = link.confinement().safeguard(op, &cred, behind.is_some())
+    {
+        return Ok(Done::Reply(reply(seq, failed(error))));
+    }
+
     // The next operation must find the new rights in the state.
     let _turn_until_applied = turn.take_if(|_| is_postponed);
-    let open_inodes = super::charges::open_inodes(&link.namespace, op, behind.as_ref());
     let mut appends = Appends::None;
     let mut creating = None;
     let mut committing = None;

@@ -1,0 +1,142 @@
+//! The leader's checks of mutations that the permissions allow, but that would harm others: a policy out of
+//! bounds, a hard link to another user's file, and the deletion of what an alert protects.
+//!
+//! They depend on settings and roles, which the state machine does not know, and so hold at every level.
+
+use super::Confinement;
+use super::bounds::{self, Bounds};
+use crate::leader::store_failed;
+use crate::namespace::leases::table::Kind;
+use crate::state::access::hard_links;
+use crate::state::audit::paths;
+use crate::state::audit::protection::Protected;
+use crate::state::forms::tiers;
+use crate::state::kv::Tx;
+use crate::state::{self, snapshots, storage_policy};
+use dfs_proto::tree::PURGE_MAX;
+use dfs_proto::v1::mutation::Op;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, TrashKeys, tree_change};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::io;
+
+fn read<T>(result: io::Result<T>) -> FsResult<T> {
+    result.map_err(|error| store_failed("checking a mutation", &error))
+}
+
+impl Confinement<'_> {
+    /// Refuses a mutation, or removes parts of it. Call it once conflicting leases are recalled.
+    pub fn safeguard(&self, op: &mut Op, cred: &Cred, is_async: bool) -> FsResult<()> {
+        let is_confined = self.rule.restricts_reads;
+        match op {
+            Op::Link(link) => self.check_link(link, cred, is_async),
+            Op::SetAttr(set) if is_confined && set.sets_policy() => {
+                // A restore or an upload copies a file's policy together with its mode, and must not fail.
+                let current = self.attr(InodeNo(set.ino))?;
+                let result = self.bounds()?.restrict(set, &current);
+                if set.mode.is_some() { Ok(()) } else { result }
+            }
+            Op::SetXattr(set) if is_confined => match storage_policy::set_by(set) {
+                Some(mut policy) => self.bounds()?.restrict(&mut policy, &self.attr(InodeNo(set.ino))?),
+                None => Ok(()),
+            },
+            Op::Tree(v1::TreeChange { op: Some(tree_change::Op::KeepVersion(_)), .. }) => Ok(()),
+            Op::Tree(v1::TreeChange { ino, op: Some(change), .. }) => {
+                if is_confined {
+                    self.restrict_retention(InodeNo(*ino), change)?;
+                }
+
+                let may_clear_alerts = self.rule.is_admin || (self.rule.identity == 0 && cred.is_root());
+                match change {
+                    _ if may_clear_alerts => Ok(()),
+                    tree_change::Op::PurgeTrash(purge) => self.spare_protected_entries(purge),
+                    tree_change::Op::SetVersions(count) => self.check_versions(InodeNo(*ino), *count),
+                    _ => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn attr(&self, ino: InodeNo) -> FsResult<Attr> {
+        read(state::attr(&*self.namespace.kv(), ino)).map(Option::unwrap_or_default)
+    }
+
+    fn check_link(&self, link: &v1::Link, cred: &Cred, is_async: bool) -> FsResult<()> {
+        // The client has acknowledged such a link, and the state may lack the changes before it.
+        let may_write =
+            || self.namespace.tables().leases.held(self.session, InodeNo(link.ino)) == Some(Kind::Write);
+        let is_decided = is_async && (!self.rule.maps_users() || may_write());
+        let is_checked = self.namespace.leader.master.settings.protected_hardlinks && !is_decided;
+
+        if is_checked && !cred.is_root() && read(hard_links::is_protected(&*self.namespace.kv(), cred, link))?
+        {
+            let text = "a hard link needs a file that the user owns, or may both read and write";
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
+        }
+        Ok(())
+    }
+
+    fn bounds(&self) -> FsResult<Bounds<'_>> {
+        let master = &self.namespace.leader.master;
+        Ok(Bounds {
+            settings: &master.settings.confined,
+            cluster: master.cluster()?,
+            tiers: read(tiers::read(&*self.namespace.kv()))?,
+            daemons: self.namespace.chunks.nodes.registered(),
+        })
+    }
+
+    fn restrict_retention(&self, ino: InodeNo, change: &mut tree_change::Op) -> FsResult<()> {
+        let settings = &self.namespace.leader.master.settings.confined;
+        let current = self.attr(ino)?;
+        // An unnamed file gets the versions policy of the one that it is to replace.
+        if let tree_change::Op::SetVersions(count) = change
+            && current.nlink == 0
+        {
+            *count = settings.versions_max.max(current.versions).min(*count);
+        }
+
+        let trash_s = read(paths::with(&*self.namespace.kv(), |paths| paths.trash_seconds(ino)))?;
+        bounds::check_retention(settings, change, &current, trash_s)
+    }
+
+    fn protected(&self, tx: &Tx<'_>) -> FsResult<Protected> {
+        let master = &self.namespace.leader.master;
+        Ok(read(Protected::load(tx, &master.cluster()?))?.at(master.clock.reading()))
+    }
+
+    /// A restore ends with a purge, so this is no error.
+    fn spare_protected_entries(&self, purge: &mut TrashKeys) -> FsResult<()> {
+        let kv = self.namespace.kv();
+        let tx = Tx::new(&*kv);
+        let protected = self.protected(&tx)?;
+        // The state machine refuses too many keys.
+        if protected.is_empty() || purge.keys.len() > PURGE_MAX {
+            return Ok(());
+        }
+
+        for key in std::mem::take(&mut purge.keys) {
+            if !read(protected.keeps_entry_at(&tx, key))? {
+                purge.keys.push(key);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_versions(&self, ino: InodeNo, count: u32) -> FsResult<()> {
+        let kv = self.namespace.kv();
+        let tx = Tx::new(&*kv);
+        let protected = self.protected(&tx)?;
+        if protected.is_empty() || self.attr(ino)?.kind() != v1::Kind::File {
+            return Ok(());
+        }
+
+        for version in read(snapshots::of_directory(&*kv, ino))?.iter().rev().skip(count as usize) {
+            if read(protected.keeps_version(&tx, version))? {
+                let text = "an intrusion alert protects its versions, until an admin runs `dfs alerts clear`";
+                return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
+            }
+        }
+        Ok(())
+    }
+}
