@@ -40,10 +40,7 @@ def test_each_change_has_one_record(cluster, top):
         assert len(lines) == len(found), lines
         assert all(line.isprintable() for line in lines), lines
     assert records(cluster, "--path", "/wor") == records(cluster, "--since", "2999-01-01") == []
-    assert any(
-        one["op"] == "admin" and "builder" in one["detail"] and one["identity"].startswith("admin-")
-        for one in records(cluster)
-    )
+    assert any(one["op"] == "admin" and "builder" in one["detail"] and one["identity"].startswith("admin-") for one in records(cluster))
 
 
 def test_opens_are_recorded_on_request(cluster, top):
@@ -68,9 +65,7 @@ def test_failovers_leave_no_gap(cluster, top):
     anchor = cluster.json("audit", "verify")["anchor"]
     done = threading.Event()
     made = ["/work"]
-    cluster.spawn(
-        "feed", [f"{cluster.programs}/dfs", "audit", "--json", "--follow", "--since", "1h", "--path", "/work"]
-    )
+    cluster.spawn("feed", [f"{cluster.programs}/dfs", "audit", "--json", "--follow", "--since", "1h", "--path", "/work"])
 
     def work():
         while not done.wait(0.005):
@@ -113,7 +108,5 @@ def test_the_log_is_trimmed(cluster, top):
     populate(deep, 250)
     shutil.rmtree(top)
     cluster.wait_for("records expire", lambda: cluster.json("audit", "verify")["first"] > 0)
-    cluster.wait_for(
-        "the log fits", lambda: 0 < cluster.metric(cluster.leader(), "dfs_cluster_audit_bytes") <= 1 << 20
-    )
+    cluster.wait_for("the log fits", lambda: 0 < cluster.metric(cluster.leader(), "dfs_cluster_audit_bytes") <= 1 << 20)
     assert "have expired" in cluster.dfs("audit", "--from", "0").stderr
