@@ -56,4 +56,3 @@ impl Author {
         Ok(())
     }
 }
-

@@ -2,8 +2,8 @@
 //! of opens.
 
 use super::owner_quotas;
-use crate::state::context::{ApplyContext, Caller};
 use crate::state::access::author::Author;
+use crate::state::context::{ApplyContext, Caller};
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
