@@ -4,7 +4,8 @@
 //! leader sees from the names alone what is due.
 //!
 //! For each kind of period, the new snapshot comes first and the deletions follow. `run.rs` stops at the
-//! first failure, so a snapshot is deleted only after its successor is taken. A schedule never deletes:
+//! first failure, so a snapshot is deleted only after its successor is taken, unless the history allowance
+//! has no room for that. A schedule never deletes:
 //!
 //! * a manual snapshot, or one of a period that the schedule no longer has;
 //! * a locked snapshot;

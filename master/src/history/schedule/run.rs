@@ -78,6 +78,7 @@ async fn run_schedule(
     let existing = snapshots::of_directory(&*namespace.kv(), dir)?;
     let time = namespace.leader.master.clock.reading();
 
+    let mut run = LastRun::succeeded(schedule, now);
     for op in plan::changes(schedule, existing.clone(), &time) {
         if let Op::DeleteSnapshot(name) = &op
             && let Some(snapshot) = existing.iter().find(|row| row.name == *name)
@@ -90,12 +91,17 @@ async fn run_schedule(
         if let Err(error) = change_snapshots(namespace, dir, op).await {
             let error = error.into_failure()?;
             tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
-            record_error(format_args!("the schedule of directory inode {dir}"), error);
-            return Ok(LastRun::failed(schedule, now));
+            record_error(format_args!("the schedule of directory inode {dir}"), &error);
+            run = LastRun::failed(schedule, now);
+            // Only the deletions can make room in a history allowance.
+            if error.code == v1::ErrorCode::ErrorQuota {
+                continue;
+            }
+            break;
         }
         total.add(1);
     }
-    Ok(LastRun::succeeded(schedule, now))
+    Ok(run)
 }
 
 fn must_stay(
