@@ -2,7 +2,7 @@
 //! randomness.
 
 use crate::disk::SimDisk;
-use crate::vm;
+use crate::{idle, vm};
 use async_trait::async_trait;
 use dfs_env::{Clock, Env, Listener, Net, Stream};
 use parking_lot::Mutex;
@@ -77,7 +77,8 @@ impl Clock for SimClock {
     fn system(&self) -> SystemTime {
         let since_epoch =
             vm::world_time().map(|time| crate::world::EPOCH + time).or_else(turmoil::since_epoch);
-        let world = SystemTime::UNIX_EPOCH + since_epoch.unwrap_or_default().saturating_sub(self.0.stopped());
+        let running = since_epoch.unwrap_or_default().saturating_sub(self.0.stopped());
+        let world = SystemTime::UNIX_EPOCH + running + idle::skipped();
         let wall_ms = self.0.wall_ms.load(Ordering::Relaxed);
         let off = Duration::from_millis(wall_ms.unsigned_abs());
         // When the world has ended, the time is 1970: there is nothing before that.
@@ -85,7 +86,7 @@ impl Clock for SimClock {
     }
 
     fn boot(&self) -> Duration {
-        self.0.up + now().saturating_sub(self.0.stopped())
+        self.0.up + now().saturating_sub(self.0.stopped()) + idle::skipped()
     }
 }
 

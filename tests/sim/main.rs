@@ -24,6 +24,7 @@ mod forms;
 mod ghost;
 mod group;
 mod history;
+mod idle;
 mod linear;
 mod mishaps;
 mod outages;
@@ -38,6 +39,7 @@ mod shared;
 mod slow_link;
 mod strangers;
 mod strikes;
+mod tenants;
 mod unsynced;
 mod vm;
 mod workload;
@@ -78,6 +80,7 @@ const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 /// In seed 5 a file is due for defragmentation while one daemon is left.
 const MISHAP_FIRST_SEED: u64 = 4;
 const WRONG_CLOCK_SEEDS: Count = Count { full: 500, short: 4 };
+const TENANT_SEEDS: Count = Count { full: 500, short: 4 };
 const OUTAGE_SEEDS: Count = Count { full: 500, short: 8 };
 const PAUSED_LEADER_SEEDS: Count = Count { full: 100, short: 3 };
 /// Too rare for the gate's seeds of `World`, so the gate requires it of the power cuts.
@@ -130,6 +133,8 @@ enum Scenario {
     Resizes,
     /// One server's clock is wrong by months.
     WrongClock,
+    /// Confined and user identities with quotas and history share small daemons, under every fault.
+    Tenants,
     /// Locks and unsynced data under outages of up to two minutes, with the default timeouts.
     Outages,
     /// The same programs with short sessions, while leaders are paused under their lease.
@@ -137,7 +142,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 24] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -159,6 +164,7 @@ impl Scenario {
         Self::Contention,
         Self::Resizes,
         Self::WrongClock,
+        Self::Tenants,
         Self::Outages,
         Self::PausedLeaders,
     ];
@@ -186,6 +192,7 @@ impl Scenario {
             Self::Contention => contention::run(seed),
             Self::Resizes => resizes::run(seed),
             Self::WrongClock => wrong_clock::run(seed),
+            Self::Tenants => tenants::run(seed),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
             Self::PausedLeaders => outages::run(seed, outages::Schedule::paused_leaders(seed)),
         }
@@ -207,6 +214,7 @@ impl Scenario {
             Self::Contention => "competing_clients_take_turns",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::WrongClock => "one_wrong_clock_expires_nothing",
+            Self::Tenants => "tenants_are_contained_and_space_comes_back",
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
             Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
@@ -377,6 +385,12 @@ fn one_wrong_clock_expires_nothing() {
 }
 
 #[test]
+fn tenants_are_contained_and_space_comes_back() {
+    let faults = faults::everything().filter(|_| !seeds::is_short());
+    seeds::covering(Scenario::Tenants, seeds::chosen(TENANT_SEEDS), faults.chain(tenants::MUST));
+}
+
+#[test]
 fn competing_clients_take_turns() {
     seeds::all(Scenario::Contention, seeds::chosen_from(1, Count { full: 20, short: 1 }));
 }
@@ -426,9 +440,9 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::ClaimsIgnored => (Scenario::Clones, "I21:", 3),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
         Defect::OwnClockTrusted => (Scenario::WrongClock, "I20:", 1),
-        Defect::DeadBytesKept => (Scenario::World, "I22:", 1),
-        Defect::AllowanceIgnored => (Scenario::World, "I23:", 1),
-        Defect::AlertUnscoped => (Scenario::World, "I23:", 1),
+        Defect::DeadBytesKept => (Scenario::Tenants, "I22:", 1),
+        Defect::AllowanceIgnored => (Scenario::Tenants, "I23:", 1),
+        Defect::AlertUnscoped => (Scenario::Tenants, "I23:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 16),
         Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),

@@ -214,6 +214,17 @@ pub fn start_master(
     session_ttl: Duration,
     group: &[String],
 ) -> Master {
+    start_master_with(sim, id, seed, session_ttl, group, |_| ())
+}
+
+pub fn start_master_with(
+    sim: &mut turmoil::Sim<'_>,
+    id: u64,
+    seed: u64,
+    session_ttl: Duration,
+    group: &[String],
+    adjust: impl Fn(&mut dfs_master::Config) + Copy + 'static,
+) -> Master {
     let group = group.to_vec();
     // In every third world a sync takes no time: then more is done.
     let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
@@ -228,7 +239,8 @@ pub fn start_master(
         let storage = Arc::clone(&kept);
         let group = group.clone();
         async move {
-            let config = master_config(&env, id, seed, session_ttl, &group, storage);
+            let mut config = master_config(&env, id, seed, session_ttl, &group, storage);
+            adjust(&mut config);
             let _master = dfs_master::start(env, config).await?;
             std::future::pending::<()>().await;
             Ok(())
@@ -265,6 +277,16 @@ pub fn master_config(
 }
 
 pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[String]) -> Machine {
+    start_chunkd_with(sim, id, seed, masters, |_| ())
+}
+
+pub fn start_chunkd_with(
+    sim: &mut turmoil::Sim<'_>,
+    id: u64,
+    seed: u64,
+    masters: &[String],
+    adjust: fn(&mut dfs_chunkd::Config),
+) -> Machine {
     let masters = masters.to_vec();
     let host = format!("chunkd-{id}");
     let disk = SimDisk::default();
@@ -280,7 +302,7 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
         let masters = masters.clone();
         let credential = credential.clone();
         async move {
-            let config = dfs_chunkd::Config {
+            let mut config = dfs_chunkd::Config {
                 listen: format!("{name}:{CHUNKD_PORT}"),
                 advertise: Some(format!("{name}:{CHUNKD_PORT}")),
                 masters,
@@ -297,6 +319,7 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
                 telemetry: dfs_chunkd::config::Telemetry::default(),
                 patience_ms: 1_500,
             };
+            adjust(&mut config);
 
             let _daemon = dfs_chunkd::Daemon::start(env, config).await?;
             std::future::pending::<()>().await;

@@ -7,6 +7,7 @@ use crate::namespace::state::Namespace;
 use crate::state;
 use crate::state::trim::{self, Search};
 use crate::state::usage::allowance;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{HistoryAccount, TrimHistory, tree_step};
 use futures::future::try_join_all;
@@ -42,7 +43,7 @@ impl PeriodicJob for Allowances {
     }
 
     async fn pass(&mut self) -> LeaderResult {
-        if !self.namespace.leader.master.tree().uses_allowances {
+        if !self.namespace.leader.master.tree().uses_allowances || defect::has(Defect::AllowanceIgnored) {
             return Ok(());
         }
 

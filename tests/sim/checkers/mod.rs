@@ -8,6 +8,8 @@ pub mod i19;
 mod i2;
 pub mod i20;
 pub mod i21;
+pub mod i22;
+pub mod i23;
 mod i4;
 mod i6;
 pub mod i7;

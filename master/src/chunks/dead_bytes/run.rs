@@ -6,6 +6,7 @@ use crate::chunks::placement::Health;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::state::{self, FurtherUser, Kv};
+use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::MOVES_PER_COMMAND;
 use dfs_proto::v1::{self, ChunkState, ExtentRow, system};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
@@ -44,6 +45,7 @@ impl CutChunks {
 /// Whether the feature level allows counting dead bytes and splitting extents.
 pub fn counts_dead_bytes(manager: &ChunkManager) -> bool {
     manager.leader.master.level().is_ok_and(|level| level >= FeatureLevel::V7)
+        && !defect::has(Defect::DeadBytesKept)
 }
 
 pub struct DeadByteCounter {

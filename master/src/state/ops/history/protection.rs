@@ -13,6 +13,7 @@ use crate::state::ops::history::snapshots;
 use crate::state::usage::Directories;
 use crate::time::{Reading, TOLERANCE_MS};
 use bytes::Bytes;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{Alert, AlertsRow, ClusterRow, Protection, SnapshotRow, Timestamp, TrashKey, TrashRow};
@@ -118,7 +119,9 @@ impl Protected {
     pub fn keeps_entry(&self, tx: &Tx<'_>, entry: &TrashRow) -> io::Result<bool> {
         // The number finds a directory that was renamed, and the path one that was removed.
         let contains = |Directory { protection, .. }: &&Directory| {
-            entry.ancestors.contains(&protection.dir) || is_within(&entry.path, &protection.path)
+            defect::has(Defect::AlertUnscoped)
+                || entry.ancestors.contains(&protection.dir)
+                || is_within(&entry.path, &protection.path)
         };
         let mut above = self.directories.iter().filter(contains).peekable();
         if above.peek().is_none() {

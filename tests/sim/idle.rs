@@ -1,0 +1,29 @@
+//! Skips idle time. The boot and wall clocks of all machines advance together, as if all had been suspended.
+//! The cluster time runs with the boot clock, so it sees no jump, and the time counts towards every
+//! retention. No process restarts. Timers do not advance: each job finds what is due at its next tick.
+
+use dfs_proto::limits::HEARTBEAT_MS;
+use std::cell::Cell;
+use std::time::Duration;
+
+pub const HOUR: Duration = Duration::from_secs(3600);
+
+thread_local! {
+    static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// How much time this world has skipped.
+pub fn skipped() -> Duration {
+    SKIPPED.get()
+}
+
+/// Any open session would expire.
+pub async fn skip(time: Duration, masters: &[String], daemons: &[String]) {
+    let links = || masters.iter().flat_map(|master| daemons.iter().map(move |daemon| (master, daemon)));
+
+    // A heartbeat of each daemon arrives with the skip. Otherwise the later ones would count as dead.
+    links().for_each(|(master, daemon)| turmoil::hold(master.as_str(), daemon.as_str()));
+    tokio::time::sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+    SKIPPED.set(skipped() + time);
+    links().for_each(|(master, daemon)| turmoil::release(master.as_str(), daemon.as_str()));
+}

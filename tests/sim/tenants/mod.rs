@@ -1,0 +1,218 @@
+//! Two tenants and their neighbour share small daemons under all faults (I22, I23), with the trash, versions,
+//! snapshots, clones, quotas, alerts and automatic backups on. Every third seed is encrypted, and every
+//! fourth has an erasure code. Afterwards the clocks pass the end of each retention in turn.
+
+mod programs;
+mod site;
+
+use crate::checkers::{Watch, i22, i23, whole};
+use crate::disk::SimDisk;
+use crate::env::{self, Clocks};
+use crate::faults::Plan;
+use crate::idle::{self, HOUR};
+use crate::mishaps::Outcome;
+use crate::seeds::Report;
+use crate::workload::Violation;
+use crate::{strikes, world};
+use dfs_client::FileSystem;
+use dfs_env::Env;
+use dfs_env::tls::Credential;
+use dfs_master::state::{self, Kv};
+use dfs_master::storage::SimStorage;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::alert::Rule;
+use dfs_proto::v1::{Cred, SetAttr};
+use programs::{Program, Results};
+use site::{Member, NEIGHBOUR, TENANTS};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const REFUSED: &str = "a quota refused a write";
+const ALERTED: &str = "trash expired beside an open alert";
+const BACKED_UP: &str = "an automatic backup was taken";
+const ENCRYPTED: &str = "the data was encrypted";
+const CODED: &str = "a chunk was erasure-coded";
+pub const MUST: [&str; 6] = [REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
+
+const TICK_MS: u64 = 20;
+const POLL: Duration = Duration::from_millis(100);
+/// The last fault has healed by then.
+const CALM: Duration = world::FAULTS_END.saturating_add(Duration::from_secs(10));
+/// Background work gets so many rounds. Each skips a minute, and with it the grace periods.
+const ROUNDS: u32 = 40;
+const ROUND: Duration = Duration::from_secs(2);
+
+/// What the machines share without the cluster.
+struct World {
+    seed: u64,
+    masters: Vec<Arc<SimStorage>>,
+    disks: Vec<(String, SimDisk)>,
+    credentials: RefCell<BTreeMap<&'static str, Credential>>,
+    results: RefCell<Vec<Results>>,
+    report: RefCell<Report>,
+}
+
+pub fn run(seed: u64) -> Result<Report, Violation> {
+    let mut network =
+        world::network_builder(seed, Duration::from_millis(crate::number("K_TICK").unwrap_or(TICK_MS)));
+    let mut sim = network.simulation_duration(Duration::from_secs(600)).build();
+    let mut cluster = site::start(&mut sim, seed);
+    let shared = Rc::new(World {
+        seed,
+        masters: cluster.storages(),
+        disks: cluster.disks().collect(),
+        credentials: RefCell::default(),
+        results: RefCell::default(),
+        report: RefCell::default(),
+    });
+
+    sim.client("admin", Rc::clone(&shared).administer());
+    for member in TENANTS.into_iter().chain([NEIGHBOUR]) {
+        let clocks = Clocks::new(member.seed(seed));
+        cluster.clients.push((member.name.to_owned(), Arc::clone(&clocks)));
+        sim.client(member.name, Rc::clone(&shared).work(member, clocks));
+    }
+
+    let clients: Vec<_> = cluster.clients.iter().map(|(name, _)| name.clone()).collect();
+    let mut plan = Plan::new(seed, &shared.master_hosts(), &cluster.chunkds(), &clients);
+    let mut watch = Watch::new(cluster.storages(), cluster.disks());
+    strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
+    watch.at_end(&BTreeMap::new())?;
+
+    shared.count(CODED, watch.forms.seen.len() as u64);
+    shared.count(world::COMPACTED, watch.compacted());
+    let mut report = world::report(0, &plan, &sim.elapsed());
+    report.extend(shared.report.take());
+    Ok(report)
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(POLL).await;
+    }
+}
+
+impl World {
+    fn kv(&self) -> &dyn Kv {
+        self.masters[0].kv()
+    }
+
+    fn master_hosts(&self) -> Vec<String> {
+        world::masters()[..self.masters.len()].to_vec()
+    }
+
+    fn count(&self, what: &str, times: u64) {
+        *self.report.borrow_mut().entry(what.to_owned()).or_default() += times;
+    }
+
+    async fn work(self: Rc<Self>, member: Member, clocks: Arc<Clocks>) -> Outcome<()> {
+        until(|| self.credentials.borrow().contains_key(member.name)).await;
+        let credential = self.credentials.borrow_mut().remove(member.name).expect("it has arrived");
+        let program = Program::new(member.connect(credential, &clocks, self.seed).await?, member, self.seed);
+        tracing::info!("begins");
+
+        let outcome = if member.name == NEIGHBOUR.name {
+            program.run_neighbour(|| self.results.borrow().len() < TENANTS.len()).await
+        } else {
+            program.run_tenant(self.kv()).await
+        };
+        let results = outcome.map_err(|error| format!("I23: {}: {error}", member.name))?;
+        tracing::info!("is done");
+
+        self.count("operations", results.operations);
+        self.count(REFUSED, results.refusals);
+        self.results.borrow_mut().push(results);
+        Ok(())
+    }
+
+    async fn administer(self: Rc<Self>) -> Outcome<()> {
+        let (env, _) = world::client_env(1, site::authenticated(self.seed));
+        let mut expected = self.set_up(&env).await?;
+        until(|| self.results.borrow().len() > TENANTS.len() && env::now() >= CALM).await;
+
+        for mut results in self.results.take() {
+            expected.files.append(&mut results.files);
+            expected.history.removed.append(&mut results.history.removed);
+            expected.history.listed.append(&mut results.history.listed);
+        }
+        self.count(BACKED_UP, state::automatic_backups::read(self.kv())?.complete().count() as u64);
+        self.count(ENCRYPTED, state::cluster_row(self.kv())?.map_or(0, |row| row.data_key.into()));
+        self.pass_retentions(expected.history).await?;
+
+        let fs = FileSystem::from_client(site::client(&env, self.seed).await?, Cred::default());
+        for (path, data) in expected.files {
+            if fs.read(&path).await? != data {
+                return Err(format!("{path} differs from what was written").into());
+            }
+        }
+        Ok(fs.shutdown().await?)
+    }
+
+    async fn set_up(&self, env: &Env) -> Outcome<Results> {
+        let admin = site::client(env, self.seed).await?;
+        let fs = FileSystem::from_client(admin.clone(), Cred::default());
+        until(|| state::nodes(self.kv()).is_ok_and(|nodes| nodes.len() as u64 >= site::DAEMONS)).await;
+        site::prepare(&fs, self.seed).await?;
+
+        for member in [NEIGHBOUR].into_iter().chain(TENANTS) {
+            let credential = member.create(env, &admin).await?;
+            self.credentials.borrow_mut().insert(member.name, credential);
+        }
+
+        // The only snapshots of the neighbour's files: the scheduled one, and the admin's.
+        let mut expected = Results::default();
+        for (dir, snapshots) in [("/", 1), ("/home", 0), (NEIGHBOUR.dir, 1)] {
+            expected.history.listed.push((InodeNo(fs.stat(dir).await?.ino), snapshots));
+        }
+
+        // A chunk whose dead bytes are all inside one extent.
+        fs.write("/log", vec![1_u8; 100_000]).await?;
+        fs.inode("/log").await?.set(SetAttr { size: Some(100), ..SetAttr::default() }).await?;
+        expected.files.insert("/log".to_owned(), vec![1; 100]);
+
+        fs.shutdown().await?;
+        Ok(expected)
+    }
+
+    /// The trash lasts a day, and an alert three.
+    async fn pass_retentions(&self, mut history: i23::History) -> Outcome<()> {
+        self.settle(22 * HOUR, || {
+            history.check(self.kv(), NEIGHBOUR.dir)?;
+            TENANTS.iter().try_for_each(|tenant| i23::check_contained(self.kv(), tenant.dir, tenant.quota))
+        })
+        .await?;
+        if let Some(first) = state::check_invariants(self.kv()).first() {
+            return Err(format!("I15: {first}").into());
+        }
+
+        history.removed.clear();
+        self.settle(3 * HOUR, || history.check(self.kv(), NEIGHBOUR.dir)).await?;
+        let alerts = state::audit::read::alerts(self.kv())?.alerts;
+        self.count(ALERTED, alerts.iter().any(|alert| alert.open && alert.rule() == Rule::MassChange).into());
+
+        self.settle(48 * HOUR, || {
+            history.check(self.kv(), "/")?;
+            i22::check(self.kv(), &self.disks)?;
+            Ok(self.masters.iter().try_for_each(|master| whole::check(master, &self.disks))?)
+        })
+        .await
+    }
+
+    /// Skips some time, and lets the jobs run until the check passes.
+    async fn settle(&self, mut time: Duration, check: impl Fn() -> Outcome<()>) -> Outcome<()> {
+        let daemons: Vec<_> = self.disks.iter().map(|(host, _)| host.clone()).collect();
+        for _ in 0..ROUNDS {
+            idle::skip(time, &self.master_hosts(), &daemons).await;
+            sleep(ROUND).await;
+
+            let Err(error) = check() else { return Ok(()) };
+            tracing::info!(%error, "not settled");
+            time = HOUR / 60;
+        }
+        check()
+    }
+}
