@@ -45,6 +45,7 @@ mod vm;
 mod workload;
 mod world;
 mod wrong_clock;
+mod year;
 
 use dfs_env::defect::Defect;
 use seeds::{Count, Report};
@@ -135,6 +136,10 @@ enum Scenario {
     WrongClock,
     /// Confined and user identities with quotas and history share small daemons, under every fault.
     Tenants,
+    /// A year of nightly jobs on a cluster that is 80 % full.
+    Year,
+    /// Its first seven weeks.
+    Weeks,
     /// Locks and unsynced data under outages of up to two minutes, with the default timeouts.
     Outages,
     /// The same programs with short sessions, while leaders are paused under their lease.
@@ -142,7 +147,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 26] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -165,6 +170,8 @@ impl Scenario {
         Self::Resizes,
         Self::WrongClock,
         Self::Tenants,
+        Self::Year,
+        Self::Weeks,
         Self::Outages,
         Self::PausedLeaders,
     ];
@@ -193,6 +200,8 @@ impl Scenario {
             Self::Resizes => resizes::run(seed),
             Self::WrongClock => wrong_clock::run(seed),
             Self::Tenants => tenants::run(seed),
+            Self::Year => year::run(seed, 365),
+            Self::Weeks => year::run(seed, 49),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
             Self::PausedLeaders => outages::run(seed, outages::Schedule::paused_leaders(seed)),
         }
@@ -215,6 +224,7 @@ impl Scenario {
             Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::WrongClock => "one_wrong_clock_expires_nothing",
             Self::Tenants => "tenants_are_contained_and_space_comes_back",
+            Self::Year | Self::Weeks => "space_and_metadata_level_off",
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
             Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
@@ -388,6 +398,15 @@ fn one_wrong_clock_expires_nothing() {
 fn tenants_are_contained_and_space_comes_back() {
     let faults = faults::everything().filter(|_| !seeds::is_short());
     seeds::covering(Scenario::Tenants, seeds::chosen(TENANT_SEEDS), faults.chain(tenants::MUST));
+}
+
+#[test]
+fn space_and_metadata_level_off() {
+    let scenario = if seeds::is_short() { Scenario::Weeks } else { Scenario::Year };
+    let seed = number("DFS_SIM_SEED").unwrap_or(1);
+    let report = seeds::all(scenario, seed..seed + 1);
+    println!("{report:?}");
+    seeds::assert_fired(&report, year::MUST);
 }
 
 #[test]
