@@ -297,10 +297,12 @@ impl v1::TreeChange {
             write_path: false,
             idempotent: false,
             execution: Execution {
-                cost: Cost::Bounded,
+                cost: cost(self.settings_from.is_some()),
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
                 feature: Some(if matches!(op, Some(Op::SetAuditOpens(_))) {
                     AUDIT
+                } else if self.settings_from.is_some() {
+                    Feature { level: FeatureLevel::V7, name: "restoring a directory's settings" }
                 } else if self.account != 0 {
                     Feature { level: FeatureLevel::V7, name: crate::quota::FEATURE }
                 } else {

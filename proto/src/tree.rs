@@ -96,7 +96,17 @@ impl tree_change::Op {
     /// The mutation that applies this change to an inode.
     #[must_use]
     pub const fn on(self, ino: InodeNo) -> mutation::Op {
-        mutation::Op::Tree(v1::TreeChange { ino: ino.0, op: Some(self), account: 0 })
+        mutation::Op::Tree(v1::TreeChange { ino: ino.0, op: Some(self), account: 0, settings_from: None })
+    }
+}
+
+impl v1::TrashKey {
+    /// The mutation that moves the settings of this entry to a directory. It is a change of the quota, for
+    /// which the leader recalls the write leases below the directory.
+    #[must_use]
+    pub fn restore_settings(self, dir: InodeNo) -> mutation::Op {
+        let op = Some(tree_change::Op::SetQuota(v1::Quota::default()));
+        mutation::Op::Tree(v1::TreeChange { ino: dir.0, op, settings_from: Some(self), ..Default::default() })
     }
 }
 

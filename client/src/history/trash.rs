@@ -114,6 +114,14 @@ impl Directories<'_> {
             let Some(source) = sources.get(path) else { continue };
             outcome.record(path, history.clone_attrs(&source.attr, live).await)?;
         }
+
+        // Last, so that a tree that was over its quota returns whole.
+        for (path, source) in sources.iter().filter(|(_, source)| source.has_settings) {
+            let takes_its_place = source.path == *path || self.created.iter().any(|(new, _)| new == path);
+            if let Some(dir) = self.known.get(path).filter(|_| takes_its_place) {
+                history.client.restore_settings(history.cred, source.key, *dir).await?;
+            }
+        }
         Ok(())
     }
 }

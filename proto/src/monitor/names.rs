@@ -27,6 +27,7 @@ impl mutation::Op {
             Self::Unlink(op) if op.directory => "rmdir",
             Self::SetAttr(op) if op.size.is_some() => "truncate",
             Self::Commit(op) if op.slices.is_empty() && op.set.is_some() => "setattr",
+            Self::Tree(change) if change.settings_from.is_some() => "restore_settings",
             Self::Tree(change) => change.op.as_ref().map_or(UNKNOWN, tree_change::Op::name),
             Self::Create(_) => "create",
             Self::Unlink(_) => "unlink",

@@ -29,6 +29,7 @@ impl Client {
     pub async fn set_quota(&self, cred: &Cred, dir: InodeNo, account: Account, quota: Quota) -> FsResult<()> {
         self.require_account(account)?;
         let change = v1::TreeChange {
+            settings_from: None,
             ino: dir.get(),
             op: Some(tree_change::Op::SetQuota(quota)),
             account: account.number(),

@@ -65,6 +65,18 @@ impl Client {
         .await
     }
 
+    /// Moves the settings of a trash entry to a directory.
+    pub(crate) async fn restore_settings(
+        &self,
+        cred: &Cred,
+        entry: v1::TrashKey,
+        dir: InodeNo,
+    ) -> FsResult<()> {
+        let (_in_flight, answer) =
+            self.inner.change(cred, entry.restore_settings(dir), Touched::default()).await;
+        answer.map(drop)
+    }
+
     pub(crate) async fn query_tree_page(&self, cred: &Cred, query: &v1::TreeQuery) -> FsResult<answer::Body> {
         once_counted(COUNTING_RETRIES, || self.inner.master.query(cred, query::Op::Tree(query.clone()))).await
     }

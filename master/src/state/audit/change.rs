@@ -162,6 +162,7 @@ fn detail(op: &Op) -> String {
         Op::SetXattr(v1::SetXattr { name, .. }) | Op::RemoveXattr(v1::RemoveXattr { name, .. }) => text(name),
         Op::Rename(rename) if rename.exchange => text(b"exchange"),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],
+        Op::Tree(v1::TreeChange { settings_from: Some(key), .. }) => vec![named("entry", Some(key.number))],
         Op::Tree(v1::TreeChange { op: Some(change), account, .. }) => match change {
             Tree::CreateSnapshot(v1::CreateSnapshot { name, .. })
             | Tree::LockSnapshot(v1::LockSnapshot { name, .. })

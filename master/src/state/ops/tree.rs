@@ -27,7 +27,10 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         Some(Op::DeleteSnapshot(name)) => snapshots::delete(s, by, inode, name)?,
         Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
         Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
-        Some(Op::SetQuota(op)) => policy::set_quota(s, by, &inode, change, *op)?,
+        Some(Op::SetQuota(op)) => match change.settings_from {
+            Some(key) => usage::removed_settings::restore(s, by, &inode, key)?,
+            None => policy::set_quota(s, by, &inode, change, *op)?,
+        },
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,

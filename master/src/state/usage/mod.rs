@@ -14,6 +14,7 @@ mod limits;
 pub(super) mod owner_quotas;
 pub(super) mod policy;
 pub mod recount;
+pub(super) mod removed_settings;
 pub(super) mod report;
 mod totals;
 

@@ -18,6 +18,7 @@ use crate::state::keys::{self, tag};
 use crate::state::kv::{Kv, Tx};
 use crate::state::ops::namespace::orphan::{self, Orphan};
 use crate::state::rows::{Inode, OpResult, refused};
+use crate::state::usage::removed_settings;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::tree::PURGE_MAX;
@@ -88,6 +89,9 @@ pub(in crate::state) fn record(
         row.removal = deletion.removal;
         row.directory_mtime = deletion.directory_mtime;
         row.permissions = removed_paths::record(&s.tx, deletion.by, inode.attr.uid, &row.ancestors)?;
+        if inode.is_dir() {
+            row.settings = removed_settings::of(s.directories.get(&s.tx, inode.ino())?);
+        }
 
         // A hard link in a closed directory must not hide a name that the owner could reach.
         let was_open = row.permissions.as_ref().is_some_and(|path| path.closed.is_empty());

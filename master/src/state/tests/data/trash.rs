@@ -224,3 +224,36 @@ fn a_directory_must_be_open_both_at_the_removal_and_now() {
     assert!(t.reaches(&user(1000), ROOT, while_open));
     assert!(!t.reaches(&user(1000), ROOT, while_closed));
 }
+
+#[test]
+fn settings_move_once_and_only_between_the_callers_directories() {
+    let t = Trash::new();
+    t.chmod(ROOT, 0o777);
+    let [old, first, second, foreign] = [("old", 1000), ("first", 1000), ("second", 1000), ("foreign", 2000)]
+        .map(|(name, uid)| t.0.make(&user(uid), ROOT, name, Kind::Dir, 0o777).unwrap().ino);
+    for change in [
+        Change::SetQuota(v1::Quota { bytes: Some(5), files: None }),
+        Change::SetSchedule(v1::Schedule { daily: 3, ..Default::default() }),
+        Change::SetTrash(v1::SetTrash { seconds: Some(77) }),
+        Change::SetAuditOpens(true),
+    ] {
+        t.0.mutate(&root(), change.on(InodeNo(old))).unwrap();
+    }
+
+    let settings = |dir| {
+        let row = crate::state::usage::row(&kv::Tx::new(&t.0.kv), InodeNo(dir)).unwrap();
+        (row.quota, row.schedule, row.trash_s, row.audit_opens)
+    };
+    let before = settings(old);
+    t.0.unlink(&user(1000), ROOT, "old", true).unwrap();
+
+    let restore = |uid, dir| t.0.mutate(&user(uid), t.entries()[0].0.restore_settings(InodeNo(dir)));
+    assert_eq!(code(restore(2000, foreign)), ErrorCode::ErrorNotFound);
+    assert_eq!(code(restore(1000, foreign)), ErrorCode::ErrorNotPermitted);
+    assert_eq!(code(restore(0, ROOT)), ErrorCode::ErrorNotPermitted);
+
+    restore(1000, first).unwrap();
+    restore(1000, second).unwrap();
+    assert_eq!([settings(first), settings(second)], [before, (None, None, None, false)]);
+    t.0.check();
+}

@@ -180,9 +180,14 @@ pub(in crate::state) fn turn_off(tx: &mut Tx<'_>, account: HistoryAccount) -> io
 }
 
 /// Gives a directory that is restored from the trash the allowance that it had.
-pub(in crate::state) fn restore(s: &mut ApplyContext<'_>, removed: InodeNo, dir: InodeNo) -> io::Result<()> {
-    let settings = read(&s.tx, HistoryAccount { dir: removed.get(), subject: 0 })?;
-    settings.limits.map_or(Ok(()), |_| turn_on(s, HistoryAccount { dir: dir.get(), subject: 0 }, &settings))
+pub(in crate::state) fn restore(
+    s: &mut ApplyContext<'_>,
+    removed: InodeNo,
+    dir: InodeNo,
+    subject: u64,
+) -> io::Result<()> {
+    let settings = read(&s.tx, HistoryAccount { dir: removed.get(), subject })?;
+    settings.limits.map_or(Ok(()), |_| turn_on(s, HistoryAccount { dir: dir.get(), subject }, &settings))
 }
 
 pub(in crate::state) type Payer = (HistoryAccount, AllowanceRow);
