@@ -303,6 +303,8 @@ impl v1::TreeChange {
                     AUDIT
                 } else if self.settings_from.is_some() {
                     Feature { level: FeatureLevel::V7, name: "restoring a directory's settings" }
+                } else if self.allowance.is_some() {
+                    Feature { level: FeatureLevel::V7, name: crate::quota::ALLOWANCE_FEATURE }
                 } else if self.account != 0 {
                     Feature { level: FeatureLevel::V7, name: crate::quota::FEATURE }
                 } else {

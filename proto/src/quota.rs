@@ -3,8 +3,9 @@
 use crate::v1;
 use std::fmt;
 
-/// The name of the feature in error messages.
+/// The names of the features in error messages.
 pub const FEATURE: &str = "accounting by user or group";
+pub const ALLOWANCE_FEATURE: &str = "a history allowance";
 
 /// All files below a directory, or those of one owner. Accounts sort as their numbers do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -96,7 +96,13 @@ impl tree_change::Op {
     /// The mutation that applies this change to an inode.
     #[must_use]
     pub const fn on(self, ino: InodeNo) -> mutation::Op {
-        mutation::Op::Tree(v1::TreeChange { ino: ino.0, op: Some(self), account: 0, settings_from: None })
+        mutation::Op::Tree(v1::TreeChange {
+            ino: ino.0,
+            op: Some(self),
+            account: 0,
+            allowance: None,
+            settings_from: None,
+        })
     }
 }
 

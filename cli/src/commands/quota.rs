@@ -1,15 +1,15 @@
 //! `dfs quota`: sets, lists and removes the quotas of directories, and of users and groups below them.
 
 use crate::context::Context;
-use crate::error::About;
+use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, join};
 use crate::format::accounts::{parse_group, parse_user};
 use crate::output::table;
 use crate::{Result, format, json};
-use dfs_client::v1::{AccountUsage, Quota};
+use dfs_client::v1::{AccountUsage, Quota, SetAllowance};
 use dfs_client::{FsResult, InodeNo};
 use dfs_proto::quota::Account;
-use dfs_proto::units::parse_bytes;
+use dfs_proto::units::{SizeError, parse_bytes};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -58,6 +58,17 @@ pub struct Limits {
     /// The limit on the number of files and directories
     #[arg(long, value_name = "N")]
     files: Option<u64>,
+    /// The limit on the trash, versions and snapshots that these files leave. A new quota's default: --bytes
+    #[arg(long, value_name = "SIZE|off", value_parser = parse_history)]
+    history: Option<SetAllowance>,
+    /// The limit on the metadata rows of that history
+    #[arg(long, value_name = "N")]
+    history_rows: Option<u64>,
+}
+
+fn parse_history(text: &str) -> Result<SetAllowance, SizeError> {
+    let off = text == "off";
+    Ok(SetAllowance { off, bytes: (!off).then(|| parse_bytes(text)).transpose()?, rows: None })
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
@@ -74,6 +85,11 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let account = owner.unwrap_or(Account::All);
 
     match &command {
+        Command::Set { limits, .. }
+            if limits.history.zip(limits.history_rows).is_some_and(|(history, _)| history.off) =>
+        {
+            Err(CliError::Usage("--history off takes no --history-rows".to_owned()))
+        }
         Command::Set { limits, .. } => {
             let lines = [Line::new(dir, &set(remote, ino, account, limits).await.about(place.shown())?)];
             context.output.summary(&lines[0].usage, show(&lines).trim_end())
@@ -81,7 +97,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
         Command::Rm { .. } => {
             remote
                 .client
-                .set_quota(&remote.cred, ino, account, Quota::default())
+                .set_quota(&remote.cred, ino, account, Quota::default(), None)
                 .await
                 .about(place.shown())?;
             let whose = owner.map(|owner| format!(" for {owner}")).unwrap_or_default();
@@ -112,7 +128,9 @@ async fn set(remote: &Remote, dir: InodeNo, account: Account, limits: &Limits) -
 
     let old = read().await?.tree.and_then(|tree| tree.quota).unwrap_or_default();
     let quota = Quota { bytes: limits.bytes.or(old.bytes), files: limits.files.or(old.files) };
-    remote.client.set_quota(&remote.cred, dir, account, quota).await?;
+    let with_rows = |rows| SetAllowance { rows: Some(rows), ..limits.history.unwrap_or_default() };
+    let allowance = limits.history_rows.map(with_rows).or(limits.history);
+    remote.client.set_quota(&remote.cred, dir, account, quota, allowance).await?;
     read().await
 }
 
@@ -142,6 +160,10 @@ const COLUMNS: &[Column] = &[
     (">LIMIT", true, |line| line.usage.quota_bytes.map(format::size)),
     (">FILES", true, |line| line.usage.used_files.map(|files| files.to_string())),
     (">LIMIT", true, |line| line.usage.quota_files.map(|files| files.to_string())),
+    (">HISTORY", false, |line| line.usage.history_bytes.map(format::size)),
+    (">LIMIT", false, |line| line.usage.quota_history_bytes.map(format::size)),
+    (">ROWS", false, |line| line.usage.history_rows.map(|rows| rows.to_string())),
+    (">LIMIT", false, |line| line.usage.quota_history_rows.map(|rows| rows.to_string())),
     ("OWNER", false, Line::owner),
     ("PATH", true, |line| Some(format::name(&line.path))),
 ];

@@ -183,6 +183,18 @@ pub struct Usage {
     /// Likewise: files, directories and open files without a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_files: Option<u64>,
+    /// The trash, versions and snapshots that count in the quota's history allowance, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_bytes: Option<u64>,
+    /// Their metadata rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_rows: Option<u64>,
+    /// The limit on `history_bytes`, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_history_bytes: Option<u64>,
+    /// The limit on `history_rows`, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_history_rows: Option<u64>,
     /// The user whose files are counted, if the figures are those of one user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
@@ -214,6 +226,10 @@ impl Usage {
             quota_files: quota.files,
             used_bytes: None,
             used_files: None,
+            history_bytes: None,
+            history_rows: None,
+            quota_history_bytes: None,
+            quota_history_rows: None,
             uid: None,
             user: None,
             gid: None,
@@ -232,6 +248,10 @@ impl Usage {
         Self {
             used_bytes: Some(entry.used_bytes()),
             used_files: Some(entry.used_files()),
+            history_bytes: entry.history.map(|history| history.bytes),
+            quota_history_bytes: entry.history.and_then(|history| history.limits?.bytes),
+            history_rows: entry.history.map(|history| history.rows),
+            quota_history_rows: entry.history.and_then(|history| history.limits?.rows),
             uid,
             user: uid.map(user_name),
             gid,

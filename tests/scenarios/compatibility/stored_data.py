@@ -59,7 +59,7 @@ def verify_history(cluster):
     assert "/history/removed" in cluster.dfs("trash", "ls").stdout
     assert [
         (quota["bytes"], quota["quota_bytes"])
-        for quota in json.loads(cluster.dfs("quota", "ls", "--json").stdout)
+        for quota in json.loads(cluster.dfs("quota", "ls", "/history", "--json").stdout)
     ] == [(6, 1 << 40)]
 
 
@@ -170,6 +170,8 @@ def verify(cluster, tree):
         assert cluster.status()["backups"][0]["backup"] == 1
     if "./history" in tree:
         verify_history(cluster)
+    if "./owners" in tree:
+        assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:
         assert [
             usage["form"]

@@ -24,6 +24,7 @@ ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "j
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
 ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
 ADDED_FIELDS |= {f"Usage.{key}" for key in ("used_bytes", "used_files", "uid", "user", "gid", "group")}
+ADDED_FIELDS |= {f"Usage.{prefix}history_{unit}" for prefix in ("", "quota_") for unit in ("bytes", "rows")}
 ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports", "Setup.ports.[]", "Snapshot.lock_postponed_until"}
 ADDED_FIELDS |= {"Space.uses", "Space.uses.[]", "SpaceUse.name"}
 ADDED_FIELDS |= {"SpaceUse.logical_bytes", "SpaceUse.local_bytes", "SpaceUse.tier_bytes"}

@@ -138,3 +138,19 @@ def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
     cluster.dfs("trash", "restore", "/top")
     assert used(cluster) == [1_010_001]
     cluster.dfs("fsck")
+
+
+def test_only_a_new_quota_gets_a_history_allowance_by_default(sandbox):
+    cluster = Cluster(sandbox, 1, 1, {"initial_level": 6}).up()
+
+    def allowance(*options):
+        return cluster.json("quota", "set", "/", *options).get("quota_history_bytes")
+
+    assert allowance("--bytes", "1000") is None
+    cluster.refused(1, "feature level 7", "quota", "set", "/", "--history", "1000")
+    cluster.dfs("cluster", "upgrade")
+    assert allowance("--bytes", "2000") is None
+    assert allowance("--user", "7", "--bytes", "3000") == 3000
+    assert allowance("--history", "4000") == allowance("--history-rows", "9") == 4000
+    assert allowance("--history", "off") is None
+    cluster.refused(2, "takes no", "quota", "set", "/", "--history", "off", "--history-rows", "9")

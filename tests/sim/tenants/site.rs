@@ -86,7 +86,7 @@ impl Member {
         let (limited, account) =
             if is_user { ("/home", Account::User(self.uid)) } else { (self.dir, Account::All) };
         let quota = Quota { bytes: Some(self.quota), files: Some(100) };
-        admin.set_quota(fs.cred(), InodeNo(fs.stat(limited).await?.ino), account, quota).await?;
+        admin.set_quota(fs.cred(), InodeNo(fs.stat(limited).await?.ino), account, quota, None).await?;
 
         let role = if is_user { Role::User } else { Role::Machine };
         let rule = IdentityRow {

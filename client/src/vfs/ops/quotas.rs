@@ -21,18 +21,29 @@ async fn once_counted<F: Future<Output = FsResult<answer::Body>>>(request: impl 
 }
 
 impl Client {
-    /// Sets an account's quota below a directory. One without limits removes it.
+    /// Sets an account's quota below a directory. One without limits removes it. Without `allowance`, a new
+    /// quota gets the default history allowance, and an existing one keeps its own.
     ///
     /// # Errors
-    /// `ErrorNotPermitted`, `ErrorNotDir`; `ErrorNotSupported` for a user or group below feature level 7; and
-    /// the session's.
-    pub async fn set_quota(&self, cred: &Cred, dir: InodeNo, account: Account, quota: Quota) -> FsResult<()> {
-        self.require_account(account)?;
+    /// `ErrorNotPermitted`, `ErrorNotDir`; `ErrorNotSupported` for a user, a group or an allowance below
+    /// feature level 7; and the session's.
+    pub async fn set_quota(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        account: Account,
+        quota: Quota,
+        allowance: Option<v1::SetAllowance>,
+    ) -> FsResult<()> {
+        self.require_level_7(account != Account::All, quota::FEATURE)?;
+        self.require_level_7(allowance.is_some(), quota::ALLOWANCE_FEATURE)?;
+
         let change = v1::TreeChange {
-            settings_from: None,
             ino: dir.get(),
             op: Some(tree_change::Op::SetQuota(quota)),
             account: account.number(),
+            allowance,
+            ..v1::TreeChange::default()
         };
 
         let request = || async {
@@ -51,7 +62,7 @@ impl Client {
         dir: InodeNo,
         accounts: RangeInclusive<Account>,
     ) -> FsResult<Vec<AccountUsage>> {
-        self.require_account(*accounts.end())?;
+        self.require_level_7(*accounts.end() != Account::All, quota::FEATURE)?;
         let range = v1::AccountRange { first: accounts.start().number(), last: accounts.end().number() };
         self.quota_report(cred, dir, Topic::Usage, range).await
     }
@@ -64,12 +75,12 @@ impl Client {
         self.quota_report(cred, dir, Topic::Quotas, v1::AccountRange::default()).await
     }
 
-    /// A master of release 0.2.0 would take any account for the whole directory.
-    fn require_account(&self, account: Account) -> FsResult<()> {
-        if account == Account::All || self.inner.session.level() >= FeatureLevel::V7 {
+    /// A master of release 0.2.0 would ignore the new fields, and change the quota of the whole directory.
+    fn require_level_7(&self, is_used: bool, feature: &str) -> FsResult<()> {
+        if !is_used || self.inner.session.level() >= FeatureLevel::V7 {
             return Ok(());
         }
-        let text = format!("{} needs feature level 7: run `dfs cluster upgrade`", quota::FEATURE);
+        let text = format!("{feature} needs feature level 7: run `dfs cluster upgrade`");
         Err(FsError::new(ErrorCode::ErrorNotSupported, text))
     }
 

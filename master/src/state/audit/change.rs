@@ -163,7 +163,7 @@ fn detail(op: &Op) -> String {
         Op::Rename(rename) if rename.exchange => text(b"exchange"),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],
         Op::Tree(v1::TreeChange { settings_from: Some(key), .. }) => vec![named("entry", Some(key.number))],
-        Op::Tree(v1::TreeChange { op: Some(change), account, .. }) => match change {
+        Op::Tree(v1::TreeChange { op: Some(change), account, allowance, .. }) => match change {
             Tree::CreateSnapshot(v1::CreateSnapshot { name, .. })
             | Tree::LockSnapshot(v1::LockSnapshot { name, .. })
             | Tree::DeleteSnapshot(name) => text(name),
@@ -173,6 +173,9 @@ fn detail(op: &Op) -> String {
                     owner.map(|owner| owner.to_string()),
                     named("bytes", quota.bytes),
                     named("files", quota.files),
+                    named("history", allowance.filter(|set| set.off).map(|_| "off")),
+                    named("history", allowance.and_then(|set| set.bytes)),
+                    named("history_rows", allowance.and_then(|set| set.rows)),
                 ]
             }
             Tree::SetTrash(trash) => vec![named("seconds", trash.seconds)],

@@ -1,7 +1,7 @@
 //! Directory policies: the commands that set a quota, a trash retention, a snapshot schedule or the auditing
 //! of opens.
 
-use super::owner_quotas;
+use super::{allowance, owner_quotas};
 use crate::state::access::author::Author;
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::permissions;
@@ -9,7 +9,7 @@ use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
 use dfs_proto::tree::{KEEP_MAX, TRASH_SECONDS_MAX};
-use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, Schedule, TreeChange};
+use dfs_proto::v1::{DirectoryRow, ErrorCode, HistoryAccount, Quota, Schedule, TreeChange};
 
 /// Requires an existing directory that the caller owns.
 pub fn require_owner(by: &Caller<'_>, dir: &Inode) -> OpResult<()> {
@@ -94,18 +94,23 @@ pub fn set_quota(
     let row = s.directories.get(&s.tx, dir)?;
     let count = row.owner_quotas;
     let had_quota = owner_quotas::get(&s.tx, dir, row, account)?.is_some();
+    if account != Account::All {
+        super::require_owner_counters(s.tree())?;
+        let most = if by.root == InodeNo::ROOT { owner_quotas::MAX } else { owner_quotas::CONFINED_MAX };
+        if quota.is_some() && !had_quota && count >= most {
+            let text = format!("a directory can have at most {most} quotas of users and groups");
+            return refused(ErrorCode::ErrorNoSpace, text);
+        }
+    }
+
+    let history = HistoryAccount { dir: dir.get(), subject: change.account };
+    allowance::quota_changed(s, by, history, had_quota, quota, change.allowance)?;
     if account == Account::All {
         return update(s, dir, |row| row.quota = quota);
     }
 
-    super::require_owner_counters(s.tree())?;
-    let most = if by.root == InodeNo::ROOT { owner_quotas::MAX } else { owner_quotas::CONFINED_MAX };
     let key = owner_quotas::key(dir, change.account);
     match quota {
-        Some(_) if !had_quota && count >= most => {
-            let text = format!("a directory can have at most {most} quotas of users and groups");
-            return refused(ErrorCode::ErrorNoSpace, text);
-        }
         Some(quota) => s.tx.put_row(key, &quota),
         None => s.tx.delete(key),
     }

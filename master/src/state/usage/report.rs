@@ -2,7 +2,7 @@
 
 use super::ledger::Ledger;
 use super::totals::saturate;
-use super::{Directories, owner_quotas, policies, policy, recount, still_counting};
+use super::{Directories, allowance, owner_quotas, policies, policy, recount, still_counting};
 use crate::state::access::scope;
 use crate::state::context::directory;
 use crate::state::kv::Tx;
@@ -121,6 +121,8 @@ impl Report<'_> {
                 Some(TreeUsage { path: path.clone(), usage: Some(totals.to_usage()), quota, trash_s });
             entry.extra_bytes = saturate(totals.extra_bytes);
             entry.unnamed_files = saturate(totals.unnamed_files);
+            entry.history =
+                allowance::usage(self.tx, v1::HistoryAccount { dir: dir.get(), subject: entry.account })?;
             self.page.usages.push(entry);
         }
         Ok(())
