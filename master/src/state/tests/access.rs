@@ -1,8 +1,10 @@
-//! The parent index and scopes.
+//! The parent index, scopes, and what snapshots are safe from.
 
 use super::*;
 use crate::state::access::parent_index::PAGE;
 use crate::state::access::scope::{Location, locate};
+use crate::state::audit::protection::Protected;
+use dfs_proto::tree::SNAPSHOTS_MAX;
 
 fn index(w: &World) -> bool {
     w.system(system::Op::IndexParents(v1::IndexParents {})).unwrap();
@@ -78,4 +80,72 @@ fn another_clients_create_gives_no_right_to_its_inode() {
     };
     w.system(system::Op::CloseSession(v1::CloseSession { target: w.session, keep_answers: true })).unwrap();
     assert_eq!([may(7), may(8)], [true, false]);
+}
+
+fn with_tenant() -> (World, u64) {
+    let w = World::new();
+    while cluster_row(&w.kv).unwrap().unwrap().tree.is_none_or(|tree| !tree.ready) {
+        let count = v1::tree_step::Op::CountUsage(v1::CountUsage {});
+        w.system(system::Op::TreeStep(v1::TreeStep { op: Some(count) })).unwrap();
+    }
+    let tenant = dir(&w, ROOT, "tenant");
+    (w, tenant)
+}
+
+fn snapshot(dir: u64) -> mutation::Op {
+    let create = v1::CreateSnapshot { name: "s".into(), ..Default::default() };
+    v1::tree_change::Op::CreateSnapshot(create).on(InodeNo(dir))
+}
+
+fn confined(w: &World, tenant: u64, op: mutation::Op) -> v1::Command {
+    v1::Command { scope: Some(v1::Scope { root: tenant, user: None }), ..w.command(&root(), op) }
+}
+
+#[test]
+fn a_tenants_snapshots_leave_room_for_the_admins() {
+    let (w, tenant) = with_tenant();
+    let name = |number| (keys::key(keys::tag::SNAPSHOT_NAME, &[tenant, number], b"x"), Some(Vec::new()));
+    w.kv.apply(&write_set((0..SNAPSHOTS_MAX as u64).map(name))).unwrap();
+
+    let refusal = body(w.run(confined(&w, tenant, snapshot(tenant)))).unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::ErrorTooManyLinks);
+    w.mutate(&root(), snapshot(tenant)).unwrap();
+}
+
+#[test]
+fn only_an_earlier_log_entry_lets_a_tenant_delete_the_admins_snapshot() {
+    let (w, tenant) = with_tenant();
+    w.mutate(&root(), snapshot(tenant)).unwrap();
+    let delete = || confined(&w, tenant, v1::tree_change::Op::DeleteSnapshot("s".into()).on(InodeNo(tenant)));
+
+    assert_eq!(body(w.run(delete())).unwrap_err().code, ErrorCode::ErrorNotPermitted);
+    body(w.run_as_of(feature_level::batch_version(dfs_proto::FeatureLevel::V6), delete())).unwrap();
+}
+
+#[test]
+fn an_alert_keeps_scheduled_snapshots_only_below_its_directory_and_for_one_period() {
+    let (w, tenant) = with_tenant();
+    let below = dir(&w, tenant, "below");
+    let raised_ms = w.now().millis();
+    let rule = v1::alert::Rule::MassChange.into();
+    let alert = v1::Alert { rule, open: true, raised_ms, until_ms: raised_ms + 60_000, ..Default::default() };
+    let row = v1::AlertsRow {
+        version: 1,
+        alerts: vec![alert],
+        protections: vec![v1::Protection { dir: tenant, needs_snapshot: true, ..Default::default() }],
+        first_scoped: Some(0),
+        ..Default::default()
+    };
+    w.system(system::Op::AuditStep(v1::AuditStep { op: Some(v1::audit_step::Op::SetAlerts(row)) })).unwrap();
+
+    let tx = kv::Tx::new(&w.kv);
+    let protected = Protected::load(&tx, &cluster_row(&w.kv).unwrap().unwrap()).unwrap();
+    let keeps = |owner, age_ms: u64| {
+        let created = Some(Timestamp::from_millis(raised_ms - age_ms));
+        protected
+            .keeps_scheduled(&tx, &v1::SnapshotRow { owner, created, ..Default::default() }, 10_000)
+            .unwrap()
+    };
+    assert_eq!([ROOT, tenant, below].map(|owner| keeps(owner, 65_000)), [false, true, true]);
+    assert!(!keeps(tenant, 75_000));
 }
