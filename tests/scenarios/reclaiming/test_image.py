@@ -16,15 +16,19 @@ def block(serial):
     return serial.to_bytes(8) * (BLOCK // 8)
 
 
+def merged_slices(cluster):
+    """0 while a file waits."""
+    progress = next(job["progress"] for job in cluster.json("jobs") if job["name"] == "defragmentation")
+    return 0 if progress["waiting_files"] else progress["merged_slices"]
+
+
 def test_an_image_that_is_overwritten_ten_times_settles_in_long_slices(start):
     cluster = start({"replicas": 1, "compact_after_s": size(10, 1), "session_ttl_s": size(20, 4)}, chunkds=1)
     choose = random.Random(1).randrange
     serials = [0] * BLOCKS
 
     def has_settled():
-        jobs = {job["name"]: job["progress"] for job in cluster.json("jobs")}
-        is_merged = jobs["defragmentation"]["merged_slices"] and not jobs["defragmentation"]["waiting_files"]
-        return is_merged and cluster.used() <= 2 * LENGTH
+        return merged_slices(cluster) and cluster.used() <= 2 * LENGTH
 
     with open(cluster.top / "image", "wb", buffering=0) as image:
         image.writelines([bytes(MIB)] * (LENGTH // MIB))
@@ -44,3 +48,28 @@ def test_an_image_that_is_overwritten_ten_times_settles_in_long_slices(start):
     with cluster.reader() as top:
         assert digest(top / "image") == expected.digest()
     cluster.fsck(10)
+
+
+def test_defragmentation_does_not_double_what_backups_and_snapshots_keep(start):
+    cluster = start({"replicas": 1, "compact_after_s": 3600}, chunkds=1)
+
+    def write_backwards(name):
+        with open(cluster.top / name, "wb", buffering=0) as file:
+            for number in reversed(range(256)):
+                os.pwrite(file.fileno(), block(number), number * BLOCK)
+                os.fsync(file.fileno())
+        cluster.stop("writer")
+        cluster.mount("writer")
+
+    write_backwards("backed-up")
+    cluster.run("dfs-master", "backup", "--config", cluster.config("master-1"), cluster.home / "backup")
+    cluster.dfs("mkdir", "/tenant")
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
+    write_backwards("tenant/read")
+    cluster.dfs("snapshot", "create", "/tenant", "kept")
+    digest(cluster.top / "tenant/read")
+    write_backwards("free")
+
+    cluster.dfs("gc")
+    assert cluster.wait_for("one file is merged", lambda: merged_slices(cluster)) == 256
+    assert len(cluster.slices("/free")) == 1

@@ -10,11 +10,13 @@ use super::plan::{self, Plan};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::rewrite::{self, ChunkSpec, RewriteError};
+use crate::chunks::space::ledger;
 use crate::chunks::{dead_bytes, recovery, replicas};
 use crate::leader::context::cause_of;
 use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry};
 use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
+use crate::state::usage::allowance;
 use dfs_proto::limits::{DEFRAGMENT_SOURCES_MAX, GATHER_SOURCES_MAX, MOVES_PER_COMMAND, SEAL_WAIT_MS};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, Run, system, system_answer};
@@ -155,6 +157,11 @@ impl Defragmenter {
         let sources_max = if has_level_7 { DEFRAGMENT_SOURCES_MAX } else { GATHER_SOURCES_MAX };
         let is_read = self.files.queue().is_read(ino);
 
+        // A copy doubles the data that a snapshot or a backup keeps. Only a reader is worth that, and not at
+        // the expense of a tenant's history.
+        let doubles_snapshots = is_read && allowance::of_file(&*manager.kv(), ino)?.is_none();
+        let held_below = if is_read { 0 } else { ledger::held_below(&*manager.kv())? };
+
         let mut from = ByteOffset(0);
         loop {
             let is_idle = state::attr(&*manager.kv(), ino)?.is_some_and(|attr| attr.version == version);
@@ -168,8 +175,12 @@ impl Defragmenter {
                 return Ok(());
             }
 
-            let kept =
-                if is_read { BTreeSet::new() } else { state::kept_by_snapshots(&*manager.kv(), ino, &page)? };
+            let mut kept = BTreeSet::from_iter(
+                page.iter().filter(|(_, slice)| slice.chunk < held_below).map(|(at, _)| *at),
+            );
+            if !doubles_snapshots {
+                kept.extend(state::kept_by_snapshots(&*manager.kv(), ino, &page)?);
+            }
             if is_idle && page.len() == PAGE {
                 let (possible, _) = plan::runs(ino, &page, sources_max, |at, _| Ok(!kept.contains(&at)))?;
                 seal_chunks_of(manager, &possible).await;

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 /// The fewest freed bytes that help a writer.
 pub const GAIN_MIN: u64 = RECORD_MAX as u64;
-/// A chunk is worth copying if one byte in this many is dead: ahead of need, and while writes wait.
+/// A chunk is worth copying ahead of need if one byte in this many is dead.
 const DEAD_SHARE: u64 = 8;
-const DEAD_SHARE_WHEN_FULL: u64 = 32;
 const GOAL_MAX: u64 = 16 << 30;
 const URGENT_MAX: usize = 1024;
+/// Enough for a seal and a count, and for a daemon that has refused appends to be trusted again.
+const STALL_MAX: Duration = Duration::from_secs(15);
 /// The pause after a failed compaction.
 const RETRY: Duration = Duration::from_secs(3);
 
@@ -51,11 +52,6 @@ pub struct Source {
     pub holders: BTreeSet<NodeId>,
     pub live: u64,
     pub dead: u64,
-}
-
-/// Whether a chunk is ever compacted for space.
-pub fn is_worthwhile(live: u64, dead: u64) -> bool {
-    dead > 0 && dead * DEAD_SHARE_WHEN_FULL >= live + dead
 }
 
 impl Source {
@@ -143,6 +139,18 @@ fn select_within(
     chosen
 }
 
+/// Since when writes have waited although no chunk is urgent. Something else must then give way, or they
+/// fail.
+#[derive(Default)]
+pub struct Stall(Option<Duration>);
+
+impl Stall {
+    pub fn is_too_long(&mut self, goes_on: bool, now: Duration) -> bool {
+        self.0 = goes_on.then_some(self.0.unwrap_or(now));
+        self.0.is_some_and(|since| since + STALL_MAX <= now)
+    }
+}
+
 #[derive(Clone)]
 pub struct Urgent {
     pub source: Source,
@@ -227,6 +235,14 @@ mod tests {
         assert_eq!(chosen(12, Room { borrowed: 1, ..FULL }, true), 0);
         assert_eq!(chosen(12, Room { free: 24 * MIB, ..FULL }, true), 0);
         assert_eq!([12, 40].map(|dead| chosen(dead, FULL, false)), [0, 4]);
+    }
+
+    #[test]
+    fn writers_do_not_wait_long_for_chunks_that_are_never_chosen() {
+        let mut stall = Stall::default();
+        let steps = [(true, 0), (true, 14), (true, 15), (false, 16), (true, 17)];
+        let verdicts = steps.map(|(goes_on, at)| stall.is_too_long(goes_on, Duration::from_secs(at)));
+        assert_eq!(verdicts, [false, false, true, false, false]);
     }
 
     #[test]

@@ -1,16 +1,17 @@
 //! The space recovery job: surveys the dead bytes while daemons are low on space, marks chunks as urgent, and
 //! tells writers to wait for them.
 
-use super::plan::{self, GAIN_MIN, Room, Rooms, Source, Urgent};
+use super::plan::{self, GAIN_MIN, Room, Rooms, Source, Stall, Urgent};
 use crate::chunks::dead_bytes::plan::{dead_at_most, needs_count, needs_seal};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::{Candidate, Health, min_free_space};
+use crate::chunks::space::{is_freed_in_time, ledger};
 use crate::chunks::{compact, dead_bytes, replicas};
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::state;
 use crate::state::retention::{self, Holder};
-use dfs_proto::limits::{HEARTBEAT_MS, OPERATION_MS};
+use dfs_proto::limits::HEARTBEAT_MS;
 use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ByteLen, ChunkId, NodeId};
@@ -60,6 +61,7 @@ pub struct SpaceRecovery {
     failed: BTreeMap<ChunkId, Duration>,
     /// The last chunk that left the urgent ones had failed. Writers must not count on the others.
     is_failing: bool,
+    stall: Stall,
 }
 
 impl PeriodicJob for SpaceRecovery {
@@ -77,12 +79,13 @@ impl PeriodicJob for SpaceRecovery {
         let manager = Arc::clone(&self.manager);
         let mut rooms = rooms(&manager);
         let pending_bytes = self.follow_urgent(&mut rooms)?;
+        let writes_wait = manager.space.is_exhausted(manager.now());
+        let is_stalled = self.stall.is_too_long(writes_wait && pending_bytes == 0, manager.now());
         if rooms.values().all(|room| room.free >= room.goal.max(manager.leader.chunk_size)) {
             self.survey = Survey::default();
             return Ok(());
         }
 
-        let writes_wait = manager.space.is_exhausted(manager.now());
         let rest = if writes_wait { Duration::ZERO } else { SURVEY_REST };
         if manager.now() >= self.survey.ended + rest.max(self.survey.took * SURVEY_REST_FACTOR) {
             self.survey = self.take_survey(&rooms).await?;
@@ -95,8 +98,8 @@ impl PeriodicJob for SpaceRecovery {
         let helpful = self.survey.sources.iter().filter(|source| source.is_on_low_daemon(&rooms));
         let found_bytes: u64 = helpful.map(|source| source.dead).sum();
         let can_free = pending_bytes + found_bytes + self.survey.uncounted_bytes >= GAIN_MIN;
-        let is_delayed = keeps_deleted(&manager) || manager.space.reclaimable().bytes >= GAIN_MIN;
-        if can_free && !is_delayed && !self.is_failing {
+        let is_delayed = !is_freed_in_time(&manager) || manager.space.reclaimable().bytes >= GAIN_MIN;
+        if can_free && !is_delayed && !is_stalled && !self.is_failing {
             manager.space.expect_relief(manager.now());
         }
 
@@ -116,7 +119,13 @@ impl PeriodicJob for SpaceRecovery {
 
 impl SpaceRecovery {
     pub fn new(manager: Arc<ChunkManager>) -> Self {
-        Self { manager, survey: Survey::default(), failed: BTreeMap::new(), is_failing: false }
+        Self {
+            manager,
+            survey: Survey::default(),
+            failed: BTreeMap::new(),
+            is_failing: false,
+            stall: Stall::default(),
+        }
     }
 
     /// Forgets the urgent chunks that are done or stuck, and charges the others. Returns what these will
@@ -174,7 +183,7 @@ impl SpaceRecovery {
         let urgent = manager.rewrites.urgent().ids();
         let current_key = manager.current_key();
         let counts = dead_bytes::counts_dead_bytes(manager);
-        let held_below = retention::holds(&*kv)?.iter().map(|hold| hold.chunk_bound).max().unwrap_or(0);
+        let held_below = ledger::held_below(&*kv)?;
 
         let mut survey = Survey::default();
         let mut after = ChunkId(0);
@@ -196,7 +205,8 @@ impl SpaceRecovery {
                         *survey.idle_bytes.entry(node).or_default() += bytes;
                     }
                 } else if !copy_frees_nothing && !self.failed.contains_key(&id) {
-                    if needs_seal(chunk, true) || (counts && needs_count(chunk)) {
+                    let is_uncounted = needs_seal(chunk, true) || (counts && needs_count(chunk));
+                    if is_uncounted && source_of(manager, chunk).is_on_low_daemon(rooms) {
                         survey.uncounted_bytes += dead_at_most(chunk);
                     }
                     survey.sources.extend(worthwhile_source(manager, chunk).filter(|one| one.can_fit(rooms)));
@@ -215,21 +225,16 @@ impl SpaceRecovery {
     }
 }
 
-/// Whether `keep_deleted_s` keeps old chunks for longer than a writer waits.
-fn keeps_deleted(manager: &ChunkManager) -> bool {
-    manager.leader.master.settings.keep_deleted >= Duration::from_millis(OPERATION_MS)
-}
-
 /// Whether nothing keeps an idle chunk but time and automatic backups, which give way.
 fn will_be_dropped(manager: &ChunkManager, id: ChunkId) -> io::Result<bool> {
     Ok(retention::holder(&*manager.kv(), id)? != Some(Holder::Explicit) && !replicas::is_kept(manager, id))
 }
 
 fn worthwhile_source(manager: &ChunkManager, chunk: &ChunkState) -> Option<Source> {
-    let pays_off = if keeps_deleted(manager) {
+    let pays_off = if !is_freed_in_time(manager) {
         compact::plan::is_sparse(chunk)
     } else {
-        chunk.phase() == Phase::Sealed && plan::is_worthwhile(chunk.live, compact::plan::gain(chunk).get())
+        chunk.phase() == Phase::Sealed && ledger::is_worthwhile(chunk.live, compact::plan::gain(chunk).get())
     };
     pays_off.then(|| source_of(manager, chunk))
 }

@@ -3,7 +3,6 @@
 use super::USEFUL_BYTES_MIN;
 use super::rooms::{self, ByDaemon};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::recovery::plan::is_worthwhile;
 use crate::chunks::replicas;
 use crate::state::Kv;
 use crate::state::retention::{self, Holder};
@@ -12,6 +11,14 @@ use dfs_proto::v1::{ChunkState, StoredBytes};
 use dfs_proto::{ChunkId, NodeId};
 use std::io;
 use std::time::Duration;
+
+/// While writes wait, a chunk is worth copying if one byte in this many is dead.
+const DEAD_SHARE_WHEN_FULL: u64 = 32;
+
+/// Whether a chunk is ever compacted for space.
+pub fn is_worthwhile(live: u64, dead: u64) -> bool {
+    dead > 0 && dead * DEAD_SHARE_WHEN_FULL >= live + dead
+}
 
 /// The bytes that a full cluster gets back from a chunk once `purged` more of them are dead.
 pub fn recoverable_bytes(chunk: &ChunkState, purged: u64) -> u64 {
