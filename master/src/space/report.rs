@@ -97,7 +97,11 @@ fn nearly_full(chunks: &ChunkManager) -> Option<String> {
     let replicas = u64::from(chunks.leader.replicas.max(1));
     let total = rooms::read(chunks).iter().map(|room| room.total / replicas).fold(0, u64::saturating_add);
     let free = rooms::writable_bytes(chunks, |_| 0);
-    if free >= total / FREE_SHARE_MIN {
+
+    // Compaction keeps only a tenth free, however much more it could free.
+    let ledger = chunks.space.ledger.borrow().clone().filter(|_| space::is_freed_in_time(chunks));
+    let ledger = ledger.filter(|_| free >= total / FREE_SHARE_MIN / 2).unwrap_or_default();
+    if rooms::writable_bytes(chunks, |room| ledger.recoverable.on(room.node)) >= total / FREE_SHARE_MIN {
         return None;
     }
 

@@ -89,7 +89,7 @@ pub async fn find(
     while let Some((key, entry)) = walk.next_entry().await? {
         let is_spared = rank < Rank::All && protected.keeps_entry(&Tx::new(&*kv), &entry)?;
         let mut next = (!is_spared).then(Vec::new);
-        let known = candidates.len();
+        let known = gains.bytes;
 
         while let Some(from) = next.filter(|_| !is_cut_short) {
             let page = walk.data_of(&entry, from).await?;
@@ -100,10 +100,14 @@ pub async fn find(
                     candidates.push((key, piece.chunk));
                 }
             }
-            is_cut_short = gains.is_full() || candidates.len() >= CANDIDATES_MAX;
+            if gains.is_full() || candidates.len() >= CANDIDATES_MAX {
+                candidates.retain(|(_, chunk)| !gains.relieved_by(*chunk).is_empty());
+                gains.forget_chunks();
+                is_cut_short = !candidates.is_empty();
+            }
         }
 
-        if is_cut_short || (candidates.len() > known && shortage.is_met_by(&gains.by_daemon)) {
+        if is_cut_short || (gains.bytes > known && shortage.is_met_by(&gains.by_daemon)) {
             break;
         }
     }

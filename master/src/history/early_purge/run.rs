@@ -167,10 +167,22 @@ impl EarlyPurge {
             let mut bytes = ledger.idle.clone();
             if is_freeing || !is_overdue {
                 bytes.add_all(&ledger.recoverable);
+                bytes.add_all(&self.borrowed_bytes());
             }
             self.pending.note(bytes, now + COUNT_LAG);
         }
         self.pending.highest(now)
+    }
+
+    /// What the copies of urgent compactions take until their old chunks are gone.
+    fn borrowed_bytes(&self) -> ByDaemon {
+        let mut bytes = ByDaemon::default();
+        for urgent in self.chunks.rewrites.urgent().0.values().filter(|urgent| urgent.dropped_at.is_none()) {
+            for node in &urgent.source.holders {
+                *bytes.0.entry(*node).or_default() += urgent.source.live;
+            }
+        }
+        bytes
     }
 
     async fn search(&mut self, shortage: &Shortage, rank: Rank, last: u64) -> LeaderResult<Found> {
