@@ -61,7 +61,9 @@ impl Estimator {
         }
 
         let tx = Tx::new(kv);
-        Ok(COMMAND + ROW * own_rows(&tx, op)? as u64 + self.ancestors(&tx, op, command.behind.as_ref())?)
+        let ancestors = self.ancestors(&tx, op, command.behind.as_ref())?;
+        let versions = super::history::version_work::rows(&tx, op, command.behind.as_ref(), ancestors)?;
+        Ok(COMMAND + ROW * (own_rows(&tx, op)? as u64 + versions) + ancestors)
     }
 
     /// The work in the directories above what a mutation changes.

@@ -20,4 +20,5 @@ pub(super) mod coverage;
 pub(super) mod keys;
 pub mod retained;
 pub mod trash;
+pub(super) mod version_work;
 pub mod views;
