@@ -7,7 +7,7 @@ import pytest
 from harness.basics import run, wait_for
 from harness.local import LocalCluster
 
-pytestmark = pytest.mark.needs("vim", "git", "rsync")
+pytestmark = pytest.mark.needs("vim", "git", "rsync", "setfacl")
 
 # Each gives `f` the content of $SOURCE.
 SAVES = {
@@ -58,6 +58,15 @@ def test_each_save_adds_one_version(cluster):
             assert cluster.dfs("versions", "cat", f"/{directory}/f").stdout == "1\n", directory
 
 
+def test_files_that_are_removed_together_pass_their_own_settings_on(cluster):
+    files = [cluster.write(f"{name}/f", "old") for name in "ab"]
+    cluster.dfs("set", "--versions", 9, "/a/f", "/b/f")
+    run("rm", *files)
+    for file in files:
+        file.write_text("new")
+    assert cluster.contents("/a/f") == cluster.contents("/b/f") == ["old", "new"]
+
+
 def test_truncations_and_restores_lose_no_version(cluster):
     cluster.dfs("set", "--versions", 9, "/")
     file = cluster.write("d/f", "first")
@@ -80,6 +89,7 @@ def test_truncations_and_restores_lose_no_version(cluster):
     cluster.dfs("snapshot", "create", "/", "s")
     file.write_text("later")
     run("rm", "-r", file.parent)
+    cluster.dfs("snapshot", "restore", "/", "s", "d", "--to", "/look")
     cluster.dfs("snapshot", "restore", "/", "s")
     assert cluster.contents("/d/f") == [*kept, "later", "last"]
 
@@ -100,3 +110,36 @@ def test_drafts_stay_outside_the_scope_that_a_file_enters(cluster):
         assert cluster.contents(f"/web/{page}") == ["internal", "published", "edited"]
         for identity, path in (("path", f"/{page}"), ("user", f"/web/{page}")):
             assert cluster.contents(path, "--credential", cluster.work / identity) == ["published", "edited"]
+
+
+def test_an_acl_still_admits_to_the_versions_of_a_restored_directory(cluster):
+    cluster.dfs("set", "--versions", 9, "/")
+    (cluster.top / "team").mkdir(0o700)
+    run("setfacl", "-m", "u:33:rx", cluster.top / "team")
+    cluster.write("team/f", "old", "new")
+    cluster.dfs("rm", "-r", "/team")
+    cluster.dfs("trash", "restore", "/team")
+
+    cluster.dfs("access", "create", "user", "--user", "33:33", "--out", cluster.work / "user")
+    assert cluster.contents("/team/f", "--credential", cluster.work / "user") == ["old", "new"]
+
+
+def test_a_full_allowance_refuses_s3_objects_and_fails_no_close(cluster):
+    def upload(text):
+        """As the gateway does."""
+        draft = cluster.write("q/object.tmp", "")
+        os.setxattr(draft, "user.s3.v1", b"{}")
+        draft.write_text(text)
+        return cluster.dfs("mv", "/q/object.tmp", "/q/object", check=False)
+
+    file = cluster.write("q/f", "kept")
+    cluster.dfs("set", "--versions", 99, "--trash", "off", "/q")
+    cluster.dfs("quota", "set", "/q", "--bytes", "1GiB", "--history", "1KiB")
+    assert [upload(text).returncode for text in ("1" * 5000, "2")] == [0, 0]
+    wait_for("the allowance is full", lambda: "allowance" in upload("2").stderr)
+    assert cluster.contents("/q/object")[0] == "1" * 5000
+
+    (cluster.mount("second") / "q/f").write_text("not kept")
+    assert file.read_text() == "not kept"
+    assert "not kept" not in cluster.contents("/q/f")
+    wait_for("the mount reports it", lambda: "a version of a file was not kept" in cluster.log("second"))

@@ -84,7 +84,7 @@ struct Operand {
 pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
     /// Takes no other lock.
-    pub last_handover: Arc<Mutex<Option<super::ops::history::Handover>>>,
+    pub handovers: Arc<Mutex<Vec<super::ops::history::Handover>>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
     /// The bytes that they may have added to quotas since the last synchronous mutation.

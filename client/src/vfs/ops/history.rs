@@ -10,6 +10,9 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// The directories whose handovers are remembered.
+const HANDOVERS_MAX: usize = 64;
+
 /// A file with versions has left its name, and the next file there may get its policy.
 #[derive(Clone, Copy)]
 pub(in crate::vfs) struct Handover {
@@ -80,29 +83,35 @@ impl Client {
         }
 
         let keep = tree_change::Op::KeepVersion(v1::KeepVersion::default());
-        if let Err(error) = self.change_tree(&own_cred(), ino, keep).await {
-            self.inner.metrics.versions_not_kept.add(1);
-            tracing::warn!(%ino, %error, "a version of a file was not kept");
-        }
+        let error = match self.change_tree(&own_cred(), ino, keep).await {
+            Ok(report) if report.exclusive_bytes == 0 => return,
+            Ok(_) => FsError::new(ErrorCode::ErrorQuota, "the quota's history allowance is used up"),
+            Err(error) => error,
+        };
+        self.inner.metrics.versions_not_kept.add(1);
+        tracing::warn!(%ino, %error, "a version of a file was not kept");
     }
 }
 
 impl ClientState {
     pub(in crate::vfs) fn note_handover(&self, dir: InodeNo, file: &v1::Attr) {
-        if file.versions > 0 && file.kind() == v1::Kind::File {
-            let until = self.session.leases().now() + Duration::from_secs(HANDOVER_SECONDS);
-            *self.async_meta.last_handover.lock() = Some(Handover { dir, versions: file.versions, until });
+        let is_predicted = || self.cache.last_attr(dir).is_some_and(|dir| dir.versions >= file.versions);
+        if file.versions == 0 || file.kind() != v1::Kind::File || is_predicted() {
+            return;
         }
+
+        let until = self.session.leases().now() + Duration::from_secs(HANDOVER_SECONDS);
+        let mut handovers = self.async_meta.handovers.lock();
+        handovers.retain(|old| (old.dir, old.versions) != (dir, file.versions));
+        handovers.insert(0, Handover { dir, versions: file.versions, until });
+        handovers.truncate(HANDOVERS_MAX);
     }
 
     /// Whether a new file may keep more versions than its directory says, which only the master knows.
     pub(in crate::vfs) fn may_inherit_policy(&self, dir: &v1::Attr) -> bool {
-        let last = *self.async_meta.last_handover.lock();
-        last.is_some_and(|last| {
-            last.dir.get() == dir.ino
-                && last.versions > dir.versions
-                && self.session.leases().now() < last.until
-        })
+        let is_higher = |one: &&Handover| one.dir.get() == dir.ino && one.versions > dir.versions;
+        let newest = self.async_meta.handovers.lock().iter().find(is_higher).copied();
+        newest.is_some_and(|handover| self.session.leases().now() < handover.until)
     }
 
     /// Whether a truncation to 0 makes a version. An empty version never displaces the only other one.

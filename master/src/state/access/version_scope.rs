@@ -4,6 +4,7 @@
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
 use crate::state::history::content;
 use crate::state::kv::Tx;
+use crate::state::permissions::acl::{self, Acl, Verdict};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::Inode;
 use bytes::Bytes;
@@ -14,6 +15,8 @@ use std::io;
 
 /// The most directories of one file's names that a version records.
 const PLACES_MAX: usize = 8;
+/// The most bytes of ACLs in one place.
+const ACL_BYTES_MAX: usize = 2048;
 const SEARCH_BY_ALL: u32 = 0o111;
 
 /// Where a file is now. `left`: a directory that it has just left, which counts too.
@@ -52,9 +55,18 @@ fn add_ancestor(tx: &Tx<'_>, place: &mut VersionPlace, dir: InodeNo) -> io::Resu
     place.ancestors.push(dir.get());
     let Some(Inode { attr, .. }) = tx.find_inode(dir)? else { return Ok(None) };
 
-    let mode = attr.mode & if attr.has_acl { 0o700 } else { 0o777 };
-    if mode & SEARCH_BY_ALL != SEARCH_BY_ALL {
-        place.closed.push(ClosedDirectory { ino: attr.ino, uid: attr.uid, gid: attr.gid, mode });
+    let Attr { ino, uid, gid, mode, has_acl, .. } = attr;
+    let mut closed = ClosedDirectory { ino, uid, gid, mode, acl: Bytes::new() };
+    if has_acl {
+        let used: usize = place.closed.iter().map(|below| below.acl.len()).sum();
+        match tx.xattr(dir, acl::ACCESS)? {
+            Some(acl) if used + acl.len() <= ACL_BYTES_MAX => closed.acl = acl.into(),
+            _ => closed.mode &= 0o700,
+        }
+    }
+
+    if has_acl || mode & SEARCH_BY_ALL != SEARCH_BY_ALL {
+        place.closed.push(closed);
     }
     Ok((dir != InodeNo::ROOT).then_some(InodeNo(attr.parent)))
 }
@@ -93,9 +105,15 @@ fn reaches(tx: &Tx<'_>, root: InodeNo, user: Option<&Cred>, place: &VersionPlace
 
 /// Whether a user could search a directory then, or can now.
 fn may_search(tx: &Tx<'_>, user: &Cred, dir: &ClosedDirectory) -> io::Result<bool> {
-    let ClosedDirectory { ino, uid, gid, mode } = *dir;
+    let ClosedDirectory { ino, uid, gid, mode, .. } = *dir;
     let then = Attr { ino, uid, gid, mode, kind: Kind::Dir.into(), ..Attr::default() };
-    if permissions::permits(tx, user, &Inode::new(then, Bytes::new()), EXEC)? {
+    let could_search = match Acl::parse(&dir.acl) {
+        Ok(Some(acl)) if !user.is_root() && user.uid != uid => {
+            matches!(acl.check(user, &then, EXEC), Verdict::Granted)
+        }
+        _ => permissions::permits(tx, user, &Inode::new(then, Bytes::new()), EXEC)?,
+    };
+    if could_search {
         return Ok(true);
     }
     tx.find_inode(InodeNo(ino))?.map_or(Ok(false), |now| permissions::permits(tx, user, &now, EXEC))

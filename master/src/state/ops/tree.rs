@@ -34,7 +34,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
-        Some(Op::KeepVersion(op)) => versions::closed(s, inode, op.before_restore)?,
+        Some(Op::KeepVersion(op)) => return versions::closed(s, inode, op.before_restore),
         None => return refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
     }
 

@@ -23,7 +23,7 @@ fn exist(s: &ApplyContext<'_>) -> bool {
     s.cluster.tree.as_ref().is_some_and(|tree| tree.has_handovers)
 }
 
-fn find(s: &ApplyContext<'_>, ino: InodeNo, name: &[u8]) -> io::Result<Option<HandoverRow>> {
+pub(super) fn find(s: &ApplyContext<'_>, ino: InodeNo, name: &[u8]) -> io::Result<Option<HandoverRow>> {
     if exist(s) { s.tx.row(&handover(ino, name)) } else { Ok(None) }
 }
 

@@ -11,10 +11,10 @@
 //! Versions move and are never shared. A file that gives them away and lives on gets one of its content.
 
 use super::save_names::{self, Purpose};
-use super::{handovers, placement, snapshots, versions};
+use super::{handovers, placement, snapshots, trim, versions};
 use crate::state::access::scope;
 use crate::state::context::{ApplyContext, Caller};
-use crate::state::history::keys::{snapshot, snapshot_root};
+use crate::state::history::keys::{snapshot, snapshot_root, trash};
 use crate::state::history::{content, views};
 use crate::state::keys::{self, NO_PARENT};
 use crate::state::permissions::{self, READ, WRITE};
@@ -23,7 +23,7 @@ use dfs_proto::InodeNo;
 use dfs_proto::tree::{InodeClass, KEEP_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
-use dfs_proto::v1::{self, Attr, HandoverRow, Kind, NumberedVersion, Scope, SnapshotRow};
+use dfs_proto::v1::{self, Attr, HandoverRow, Kind, NumberedVersion, Scope, SnapshotRow, TrashRow};
 use std::io;
 
 /// The most names of a file among which a backup is looked for.
@@ -117,7 +117,14 @@ fn numbered(rows: Vec<SnapshotRow>) -> Vec<(u64, SnapshotRow)> {
 fn offer(s: &ApplyContext<'_>, by: &Caller<'_>, file: &Inode) -> io::Result<HandoverRow> {
     let rows = versions::list(s, file)?;
     let versions = rows.iter().map(|row| NumberedVersion { id: row.id, number: row.number }).collect();
-    Ok(HandoverRow { file: file.attr.ino, uid: by.cred.uid, keep: file.attr.versions, since_s: 0, versions })
+    Ok(HandoverRow {
+        file: file.attr.ino,
+        uid: by.cred.uid,
+        keep: file.attr.versions,
+        owner: file.attr.uid,
+        versions,
+        ..HandoverRow::default()
+    })
 }
 
 /// Ends a handover, and returns what it has for `heir`.
@@ -128,8 +135,9 @@ fn claim(
     at: InodeNo,
     name: &[u8],
 ) -> io::Result<Option<Inheritance>> {
-    let is_for_heir =
-        |row: &HandoverRow| row.uid == by.cred.uid && row.file != heir.ino && heir.kind() == Kind::File;
+    let is_for_heir = |row: &HandoverRow| {
+        [row.uid, row.owner].contains(&by.cred.uid) && row.file != heir.ino && heir.kind() == Kind::File
+    };
     let Some(handover) = handovers::take(s, at, name)?.filter(is_for_heir) else { return Ok(None) };
 
     let mut versions = Vec::new();
@@ -201,7 +209,17 @@ fn succeed(s: &mut ApplyContext<'_>, attr: &mut Attr, inheritance: Inheritance) 
 fn linked(s: &mut ApplyContext<'_>, by: &Caller<'_>, attr: &mut Attr, op: &v1::Link) -> OpResult<()> {
     let dir = InodeNo(op.new_parent);
     let by_name = claim(s, by, attr, dir, &op.new_name)?;
-    let as_copy = claim(s, by, attr, InodeNo(attr.ino), &[])?;
+    let ino = InodeNo(attr.ino);
+    let as_copy = match handovers::find(s, ino, &[])? {
+        Some(row) if row.path.is_empty() || row.path == path_of(s, dir, &op.new_name)? => {
+            claim(s, by, attr, ino, &[])?
+        }
+        _ => None,
+    };
+    if as_copy.is_none() && by_name.is_some() {
+        admit_object(s, ino)?;
+    }
+
     let longest = [by_name, as_copy].into_iter().flatten().max_by_key(|found| found.versions.len());
     let Some(mut inheritance) = longest else { return Ok(()) };
 
@@ -220,6 +238,17 @@ fn linked(s: &mut ApplyContext<'_>, by: &Caller<'_>, attr: &mut Attr, op: &v1::L
         s.tx.put_inode(&heir);
     }
     succeed(s, attr, inheritance)
+}
+
+fn path_of(s: &mut ApplyContext<'_>, dir: InodeNo, name: &[u8]) -> io::Result<Vec<u8>> {
+    let chain = s.directories.chain(&s.tx, dir)?;
+    let names: Vec<&[u8]> = chain.iter().rev().map(|(_, row)| &row.name[..]).chain([name]).collect();
+    Ok(names.join(&b'/'))
+}
+
+/// S3 versions never give way, so an object that would add one to a full allowance is refused.
+fn admit_object(s: &mut ApplyContext<'_>, heir: InodeNo) -> OpResult<()> {
+    if !trim::has_room(s, heir)? && content::is_s3_object(&s.tx, heir)? { trim::no_room() } else { Ok(()) }
 }
 
 /// Whether the versions of a file that has just lost `name` go to the next file of that name. They stay if
@@ -279,7 +308,13 @@ fn copied(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> io::
         && may_take_from(s, by, &file)?
         && permissions::permits(&s.tx, by.cred, &file, READ)?
     {
-        let handover = offer(s, by, &file)?;
+        let mut handover = offer(s, by, &file)?;
+        // A copy that only looks at a snapshot must leave them to a restore from the trash.
+        if matches!(source.class(), InodeClass::Snapshot(_)) {
+            let entry = file.trash_key.map_or(Ok(None), |key| s.tx.row::<TrashRow>(&trash(key)))?;
+            let Some(entry) = entry else { return Ok(()) };
+            handover.path = entry.path;
+        }
         handovers::put(s, InodeNo(op.to), &[], handover)?;
     }
     Ok(())
@@ -321,6 +356,10 @@ pub fn renamed(
         Some(_) => None,
         None => claim(s, by, &moved.attr, to, &op.new_name)?,
     };
+    if inheritance.is_some() {
+        admit_object(s, moved.ino())?;
+    }
+
     moved.attr.versions = moved.attr.versions.max(inheritance.as_ref().map_or(0, |found| found.keep));
     versions::keep_unless_kept(s, moved, Some(from))?;
 

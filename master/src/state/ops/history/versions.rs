@@ -1,6 +1,7 @@
 //! File versions: numbered snapshots of one file, of which the newest `Attr.versions` are kept.
 
-use super::{handovers, placement, snapshots};
+use super::protection::Protected;
+use super::{handovers, placement, snapshots, trim};
 use crate::state::access::version_scope;
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::history::keys::{listed, listed_by};
@@ -9,7 +10,7 @@ use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::tree::KEEP_MAX;
-use dfs_proto::v1::{Attr, Coverage, ErrorCode, SnapshotRow};
+use dfs_proto::v1::{Attr, Coverage, ErrorCode, SnapshotRow, TreeReport};
 use std::io;
 
 /// A file's versions, oldest first.
@@ -51,17 +52,33 @@ pub(super) fn exchange(s: &mut ApplyContext<'_>, one: &Inode, other: &Inode) -> 
 }
 
 /// Deletes all but the newest `count` versions.
-fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
+fn keep_newest(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
     for row in list(s, file)?.iter().rev().skip(count as usize) {
         snapshots::remove(s, row);
     }
     Ok(())
 }
 
-/// The same after a new version. While an alert pauses the expiry of history, only the limit for all files
-/// applies.
+/// The same after a new version. For those that an alert protects, only the limit for all files applies.
 pub(super) fn expire(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
-    trim(s, file, if s.cluster.pauses_expiry() { count.max(KEEP_MAX) } else { count })
+    if !s.cluster.pauses_expiry() {
+        return keep_newest(s, file, count);
+    }
+
+    if s.contains_tenants() {
+        let protected = Protected::load(&s.tx, &s.cluster)?;
+        let rows = list(s, file)?;
+        // The next version stays too, because its date ends the protection.
+        let mut follows_protected = false;
+        for row in &rows[..rows.len().saturating_sub(count as usize)] {
+            let is_protected = protected.keeps_version(&s.tx, row)?;
+            if !is_protected && !follows_protected {
+                snapshots::remove(s, row);
+            }
+            follows_protected = is_protected;
+        }
+    }
+    keep_newest(s, file, count.max(KEEP_MAX))
 }
 
 /// Deletes up to `limit` versions of a file that is being freed, and returns how many.
@@ -84,7 +101,7 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
         return refused(ErrorCode::ErrorInvalid, format!("a file can have at most {KEEP_MAX} versions"));
     }
 
-    trim(s, &inode, count)?;
+    keep_newest(s, &inode, count)?;
     inode.attr.versions = count;
     inode.changed(s.now);
     keep_unless_kept(s, &mut inode, None)?;
@@ -94,19 +111,23 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
 
 /// A program has closed the file after a write, or is about to overwrite it with a version, which must
 /// survive this.
-pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<()> {
+pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<TreeReport> {
     let is_same = if before_restore { has_same_content } else { is_unchanged };
-    keep(s, &mut file, is_same, None)?;
+    if keep(s, &mut file, is_same, None)? == Outcome::NoRoom {
+        // No error: a mount of release 0.2.0 would fail the close with it.
+        return Ok(TreeReport { exclusive_bytes: file.attr.size.max(1), ..TreeReport::default() });
+    }
+
     expire(s, &file, file.attr.versions + u32::from(before_restore))?;
     s.tx.put_inode(&file);
-    Ok(())
+    Ok(TreeReport::default())
 }
 
 /// A file was truncated without being open. An empty version never displaces the only other one.
 pub(super) fn truncated(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
     let mut file = s.tx.inode(ino)?;
     let is_wanted = file.attr.size > 0 || file.attr.versions > 1;
-    if is_wanted && keep(s, &mut file, is_unchanged, None)? {
+    if is_wanted && keep(s, &mut file, is_unchanged, None)? == Outcome::Added {
         expire(s, &file, file.attr.versions)?;
     }
     s.tx.put_inode(&file);
@@ -124,7 +145,7 @@ pub(super) fn keep_unless_kept(
         return Ok(());
     }
 
-    let is_added = keep(s, file, has_same_content, left)?;
+    let is_added = keep(s, file, has_same_content, left)? == Outcome::Added;
     if is_added || !s.contains_tenants() {
         expire(s, file, file.attr.versions)?;
     }
@@ -139,16 +160,24 @@ pub(super) fn has_same_content(kept: &Attr, now: &Attr) -> bool {
     (kept.mtime, kept.size) == (now.mtime, now.size)
 }
 
-/// Makes the file's content its newest version. Returns whether that adds one.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    Added,
+    NotNeeded,
+    /// The history allowance is used up.
+    NoRoom,
+}
+
+/// Makes the file's content its newest version.
 fn keep(
     s: &mut ApplyContext<'_>,
     file: &mut Inode,
     is_same: fn(&Attr, &Attr) -> bool,
     left: Option<InodeNo>,
-) -> io::Result<bool> {
+) -> io::Result<Outcome> {
     let is_versioned = file.is_file() && file.attr.versions > 0 && (file.attr.nlink > 0 || left.is_some());
     if !is_versioned {
-        return Ok(false);
+        return Ok(Outcome::NotNeeded);
     }
 
     let newest = newest(s, file)?.unwrap_or_default();
@@ -160,18 +189,26 @@ fn keep(
         } else {
             renew(s, file, &newest, newest.number, left)?;
         }
-        return Ok(false);
+        return Ok(Outcome::NotNeeded);
     }
 
     let is_already_kept =
         newest.root == file.attr.ino && is_same(&content::attr(&s.tx, &newest)?, &file.attr);
     if is_already_kept {
-        return Ok(false);
+        return Ok(Outcome::NotNeeded);
+    }
+
+    // An S3 object that was accepted must have a version. Its replacement is refused instead.
+    if !trim::has_room(s, file.ino())? {
+        let is_new_object = newest.number == 0 && content::is_s3_object(&s.tx, file.ino())?;
+        if !is_new_object {
+            return Ok(Outcome::NoRoom);
+        }
     }
 
     let version = SnapshotRow { number: newest.number + 1, created: Some(s.now), ..SnapshotRow::default() };
     add(s, file, version, left)?;
-    Ok(true)
+    Ok(Outcome::Added)
 }
 
 /// Replaces a version by one of a file that has the same data.

@@ -131,6 +131,27 @@ fn neither_a_late_file_nor_another_user_gets_versions() {
 }
 
 #[test]
+fn the_owner_gets_the_versions_that_root_has_moved_aside() {
+    let w = world(9);
+    w.chmod(&root(), ROOT, 0o777).unwrap();
+    w.make(&user(7), ROOT, "f", Kind::File, 0o644).unwrap();
+    run(&w, "put f; mv f f.bak", 1);
+    w.make(&user(7), ROOT, "f", Kind::File, 0o644).unwrap();
+    assert_eq!(contents(&w, "f"), [1]);
+}
+
+#[test]
+fn versions_count_as_work_of_a_log_entry() {
+    let w = world(9);
+    let unlink = mutation::Op::Unlink(v1::Unlink { parent: ROOT, name: "f".into(), ..Default::default() });
+    let [one, two] = [1, 2].map(|size| {
+        run(&w, "put f", size);
+        crate::state::work::Estimator::default().estimate(&w.kv, &w.command(&root(), unlink.clone())).unwrap()
+    });
+    assert!(one < two);
+}
+
+#[test]
 fn a_truncation_keeps_what_no_close_has_kept() {
     for (count, kept) in [(4, vec![5, 0]), (1, vec![5])] {
         let w = world(count);
