@@ -12,6 +12,7 @@ use dfs_proto::operation::Effect;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, ReviewCharges, system, tree_step};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often, and how far apart, a request that a quota would refuse looks for closed orphans.
@@ -37,24 +38,40 @@ pub fn open_inodes(namespace: &Namespace, op: &Op, behind: Option<&v1::Behind>) 
     inos.into_iter().filter(|_| are_kept()).map(InodeNo::get).collect()
 }
 
-/// The inode of a small operation that may need quota which orphans use.
+/// The inode of an operation that may need quota which orphans use.
 pub fn contended_inode(namespace: &Namespace, op: &Op) -> Option<InodeNo> {
     let kv = namespace.kv();
-    let extends =
-        |ino, size| state::attr(&*kv, InodeNo(ino)).ok().flatten().is_some_and(|attr| size > attr.size);
-    let ino = match op {
-        Op::Create(op) => op.parent,
-        Op::Link(op) => op.new_parent,
-        Op::Rename(op) if op.parent != op.new_parent => op.new_parent,
-        Op::SetXattr(op) => op.ino,
-        Op::CopyRange(op) => op.to,
-        Op::Fallocate(op) if !op.punch_hole && !op.zero_range => op.ino,
-        Op::SetAttr(op) if op.size.map_or(op.uid.or(op.gid).is_some(), |size| extends(op.ino, size)) => {
-            op.ino
+    let size_of = |ino| state::attr(&*kv, InodeNo(ino)).ok().flatten().map_or(0, |attr| attr.size);
+    let (ino, new_size) = match op {
+        Op::Create(op) => (op.parent, None),
+        Op::Link(op) => (op.new_parent, None),
+        Op::Rename(op) if op.parent != op.new_parent => (op.new_parent, None),
+        Op::SetXattr(op) => (op.ino, None),
+        Op::CopyRange(op) => {
+            let length = op.length.min(size_of(op.from).saturating_sub(op.from_offset));
+            (op.to, Some(op.to_offset.saturating_add(length)))
         }
+        Op::Fallocate(op) if !op.punch_hole && !op.zero_range => {
+            (op.ino, Some(op.offset.saturating_add(op.length)))
+        }
+        Op::SetAttr(op) if op.size.is_some() || op.uid.or(op.gid).is_some() => (op.ino, op.size),
         _ => return None,
     };
-    usage::has_charges(&*kv, InodeNo(ino)).unwrap_or(false).then_some(InodeNo(ino))
+
+    let fits = |size: u64| {
+        let growth = size.saturating_sub(size_of(ino));
+        let limits = usage::limits(&*kv, InodeNo(ino)).unwrap_or_default();
+        limits.iter().all(|limit| limit.free_bytes().is_none_or(|free| growth <= free / limit.names))
+    };
+    let has_charges = usage::has_charges(&*kv, InodeNo(ino)).unwrap_or(false);
+    (has_charges && !new_size.is_some_and(fits)).then_some(InodeNo(ino))
+}
+
+/// The looks for closed orphans that have begun in this term. Requests share them.
+#[derive(Default)]
+pub struct Looks {
+    turn: tokio::sync::Mutex<()>,
+    begun: AtomicU64,
 }
 
 /// Delays a refusal, because a program's next call can overtake its close of a removed file.
@@ -76,6 +93,14 @@ impl Wait {
             return Ok(true);
         }
 
+        let Looks { turn, begun } = &namespace.orphan_looks;
+        let before = begun.load(Ordering::Relaxed);
+        let _turn = turn.lock().await;
+        if begun.load(Ordering::Relaxed) != before {
+            return Ok(true);
+        }
+
+        begun.fetch_add(1, Ordering::Relaxed);
         match release_closed(namespace).await {
             Ok(0) => tokio::time::sleep(LOOK_PAUSE).await,
             Ok(_) => {}

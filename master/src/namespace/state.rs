@@ -100,6 +100,7 @@ pub struct Namespace {
     pub fragmented: Arc<FragmentedFiles>,
     pub barriers: Barriers,
     pub quotas: Quotas,
+    pub orphan_looks: super::charges::Looks,
     /// Held while a row of contested locks is computed and logged. It is taken before the session tables.
     pub(super) contest_turn: tokio::sync::Mutex<()>,
     sessions: Arc<SessionState>,
@@ -113,6 +114,7 @@ impl Namespace {
             fragmented: Arc::default(),
             barriers: Barriers::default(),
             quotas: Quotas::default(),
+            orphan_looks: super::charges::Looks::default(),
             contest_turn: tokio::sync::Mutex::default(),
             sessions,
         }
