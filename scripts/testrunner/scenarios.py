@@ -27,7 +27,15 @@ RELEASES = {"0.1.0": ("9fe006f", "DFS_OLD_BIN_DIR"), "0.2.0": ("e8adc1a", "DFS_O
 FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
-FULL_TIMEOUTS = {"install": 3600, "erasure": 3600, "reclaiming": 3600, "tier": 2400, "compatibility": 2400}
+FULL_TIMEOUTS = {
+    "callers/renames": 3600,
+    "masters/power_cuts": 3600,
+    "install": 3600,
+    "erasure": 3600,
+    "reclaiming": 3600,
+    "tier": 2400,
+    "compatibility": 2400,
+}
 
 PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1"]
 PACKAGES = {
