@@ -11,7 +11,7 @@ mod quotas;
 mod steps;
 mod tiers;
 mod time;
-mod trash;
+mod trash_entries;
 mod versions;
 
 use super::*;
