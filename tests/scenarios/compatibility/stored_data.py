@@ -170,6 +170,9 @@ def verify(cluster, tree):
         assert cluster.status()["backups"][0]["backup"] == 1
     if "./history" in tree:
         verify_history(cluster)
+    if "./removal" in tree:
+        assert len(cluster.json("trash", "ls", "/removal")) == 321
+        assert len(cluster.json("trash", "ls", "--trees", "/removal")) == 1
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:
