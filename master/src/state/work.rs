@@ -26,6 +26,8 @@ pub const ENTRY: u64 = 2 * COMMAND * BATCH_COMMANDS_MAX as u64;
 const STEP: u64 = ENTRY / 8;
 /// A directory with more owners than its row holds adds this much to a depth.
 const SPILLED_LEVELS: u64 = 8;
+/// The estimate counts the slices that a new one of this length replaces.
+const LARGE_SLICE: u64 = 64 << 10;
 /// The estimate reads about this many rows at most. The command then exceeds the budget in any case.
 const ROWS_MAX: usize = (ENTRY / ROW) as usize;
 /// The depths of new inodes are kept for at least this many commands, which is more than are in flight.
@@ -61,13 +63,14 @@ impl Estimator {
         }
 
         let tx = Tx::new(kv);
-        let ancestors = self.ancestors(&tx, op, command.behind.as_ref())?;
+        let ancestors = self.ancestors(kv, op, command.behind.as_ref())?;
         let versions = super::history::version_work::rows(&tx, op, command.behind.as_ref(), ancestors)?;
         Ok(COMMAND + ROW * (own_rows(&tx, op)? as u64 + versions) + ancestors)
     }
 
     /// The work in the directories above what a mutation changes.
-    fn ancestors(&mut self, tx: &Tx<'_>, op: &Op, behind: Option<&v1::Behind>) -> io::Result<u64> {
+    fn ancestors(&mut self, kv: &dyn Kv, op: &Op, behind: Option<&v1::Behind>) -> io::Result<u64> {
+        let tx = &Tx::new(kv);
         match op {
             Op::Create(create) => {
                 let parent = InodeNo(create.parent);
@@ -86,7 +89,12 @@ impl Estimator {
                 }
 
                 // It may move a tree, with a counter for each owner, and then checks for a loop.
-                let rows = 1 + spilled_counters(&usage::row(tx, from)?);
+                let mut rows = 1;
+                for moved in
+                    super::footprint::touched(kv, op)?.into_iter().filter(|ino| ![from, to].contains(ino))
+                {
+                    rows += spilled_counters(&usage::row(tx, moved)?);
+                }
                 Ok(work + ENTRY.min(ROW * rows * (self.depths[&from] + self.depths[&to])))
             }
             Op::Link(link) => {
@@ -167,10 +175,21 @@ fn spilled_counters(row: &v1::DirectoryRow) -> u64 {
 fn own_rows(tx: &Tx<'_>, op: &Op) -> io::Result<usize> {
     let span = |offset: u64, length: u64| offset..offset.saturating_add(length);
     Ok(match op {
-        Op::Commit(commit) => commit.slices.len(),
+        Op::Commit(commit) => {
+            let mut rows = commit.slices.len();
+            for new in commit.slices.iter().filter(|new| new.length >= LARGE_SLICE) {
+                if rows < ROWS_MAX {
+                    rows += slices(tx, commit.ino, span(new.file_offset, new.length))?;
+                }
+            }
+            rows
+        }
         Op::Touch(touch) => touch.items.len(),
         Op::AllocChunks(alloc) => alloc.placements.len(),
-        Op::SetXattr(set) => set.value.len() >> 10,
+        Op::SetXattr(set) => {
+            let stored = tx.find_inode(InodeNo(set.ino))?.map_or(0, |inode| inode.xattr_bytes);
+            (set.value.len() + stored as usize) >> 10
+        }
         Op::SetAttr(v1::SetAttr { ino, size: Some(size), .. }) => slices(tx, *ino, *size..u64::MAX)?,
         Op::Fallocate(range) => slices(tx, range.ino, span(range.offset, range.length))?,
         Op::CopyRange(copy) => {
