@@ -28,6 +28,7 @@ def identity(cluster, name, *options):
 def test_policies_stay_within_the_bounds(cluster):
     tenant = identity(cluster, "tenant", "--path", "/tenant")
     cluster.dfs(*tenant, "set", "--replicas", 2, "--chunk-size", "1MiB", "--trash", "7d", "/sub")
+    cluster.dfs("set", "--trash", "1y", "/")
     for key, command in (
         ("replicas_max", "set --replicas 3"),
         ("replicas_max", "set --min-replicas 3"),
@@ -35,6 +36,7 @@ def test_policies_stay_within_the_bounds(cluster):
         ("chunk_size_max", "set --chunk-size 4GiB"),
         ("fragments_max", "set --erasure 2+1"),
         ("trash_max_s", "set --trash 10y"),
+        ("trash_max_s", "set --trash default"),
         ("versions_max", "set --versions 1000"),
         ("scheduled_max", "snapshot schedule --weekly 1000"),
     ):

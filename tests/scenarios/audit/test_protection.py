@@ -118,7 +118,11 @@ def test_the_last_good_version_stays_only_in_the_affected_directory(cluster, top
         encrypt(top / name, 1)
     cluster.refused(1, "alert", *identity(cluster, "attacker"), "set", "--versions", 0, "/work/victim/f0")
     assert cluster.dfs("versions", "cat", "/work/victim/f0", 1).stdout == "contents 0"
-    assert [len(cluster.json("versions", "ls", f"/work/{name}/f0")) for name in ("victim", "other")] == [4, 2]
+    assert len(cluster.json("versions", "ls", "/work/other/f0")) == 2
+
+    (top / "victim/f0").rename(top / "f0")
+    encrypt(top, 1)
+    assert cluster.dfs("versions", "cat", "/work/f0", 1).stdout == "contents 0"
 
 
 def test_a_protected_directory_can_be_removed_and_its_snapshot_stays(cluster, top):

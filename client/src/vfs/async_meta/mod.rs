@@ -398,7 +398,7 @@ impl ClientState {
         let mut dir = self.changeable_dir(cred, parent)?;
         let Operand { attr, has_data } = self.operand(ino)?;
         let name_exists = self.cache.name(parent, name)?.0.is_some();
-        let is_linkable = !is_dir(&attr) && attr.nlink < LINK_MAX;
+        let is_linkable = !is_dir(&attr) && attr.nlink < LINK_MAX && cred.owns_or_capable(&attr);
         if name_exists || !is_linkable || !self.may_move(attr) {
             return None;
         }

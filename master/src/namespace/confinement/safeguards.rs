@@ -62,10 +62,11 @@ impl Confinement<'_> {
     }
 
     fn check_link(&self, link: &v1::Link, cred: &Cred, is_async: bool) -> FsResult<()> {
-        // The client has acknowledged such a link, and the state may lack the changes before it.
+        // The client has acknowledged such a link, and the state may lack the changes before it. Those of a
+        // single user cannot make a stranger's file its own.
         let may_write =
             || self.namespace.tables().leases.held(self.session, InodeNo(link.ino)) == Some(Kind::Write);
-        let is_decided = is_async && (!self.rule.maps_users() || may_write());
+        let is_decided = is_async && self.rule.user().is_none() && (!self.rule.maps_users() || may_write());
         let is_checked = self.namespace.leader.master.settings.protected_hardlinks && !is_decided;
 
         if is_checked && !cred.is_root() && read(hard_links::is_protected(&*self.namespace.kv(), cred, link))?
@@ -96,8 +97,12 @@ impl Confinement<'_> {
             *count = settings.versions_max.max(current.versions).min(*count);
         }
 
-        let trash_s = read(paths::with(&*self.namespace.kv(), |paths| paths.trash_seconds(ino)))?;
-        bounds::check_retention(settings, change, &current, trash_s)
+        let trash_at = |dir| read(paths::with(&*self.namespace.kv(), |paths| paths.trash_seconds(dir)));
+        let mut effective = change.clone();
+        if let tree_change::Op::SetTrash(v1::SetTrash { seconds: inherited @ None }) = &mut effective {
+            *inherited = Some(trash_at(InodeNo(current.parent))?);
+        }
+        bounds::check_retention(settings, &effective, &current, trash_at(ino)?)
     }
 
     fn protected(&self, tx: &Tx<'_>) -> FsResult<Protected> {

@@ -137,7 +137,14 @@ impl Protected {
     }
 
     pub fn keeps_version(&self, tx: &Tx<'_>, version: &SnapshotRow) -> io::Result<bool> {
-        let above = self.above(tx, InodeNo(version.owner))?;
+        // Moving the file away must not end the protection.
+        let was_in = |one: &&Directory| {
+            version.places.iter().any(|place| place.ancestors.contains(&one.protection.dir))
+        };
+        let mut above: Vec<_> = self.directories.iter().filter(was_in).collect();
+        if above.is_empty() {
+            above = self.above(tx, InodeNo(version.owner))?;
+        }
         if above.is_empty() {
             return Ok(false);
         }
