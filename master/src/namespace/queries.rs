@@ -359,7 +359,7 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
                 add_tokens(link, query, &mut answer);
             }
             if let (Some(query::Op::Tree(op)), Some(Body::StatFs(stats))) = (&query.op, &mut answer.body) {
-                quotas::limit_stats(&link.namespace, cred, InodeNo(op.ino), stats);
+                quotas::limit_stats(link, cred, InodeNo(op.ino), stats);
             }
 
             if let (

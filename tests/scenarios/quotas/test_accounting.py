@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from harness.basics import MIB, UNPRIVILEGED, run
+from harness.basics import MIB, PROGRAMS, UNPRIVILEGED, released, run
 from harness.calls import create, write_synced
 from harness.local import frozen
 from harness.loopback import Cluster
@@ -87,14 +87,16 @@ def test_a_dormant_sessions_orphan_does_not_count(sandbox):
     cluster.kill("holder")
 
 
-def test_a_restore_needs_no_space_for_both_files(sandbox):
+@pytest.mark.parametrize("release", [None, "0.2.0"])
+def test_a_restore_needs_no_space_for_both_files(sandbox, release):
+    programs = released(release) if release else PROGRAMS
     cluster, top = start(sandbox)
     write_synced(top / "file", b"a" * 800)
     cluster.dfs("snapshot", "create", "/top", "before")
     write_synced(top / "file", b"b" * 900)
     cluster.dfs("quota", "set", "/top", "--bytes", "1000")
 
-    cluster.dfs("snapshot", "restore", "/top", "before")
+    run(f"{programs}/dfs", "snapshot", "restore", "/top", "before", env=cluster.environment)
     assert (top / "file").read_bytes() == b"a" * 800
 
 

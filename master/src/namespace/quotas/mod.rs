@@ -14,17 +14,23 @@ pub use windows::{
     Growth, admit_owner, attached, cover_lease, may_buffer, quota_changed, release_idle, window,
 };
 
-use super::state::Namespace;
+use super::link::SessionLink;
 use crate::leader::store_failed;
 use crate::state::usage::{self, Limit};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, FsStats};
 
 /// Makes statfs show the nearest limits above an inode.
-pub fn limit_stats(namespace: &Namespace, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
-    let limits = usage::limits_for(&*namespace.kv(), ino, cred)
+pub fn limit_stats(link: &SessionLink, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
+    let mut limits = usage::limits_for(&*link.namespace.kv(), ino, cred)
         .map_err(|error| store_failed("reading quotas", &error))
         .unwrap_or_default();
+
+    // The uploads and restores of release 0.2.0 add their unnamed file themselves.
+    for limit in limits.iter_mut().filter(|_| !link.has_window) {
+        limit.usage = limit.named;
+    }
+
     if let Some((total, used)) =
         limits.iter().filter_map(|limit| Some((limit.quota.bytes?, limit.usage.bytes))).min()
     {
