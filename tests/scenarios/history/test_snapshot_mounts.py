@@ -7,6 +7,7 @@ import pytest
 
 from harness.basics import run
 from harness.local import LocalCluster
+from harness.loopback import Cluster
 
 pytestmark = pytest.mark.needs("restic")
 
@@ -82,3 +83,26 @@ def test_backup_programs_read_only_what_has_changed(cluster):
     missing = cluster.run("dfs-mount", "-o", "subdir=/d,snapshot=third", cluster.work / "backup", check=False)
     assert missing.returncode == 1
     assert "no snapshot of this name" in missing.stderr
+
+
+def test_the_numbers_hold_after_a_restore_from_a_backup(sandbox):
+    """A restore skips far ahead, both in inode numbers and in snapshot ids."""
+    cluster = Cluster(sandbox, 1, 1, {"replicas": 1}).up()
+    cluster.dfs("mkdir", "/before")
+    cluster.dfs("backup", "now")
+    cluster.kill("master-1")
+    cluster.wipe("master-1")
+    run(*cluster.command("master-1"), "restore")
+    cluster.start("master-1")
+    cluster.wait_ready()
+
+    cluster.dfs("mkdir", "/after")
+    cluster.dfs("snapshot", "create", "/", "s")
+    top = cluster.mount()
+    live = identities(top)
+    assert live["before"][0] < 2**32 < live["after"][0]
+    assert identities(cluster.mount("snapshot", options="snapshot=s")) == live
+
+    numbers = {number for number, _ in [*live.values(), *identities(top / ".snapshots/s").values()]}
+    assert len(numbers) == 4
+    assert max(numbers) < 2**53

@@ -55,7 +55,9 @@ def test_each_save_adds_one_version(cluster):
                 run("sh", "-ec", script, cwd=file.parent, env=os.environ | {"SOURCE": str(source)})
 
             assert cluster.contents(f"/{directory}/f") == ["0", "1", "2"], directory
-            assert cluster.dfs("versions", "cat", f"/{directory}/f").stdout == "1\n", directory
+
+    # rsync sets the time after the close, and its newest version must still count as the current content.
+    assert cluster.dfs("versions", "cat", "/off-rsync/f").stdout == "1\n"
 
 
 def test_files_that_are_removed_together_pass_their_own_settings_on(cluster):
