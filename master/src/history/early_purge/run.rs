@@ -1,7 +1,7 @@
 //! The job that purges trash for writes: it reads their needs, takes the trash's turn among what gives way,
 //! and tells allocation when the trash cannot help.
 
-use super::plan::{self, Need, Pending};
+use super::plan::{self, Need, Pending, Stalls};
 use crate::backup::automatic::pressure::{self, TrashTurn};
 use crate::chunks::compact::EXPEDITE;
 use crate::chunks::manager::ChunkManager;
@@ -33,6 +33,7 @@ pub struct EarlyPurge {
     namespace: Arc<Namespace>,
     chunks: Arc<ChunkManager>,
     pending: Pending,
+    stalls: Stalls,
     exhausted_since: Option<Duration>,
     /// For each rank: where its search begins, and until when.
     skips: BTreeMap<Rank, (u64, Duration)>,
@@ -66,7 +67,8 @@ impl PeriodicJob for EarlyPurge {
 
         let mut hopeless = Vec::new();
         for quorum in self.chunks.space.waiting_quorums(now) {
-            let may_help = self.relieve(Need::Failed { quorum }, newest).await?;
+            let doublings = self.stalls.doublings(now, self.written_bytes);
+            let may_help = self.relieve(Need::Failed { quorum, doublings }, newest).await?;
             if !may_help || !space::is_freed_in_time(&self.chunks) {
                 hopeless.push(quorum);
             }
@@ -84,6 +86,7 @@ impl EarlyPurge {
             passed_at: namespace.now(),
             namespace,
             pending: Pending::default(),
+            stalls: Stalls::default(),
             exhausted_since: None,
             skips: BTreeMap::new(),
             written_bytes: 0,
@@ -153,6 +156,11 @@ impl EarlyPurge {
         pending.add_all(&found.freed);
         let lag = if is_counted { COUNT_LAG } else { self.lead_time() };
         self.pending.note(pending, self.chunks.now() + lag);
+
+        let freed = found.bytes() / u64::from(self.chunks.leader.replicas.max(1));
+        let usable = rooms::writable_bytes(&self.chunks, |_| 0) + freed / 2;
+        let memory = self.lead_time() * 2;
+        self.stalls.note_purge(self.chunks.now(), self.written_bytes.saturating_add(usable), memory);
         Ok(true)
     }
 
