@@ -8,7 +8,7 @@ import pytest
 from harness.basics import MIB
 from harness.loopback import Cluster
 
-SETTINGS = {"replicas": 1, "authentication": "optional", "confined.replicas_max": 2}
+SETTINGS = {"replicas": 1, "authentication": "optional"}
 
 
 @pytest.fixture
@@ -27,6 +27,10 @@ def identity(cluster, name, *options):
 
 def test_policies_stay_within_the_bounds(cluster):
     tenant = identity(cluster, "tenant", "--path", "/tenant")
+    cluster.refused(1, "confined.replicas_max", *tenant, "set", "--replicas", 2, "/sub")
+    cluster.configure("master-1", {"confined.replicas_max": 2})
+    cluster.restart("master-1")
+
     cluster.dfs(*tenant, "set", "--replicas", 2, "--chunk-size", "1MiB", "--trash", "7d", "/sub")
     cluster.dfs("set", "--trash", "1y", "/")
     for key, command in (

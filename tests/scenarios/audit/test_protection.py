@@ -69,6 +69,17 @@ def test_distant_directories_are_protected_apart_and_a_spreading_change_at_the_p
     assert snapshots(cluster, "/") == []
 
 
+def test_directories_without_a_snapshot_count_as_reached(cluster, top):
+    for name in ("a", "b", "c"):
+        populate(top / name, FILES // 2)
+    shutil.rmtree(top / "a")
+    shutil.rmtree(top / "b")
+    cluster.wait_for("an alert is raised", lambda: cluster.json("alerts"))
+
+    encrypt(top / "c", FILES // 10)
+    await_snapshot(cluster, "/work")
+
+
 def test_a_removal_is_kept_by_the_trash_alone_and_nothing_else_is(cluster, top):
     populate(top / "victim", FILES)
     populate(top / "other", 1)

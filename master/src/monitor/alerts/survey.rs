@@ -61,10 +61,9 @@ impl<'k> Survey<'k> {
             unkept.clear();
         }
 
+        let reached: Vec<_> = earlier.iter().map(|one| one.path.clone()).collect();
         let mut found = Vec::new();
         for (losses, needs_snapshot) in [(unkept, true), (all, false)] {
-            let alike = earlier.iter().filter(|one| one.needs_snapshot || !needs_snapshot);
-            let reached: Vec<_> = alike.map(|one| one.path.clone()).collect();
             for path in areas::choose(&losses, &reached, |dir| self.is_at_risk(dir)) {
                 let place = self.place(path)?;
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
