@@ -10,7 +10,7 @@ mod windows;
 use super::placement::{self, Candidate, Domain, Health, Holder};
 use crate::leader::clock_skew;
 use dfs_env::Clock;
-use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS};
+use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS, RECORD_MAX};
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
 use parking_lot::{Mutex, MutexGuard};
@@ -22,6 +22,8 @@ use tokio::time::Instant;
 
 /// Orders that wait to be sent to one daemon.
 const ORDER_QUEUE: usize = 256;
+/// With less free space, a daemon may have to refuse a record.
+const FULL_BELOW: u64 = 2 * RECORD_MAX as u64;
 
 /// Reports of failed appends within this time count as one incident.
 const INCIDENT: Duration = Duration::from_secs(2);
@@ -240,6 +242,13 @@ impl Nodes {
         if let Some(heartbeat) = heartbeat {
             let first = node.heartbeat.is_none();
             node.clock_offset_ms = clock_skew::offset_ms(heartbeat.now_ms, &*self.clock);
+
+            // Refusing appends is no fault of a full daemon, and distrust would delay its compaction.
+            let is_full = heartbeat.total_bytes > 0 && heartbeat.free_bytes < FULL_BELOW;
+            if is_full {
+                node.append_failures = None;
+            }
+
             node.heartbeat = Some(heartbeat);
             if first {
                 table.population = None;
@@ -820,6 +829,22 @@ mod tests {
 
         later.seen = seconds(109.0);
         assert_eq!(later.health(seconds(109.0)), Health::Up);
+    }
+
+    #[test]
+    fn complaints_about_a_full_daemon_are_forgotten() {
+        let nodes = Nodes::new(Arc::new(Stopped), Vec::new(), seconds(100.0), DEAD);
+        let failures = AppendFailures { since: seconds(99.0), repeated: true };
+        nodes.table().nodes.insert(NodeId(1), node(Some(failures)));
+
+        for (free_bytes, health) in [(FULL_BELOW, Health::Suspect), (FULL_BELOW - 1, Health::Up)] {
+            nodes.seen(
+                NodeId(1),
+                1,
+                Some(Heartbeat { total_bytes: 1 << 30, free_bytes, ..Heartbeat::default() }),
+            );
+            assert_eq!(nodes.health(NodeId(1)), health);
+        }
     }
 
     #[test]
