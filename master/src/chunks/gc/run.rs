@@ -196,6 +196,7 @@ pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
 }
 
 async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), NotLeading> {
+    let _listing = manager.repairs.listing.write().await;
     let kv = manager.kv();
     let mut replicas: Vec<(ChunkId, ChunkId, NodeId)> = Vec::new();
     for chunk in chunks {

@@ -70,6 +70,7 @@ pub(crate) async fn reconcile_replica(
         Ok(_) => {
             let add = v1::AddReplica { chunk: id.get(), node: node.get() };
             manager.repairs.clear_fault(id, node);
+            let _listing = manager.repairs.listing.read().await;
             if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
                 let error = error.into_failure()?;
                 tracing::info!(
@@ -79,6 +80,9 @@ pub(crate) async fn reconcile_replica(
                     "a replica was found but not counted"
                 );
                 record_replica_error("counting the replica of", id, node, &error);
+                if read(manager, id).is_none() {
+                    return Ok(After::Another(Task::Delete { node, chunk: id }));
+                }
             }
         }
         Err(OrderError::Refused(error)) if listed => record_fault(manager, id, node, &error),

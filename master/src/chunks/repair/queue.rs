@@ -32,6 +32,10 @@ const RATE_OVER: Duration = Duration::from_secs(10);
 pub struct Repairs {
     inner: Mutex<RepairQueue>,
     pub(super) wake: Notify,
+    /// Shared while a new replica is being listed, and exclusive while chunks are being dropped. A replica
+    /// that was listed just before its chunk's drop would otherwise stay on its disk. It is taken after any
+    /// claim, and held for one command.
+    pub listing: tokio::sync::RwLock<()>,
 }
 
 #[derive(Default)]

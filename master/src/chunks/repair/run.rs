@@ -358,6 +358,7 @@ async fn add_replica(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -
     let id = ChunkId(chunk.chunk);
     if !chunk.nodes.contains(&node.get()) {
         let add = v1::AddReplica { chunk: chunk.chunk, node: node.get() };
+        let _listing = manager.repairs.listing.read().await;
         if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await {
             let error = error.into_failure()?;
             // The chunk may have been dropped meanwhile. The next chunk report finds the copy.
