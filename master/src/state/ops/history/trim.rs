@@ -63,7 +63,11 @@ pub fn search(kv: &dyn Kv, protected: &Protected, account: HistoryAccount, from:
     at_one_moment(kv, |kv| {
         let tx = Tx::new(kv);
         let page = queue(&tx, account, from, PAGE)?;
-        for (position, charge) in &page {
+
+        // Items that cannot fit join the queue before positions that have been searched already.
+        let mut oversized = if from == 0 { Vec::new() } else { queue(&tx, account, 0, PAGE)? };
+        oversized.retain(|(position, _)| *position < charges::FITTING);
+        for (position, charge) in oversized.iter().chain(&page) {
             if victim(&tx, protected, charge)?.is_some() {
                 return Ok(Search::Found(*position));
             }

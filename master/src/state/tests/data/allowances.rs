@@ -110,6 +110,19 @@ fn the_oldest_trash_beyond_a_new_quota_goes_and_none_of_an_existing_one() {
 }
 
 #[test]
+fn a_file_that_cannot_fit_beside_the_snapshots_displaces_nothing() {
+    let t = Tenant::new();
+    let file = t.file(t.dir, "file", 40);
+    t.confined(t.dir, snapshot("own")).unwrap();
+    t.discard(t.dir, "small", 5);
+    t.write(file, 70);
+    t.remove(t.dir, "file");
+
+    assert_eq!(t.settle(), 45);
+    assert_eq!(t.trash(), ["/tenant/small"]);
+}
+
+#[test]
 fn a_file_with_several_names_is_charged_once_while_any_entry_keeps_it() {
     let t = Tenant::new();
     let file = t.file(t.dir, "a", 40);

@@ -5,6 +5,10 @@ use crate::state::kv::Tx;
 use dfs_proto::v1::{AllowanceRow, ChargeRow, HistoryAccount};
 use std::io;
 
+/// Where the usual positions of a queue begin. Before them are the items that would not fit even if all
+/// others went, so that they displace none.
+pub const FITTING: u64 = 1 << 62;
+
 /// An account's sums, in the order of [`amounts`].
 pub const fn sums(row: &mut AllowanceRow) -> [&mut u64; 4] {
     [&mut row.bytes, &mut row.rows, &mut row.pinned_bytes, &mut row.pinned_rows]
@@ -39,7 +43,7 @@ pub fn open(
 ) -> io::Result<()> {
     let charge = super::update(tx, account, |row| {
         row.last_position += 1;
-        let position = if gives_way { row.last_position } else { 0 };
+        let position = if gives_way { FITTING + row.last_position } else { 0 };
         let charge = ChargeRow { account: Some(account), position, bytes: 0, rows: 1, retention_s };
         add(row, &charge);
         charge
@@ -61,11 +65,20 @@ pub fn change(tx: &mut Tx<'_>, key: Vec<u8>, change: impl FnOnce(&mut ChargeRow)
         return Ok(());
     }
 
-    tx.put_row(key, &new);
-    super::update(tx, old.account.unwrap_or_default(), |row| {
+    let account = old.account.unwrap_or_default();
+    let can_fit = super::update(tx, account, |row| {
         subtract(row, &old);
         add(row, &new);
-    })
+        !super::exceeds(row, row.pinned_bytes.saturating_add(new.bytes), row.pinned_rows + new.rows)
+    })?;
+
+    if !can_fit && new.position > FITTING {
+        tx.delete(keys::queued(account, new.position));
+        new.position -= FITTING;
+        tx.put(keys::queued(account, new.position), key.clone());
+    }
+    tx.put_row(key, &new);
+    Ok(())
 }
 
 pub fn close(tx: &mut Tx<'_>, key: Vec<u8>) -> io::Result<()> {
