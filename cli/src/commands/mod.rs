@@ -34,6 +34,7 @@ mod mv;
 mod node;
 mod put;
 mod quota;
+mod restore_check;
 mod rm;
 mod set;
 mod snapshot;

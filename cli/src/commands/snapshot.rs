@@ -1,6 +1,6 @@
 //! `dfs snapshot`: takes, lists, compares, restores, locks, schedules and deletes snapshots of directories.
 
-use super::undo;
+use super::{restore_check, undo};
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, components, join};
@@ -62,6 +62,9 @@ pub enum Command {
         /// Do not remove the files that the snapshot lacks
         #[arg(long)]
         keep_new: bool,
+        /// Restore even if the history allowance cannot keep the newer files
+        #[arg(long)]
+        force: bool,
     },
     /// Prevent the deletion of a snapshot by any user, including root; a lock can only be extended
     Lock {
@@ -222,7 +225,7 @@ pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Re
         Command::Diff { dir, old, new } => {
             return diff(context, remote, dir.as_bytes(), &old, new.as_deref()).await;
         }
-        Command::Restore { snapshot, path, to, keep_new } => {
+        Command::Restore { snapshot, path, to, keep_new, force } => {
             return restore(
                 context,
                 remote,
@@ -230,6 +233,7 @@ pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Re
                 path,
                 to,
                 if keep_new { NewFiles::Keep } else { NewFiles::Remove },
+                force,
             )
             .await;
         }
@@ -329,6 +333,7 @@ async fn restore(
     path: Option<OsString>,
     to: Option<OsString>,
     new_files: NewFiles,
+    force: bool,
 ) -> Result {
     let dir = snapshot.dir.as_bytes();
     let path = path.as_ref().map_or(&b"."[..], |path| path.as_bytes());
@@ -379,6 +384,10 @@ async fn restore(
     for (parent, name) in steps.into_iter().filter(|_| to.is_none()) {
         (target, live) =
             history.descend(&parent, &target, live, name).await.about(format::name(&target.path))?;
+    }
+
+    if let Some(live) = live.filter(|_| !force) {
+        restore_check::check(remote, target.dir, source, live, new_files).await?;
     }
     undo::report(context, history.restore_snapshot(source, target, live, new_files).await.about(shown)?)
 }

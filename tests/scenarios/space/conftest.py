@@ -29,8 +29,8 @@ class SmallCluster(Cluster):
 
 @pytest.fixture
 def start(sandbox):
-    def start(chunkds=1):
-        settings = {"replicas": 1, "session_ttl_s": 3, "chunk_size": "4MiB"}
+    def start(chunkds=1, more=None):
+        settings = {"replicas": 1, "session_ttl_s": 3, "chunk_size": "4MiB"} | (more or {})
         cluster = SmallCluster(sandbox, chunkds=chunkds, settings=settings)
         for name in cluster.chunkds:
             cluster.configure(name, {"capacity": "24MiB"})

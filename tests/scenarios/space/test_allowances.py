@@ -40,3 +40,34 @@ def test_empty_files_are_limited_by_their_number_also_after_a_restart(start):
     expected = ["/report", *(f"/tenant/{number}" for number in range(290, 300))]
     cluster.wait_for("the newest are left", lambda: cluster.trash() == expected)
     cluster.dfs("fsck")
+
+
+def test_trash_that_an_alert_protects_stays_beyond_the_allowance(start):
+    cluster = start(more={"audit.mass_change_files": 8, "audit.new_file_s": 0})
+    cluster.dfs("mkdir", "/tenant")
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
+    old = [f"/tenant/{number}" for number in range(8)]
+    for path in old:
+        cluster.dfs("put", "-", path, input="old")
+    cluster.dfs("rm", *old)
+    cluster.wait_shown("alerts are open")
+
+    cluster.dfs("quota", "set", "/tenant", "--history-rows", "2")
+    cluster.discard("/tenant/new", 0)
+    cluster.wait_for("only the new file goes", lambda: sorted(cluster.trash()) == old)
+
+
+def test_a_restore_warns_if_the_allowance_cannot_keep_the_newer_files(start):
+    cluster = start()
+    cluster.dfs("mkdir", "-p", "/tenant/work")
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "3MiB")
+    cluster.dfs("snapshot", "create", "/tenant/work", "empty")
+
+    def restore(*options):
+        cluster.put("/tenant/work/new", 2)
+        return cluster.dfs("snapshot", "restore", "/tenant/work", "empty", *options).stderr
+
+    assert "allowance" not in restore()
+    cluster.wait_for("it is in the trash", lambda: cluster.json("df")["trash_bytes"])
+    assert "allowance has room for 1.0M" in restore()
+    assert "allowance" not in restore("--force")
