@@ -11,7 +11,7 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{HistoryAccount, TrimHistory, tree_step};
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub struct Allowances {
     /// For some exceeded accounts: the position before which alerts protect everything.
     skipped: BTreeMap<(u64, u64), u64>,
     alerts_version: u64,
+    /// The accounts whose trimming was logged since the last review.
+    logged: BTreeSet<(u64, u64)>,
     reviewed: HistoryAccount,
     /// Since boot.
     review_at: Duration,
@@ -61,6 +63,7 @@ impl Allowances {
             namespace,
             skipped: BTreeMap::new(),
             alerts_version: 0,
+            logged: BTreeSet::new(),
             reviewed: HistoryAccount::default(),
             review_at: Duration::ZERO,
         }
@@ -101,6 +104,10 @@ impl Allowances {
         let found = trim::search(&*self.namespace.kv(), &protected, account, *from)?;
         match found {
             Search::Found(position) => {
+                if self.logged.insert((account.dir, account.subject)) {
+                    let dir = allowance::shown_path(&*self.namespace.kv(), InodeNo(account.dir))?;
+                    tracing::info!(%dir, "history exceeds its allowance; deleting trash entries or versions");
+                }
                 try_join_all((0..steps).map(|_| self.propose(account, position))).await?;
                 Ok(true)
             }
@@ -114,6 +121,7 @@ impl Allowances {
     /// A step ends the allowance of a directory that is gone.
     async fn review(&mut self) -> LeaderResult {
         self.skipped.clear();
+        self.logged.clear();
 
         let kv = self.namespace.kv();
         let page = allowance::accounts(&*kv, self.reviewed, ACCOUNTS_PAGE)?;

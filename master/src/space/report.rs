@@ -3,6 +3,7 @@
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::space::{self, USEFUL_BYTES_MIN, rooms};
 use crate::leader::store_failed;
+use crate::state::history::retained;
 use crate::state::kv::Tx;
 use crate::state::usage::allowance;
 use dfs_proto::units::format_bytes;
@@ -106,11 +107,26 @@ fn nearly_full(chunks: &ChunkManager) -> Option<String> {
     }
 
     let remedies = collect(chunks).map_or_else(String::new, |report| remedies(&report, replicas));
+    let largest = largest_snapshot(chunks, replicas).unwrap_or_default();
     Some(format!(
-        "the cluster is nearly full: {} of {} are free; {remedies}remove files or add space, and see `dfs df`",
+        "the cluster is nearly full: {} of {} are free; {remedies}{largest}remove files or add space, and \
+         see `dfs df`",
         format_bytes(free),
         format_bytes(total)
     ))
+}
+
+/// `dfs snapshot ls` shows only what a snapshot holds alone, and not what it shares with the trash.
+fn largest_snapshot(chunks: &ChunkManager, replicas: u64) -> Option<String> {
+    let survey = chunks.space.survey.borrow().clone()?;
+    let (id, bytes) = survey.by_snapshot.iter().max_by_key(|(_, bytes)| **bytes)?;
+    let bytes = Some(bytes / replicas).filter(|bytes| *bytes >= USEFUL_BYTES_MIN)?;
+
+    let kv = chunks.kv();
+    let (dir, name) = retained::snapshot_place(&*kv, *id).ok()??;
+    let path = allowance::shown_path(&*kv, dir).ok()?;
+    let name = String::from_utf8_lossy(&name);
+    Some(format!("snapshot '{}' of {path} keeps most, {}; ", name.escape_debug(), format_bytes(bytes)))
 }
 
 fn remedies(report: &SpaceReport, replicas: u64) -> String {

@@ -17,6 +17,8 @@ const FINISHED: Total = Total("finished_surveys");
 
 /// The trash matters to statfs once it has one of so many free bytes.
 const NOTABLE_SHARE: u64 = 100;
+/// The most snapshots that are told apart.
+const SNAPSHOTS_MAX: usize = 1 << 16;
 
 /// Counters of which one changes with nearly every change of the result.
 type Stamp = [u64; 6];
@@ -136,11 +138,17 @@ fn count(kv: &dyn Kv, survey: &mut Survey, pieces: &[Piece]) -> io::Result<()> {
         let Some(chunk) = state::chunk_state(kv, run[0].chunk)? else { continue };
         for piece in run {
             let sum = match piece.kept_for {
-                Use::Snapshot => &mut survey.snapshots,
+                Use::Snapshot(_) => &mut survey.snapshots,
                 Use::Version => &mut survey.versions,
                 Use::Trash => &mut survey.trash,
             };
             sum.count(&chunk, piece.bytes);
+
+            if let Use::Snapshot(id) = piece.kept_for
+                && (survey.by_snapshot.len() < SNAPSHOTS_MAX || survey.by_snapshot.contains_key(&id))
+            {
+                *survey.by_snapshot.entry(id).or_default() += chunk.local_bytes(piece.bytes);
+            }
         }
     }
     Ok(())

@@ -39,6 +39,7 @@ def test_empty_files_are_limited_by_their_number_also_after_a_restart(start):
 
     expected = ["/report", *(f"/tenant/{number}" for number in range(290, 300))]
     cluster.wait_for("the newest are left", lambda: cluster.trash() == expected)
+    cluster.wait_logged("master-1", "exceeds its allowance.*dir=/tenant")
     cluster.dfs("fsck")
 
 

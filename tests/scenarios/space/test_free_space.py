@@ -21,6 +21,7 @@ def test_only_trash_that_frees_space_counts_as_free_and_gives_way(start):
     cluster.wait_for("all bytes are counted", lambda: cluster.uses() == expected)
     assert cluster.metric("master-1", 'dfs_cluster_space_bytes{use="snapshots"}') == 6 * MIB
     cluster.wait_shown("nearly full.*trash would free 9 MiB; deleting snapshots would free 6 MiB")
+    cluster.wait_shown("snapshot 'before' of /kept keeps most, 6 MiB")
 
     shared = [path for path in cluster.trash() if path != "/plain"]
     assert {"/kept/file", "/cloned"} <= set(shared)

@@ -9,6 +9,7 @@ use crate::state::retention::{self, Holder};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, StoredBytes};
 use dfs_proto::{ChunkId, NodeId};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -106,6 +107,8 @@ pub struct Survey {
     pub snapshots: StoredBytes,
     pub versions: StoredBytes,
     pub trash: StoredBytes,
+    /// The space on the daemons, by the newest snapshot that keeps it. It may lack snapshots.
+    pub by_snapshot: BTreeMap<u64, u64>,
 
     /// What purging the whole trash would free, and the same without replicas.
     pub freeable: ByDaemon,

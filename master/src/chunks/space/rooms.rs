@@ -1,11 +1,11 @@
 //! The space of each chunk daemon, and how much of it files can use.
 
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::placement::Health;
+use crate::chunks::placement::{Health, min_free_space};
 use crate::chunks::write_quorum;
 use crate::state::{self, Kv};
 use dfs_proto::v1::{ChunkState, Heartbeat};
-use dfs_proto::{ChunkId, NodeId};
+use dfs_proto::{ByteLen, ChunkId, NodeId};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -80,7 +80,9 @@ pub fn holders(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<Vec<NodeId>> {
 /// The bytes of files with the default policy that fit, if each daemon deletes so much.
 pub fn writable_bytes(manager: &ChunkManager, deleted: impl Fn(&Room) -> u64) -> u64 {
     let replicas = manager.leader.replicas.max(1);
-    let free = read(manager).iter().map(|room| room.free_after(deleted(room))).collect();
+    let least = min_free_space(ByteLen(manager.leader.chunk_size)).get();
+    let usable = |free: u64| if free < least { 0 } else { free };
+    let free = read(manager).iter().map(|room| usable(room.free_after(deleted(room)))).collect();
     fitting_bytes(free, replicas as usize, write_quorum::required(manager, 0, replicas))
 }
 

@@ -24,7 +24,8 @@ const USERS_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    Snapshot,
+    /// With the id of the newest one that keeps the bytes.
+    Snapshot(u64),
     Version,
     Trash,
 }
@@ -32,7 +33,7 @@ pub enum Use {
 impl Use {
     /// The ids of snapshots begin an epoch, and those of versions count within it.
     const fn of_id(id: u64) -> Self {
-        if id.trailing_zeros() >= 32 { Self::Snapshot } else { Self::Version }
+        if id.trailing_zeros() >= 32 { Self::Snapshot(id) } else { Self::Version }
     }
 
     const fn keeper(self) -> Keeper {
@@ -96,6 +97,14 @@ pub fn of_history(kv: &dyn Kv, from: Vec<u8>) -> io::Result<Page> {
             slice.map(|slice| reader.piece(&slice, Use::of_id(id))).transpose()
         })
     })
+}
+
+/// The directory and the name of a snapshot.
+///
+/// # Errors
+/// The store's.
+pub fn snapshot_place(kv: &dyn Kv, id: u64) -> io::Result<Option<(InodeNo, bytes::Bytes)>> {
+    Ok(Tx::new(kv).row::<SnapshotRow>(&snapshot(id))?.map(|row| (InodeNo(row.owner), row.name)))
 }
 
 type User = (Keeper, Range<u64>);

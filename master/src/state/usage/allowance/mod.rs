@@ -234,6 +234,17 @@ pub(in crate::state) fn payer_of(
     payer(tx, directories, dirs, &inode.attr)
 }
 
+/// A directory's path, escaped for a message.
+///
+/// # Errors
+/// The store's.
+pub fn shown_path(kv: &dyn Kv, dir: InodeNo) -> io::Result<String> {
+    let mut directories = Directories::default();
+    let chain = directories.chain(&Tx::new(kv), dir)?;
+    let names: Vec<&[u8]> = chain.iter().rev().skip(1).map(|(_, row)| &row.name[..]).collect();
+    Ok(format!("/{}", String::from_utf8_lossy(&names.join(&b'/')).escape_debug()))
+}
+
 /// The allowance that applies to a file.
 ///
 /// # Errors
