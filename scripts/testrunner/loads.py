@@ -19,7 +19,6 @@ LOADS: dict[str, float] = {
     "install/packages": 1,
     "install/containers": BUSY,
     "install/three_machines": BUSY,
-    "cluster/set": USUAL_LOAD,
     "compatibility/stored_data": BUSY,
     "tier/copies": WAITING,
     "tier/restore": WAITING,
@@ -49,6 +48,8 @@ LOADS: dict[str, float] = {
     "masters/second_cluster": WAITING,
     "masters/wiped_master": WAITING,
     "monitoring/monitor": WAITING,
+    # It must read the status within a second of a change, so it starts after the fault tests.
+    "cluster/set": BUSY,
     "cluster/cut": BUSY,
     "cluster/chaos": BUSY,
     "cluster/backup": BUSY,
