@@ -109,7 +109,10 @@ impl History<'_> {
         if source.uid == live.uid || super::diff::is_same_inode(source, live) || is_callers_own {
             return Ok(());
         }
-        Err(FsError::new(ErrorCode::ErrorExists, "a directory of another owner has this name now"))
+        Err(FsError::new(
+            ErrorCode::ErrorExists,
+            "a directory of another owner has this name now: rename it first",
+        ))
     }
 
     /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name

@@ -47,12 +47,26 @@ fn ancestors_of(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(path), |&path| (!path.is_empty()).then(|| parent_path(path))).skip(1)
 }
 
+/// The directories at and below `top` that held a user's entries and are not among them. A substitute would
+/// lock their users out, and keep their owner from restoring them.
+fn foreign_directories<'e>(entries: &'e [Removed], top: &[u8]) -> BTreeSet<&'e [u8]> {
+    let ancestors = entries.iter().flat_map(|entry| ancestors_of(&entry.path));
+    let mut foreign = BTreeSet::new();
+    foreign.extend(ancestors.filter(|dir| dir.len() >= top.len()));
+    for own in entries.iter().filter(|entry| entry.is_dir()) {
+        foreign.remove(&own.path[..]);
+    }
+    foreign
+}
+
 /// The directories of a restore.
 struct Directories<'c> {
     history: History<'c>,
     known: BTreeMap<Vec<u8>, InodeNo>,
     /// Those that it has created, top-down.
     created: Vec<(Vec<u8>, Attr)>,
+    /// Those that it must not create.
+    foreign: BTreeSet<&'c [u8]>,
 }
 
 impl Directories<'_> {
@@ -85,6 +99,12 @@ impl Directories<'_> {
     }
 
     async fn create(&mut self, target: &Target, source: Option<&Removed>) -> FsResult<Attr> {
+        if self.foreign.contains(&target.path[..]) {
+            let cause = "a directory above it is gone and not in your trash: \
+                         have its owner or root restore that first, or restore to another path";
+            return Err(FsError::new(ErrorCode::ErrorNotFound, cause));
+        }
+
         let History { client, cred } = self.history;
         let new = client.create(cred, target.create(Kind::Dir)).await?.attr;
         self.created.push((target.path.clone(), new));
@@ -205,7 +225,11 @@ impl History<'_> {
 
         let paths = entries.iter().map(|entry| &entry.path).collect::<BTreeSet<_>>().len();
         let mut outcome = Restored { older: (paths - selected.len()) as u64, ..Restored::default() };
-        let mut directories = Directories { history: self, known: BTreeMap::new(), created: Vec::new() };
+        let may_displace_others = path == to && !self.cred.is_root();
+        let foreign = if may_displace_others { foreign_directories(entries, path) } else { BTreeSet::new() };
+
+        let mut directories =
+            Directories { history: self, known: BTreeMap::new(), created: Vec::new(), foreign };
         let mut files = BTreeMap::<u64, Vec<_>>::new();
         let mut sources = BTreeMap::new();
         let mut done = BTreeSet::new();

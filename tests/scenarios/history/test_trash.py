@@ -157,6 +157,17 @@ def test_pages_continue_each_other_across_retentions(cluster, app):
     assert listed(cluster, "/app/y") == paths[1::2]
 
 
+def test_a_user_does_not_take_the_place_of_a_shared_directory(cluster, app):
+    create(app, ["shared/own", "shared/other"])
+    app.chmod(0o777)
+    os.chown(app / "shared/own", UNPRIVILEGED["user"], -1)
+    shutil.rmtree(app / "shared")
+
+    cluster.refused(1, "its owner or root", "trash", "restore", "/app/shared", **UNPRIVILEGED)
+    cluster.dfs("trash", "restore", "/app/shared")
+    assert files(app) == {"shared/own", "shared/other"}
+
+
 def test_a_user_restores_the_settings_that_root_had_made(cluster, app):
     create(app, ["own/a", "own/b"])
     run("chown", "-R", "{user}:{group}".format(**UNPRIVILEGED), app)
