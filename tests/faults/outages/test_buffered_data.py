@@ -115,14 +115,22 @@ def test_every_descriptor_of_a_directory_learns_of_a_refusal_across_a_takeover(c
     other = cluster.mount().actor()
     maker = mount.actor()
     syncer = mount.actor()
-    syncer(os.mkdir, "jobs")
-    first, second = (syncer(os.open, "jobs", os.O_RDONLY) for _ in range(2))
-    maker.begin(mkdir_until_error, "jobs")
-    time.sleep(1)
 
-    with cut(mount):
-        other(shutil.rmtree, "jobs")
-    maker.result()
+    # After a slow response the next mkdir is synchronous. A cut at that moment leaves nothing to refuse.
+    for directory in "abcde":
+        syncer(os.mkdir, directory)
+        first, second = (syncer(os.open, directory, os.O_RDONLY) for _ in range(2))
+        maker.begin(mkdir_until_error, directory)
+        time.sleep(1)
+
+        with cut(mount):
+            applied = len(other(os.listdir, directory))
+            other(shutil.rmtree, directory)
+        if maker.result() > applied:
+            break
+    else:
+        pytest.fail("no mkdir was acknowledged during a cut")
+
     refusal = syncer.error_of(os.fsync, first)
     assert refusal in ("ENOENT", "ESTALE")
     wait_for("every deferred error is reported", lambda: not syncer.error_of(os.fsync, first))

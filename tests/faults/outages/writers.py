@@ -33,7 +33,9 @@ def append_until_error(fd, seconds):
 
 
 def mkdir_until_error(directory):
+    """Returns how many calls have succeeded."""
     with contextlib.suppress(OSError):
         for number in itertools.count():
             os.mkdir(f"{directory}/{number}")
             time.sleep(0.002)
+    return number
