@@ -65,8 +65,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 ">BY DFS",
                 ">BY OTHERS",
             ];
+            let at_root = remote.client.statfs_at(dfs_client::InodeNo::ROOT).await.about("df")?;
+            let quota = if at_root.is_quota {
+                format!(
+                    "the quota of / leaves {} of {}\n",
+                    size(at_root.free_bytes),
+                    size(at_root.total_bytes)
+                )
+            } else {
+                String::new()
+            };
+
             let uses = report.map_or_else(String::new, |report| uses_table(&report, size));
-            context.output.text(&(table(&headings, &[row]) + &uses + &storage::forms_table(&forms, size)))
+            context
+                .output
+                .text(&(table(&headings, &[row]) + &quota + &uses + &storage::forms_table(&forms, size)))
         })
         .await
 }

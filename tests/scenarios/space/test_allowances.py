@@ -72,3 +72,10 @@ def test_a_restore_warns_if_the_allowance_cannot_keep_the_newer_files(start):
     cluster.wait_for("it is in the trash", lambda: cluster.json("df")["trash_bytes"])
     assert "allowance has room for 1.0M" in restore()
     assert "allowance" not in restore("--force")
+
+
+def test_dfs_df_shows_the_quota_of_the_root(start):
+    cluster = start()
+    cluster.dfs("quota", "set", "/", "--bytes", "3MiB")
+    cluster.put("/file", 1)
+    assert "the quota of / leaves 2.0M of 3.0M" in cluster.dfs("df", "-h").stdout
