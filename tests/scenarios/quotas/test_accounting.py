@@ -121,6 +121,8 @@ def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
 
     assert run("df", "-B1", "--output=size", top, **UNPRIVILEGED).stdout.split()[1] == str(MIB)
     assert shutil.disk_usage(top).total > MIB
+    for command in (["quota", "ls"], ["du", "--by", "user", "/top"]):
+        assert [line.get("uid") for line in cluster.json(*command, **UNPRIVILEGED)] == [1000]
     cluster.refused(1, "only root", "quota", "rm", "/top", "--user", "1000", **UNPRIVILEGED)
 
     exceeds((top / "second").touch)

@@ -20,10 +20,13 @@ const PAGE: usize = if cfg!(test) { 3 } else { 256 };
 
 struct Report<'r> {
     tx: &'r Tx<'r>,
+    cred: &'r Cred,
     top: InodeNo,
     ledger: Ledger,
     directories: Directories,
     page: QuotaReport,
+    /// The entries of this page, and those that the caller may not see.
+    examined: usize,
 }
 
 /// Answers a query with `accounts`. A cursor names the directory and the account that come next.
@@ -42,11 +45,18 @@ pub fn answer(
     }
 
     let ledger = Ledger::in_force(tree);
-    let mut report =
-        Report { tx, top, ledger, directories: Directories::default(), page: QuotaReport::default() };
+    let mut report = Report {
+        tx,
+        cred,
+        examined: 0,
+        top,
+        ledger,
+        directories: Directories::default(),
+        page: QuotaReport::default(),
+    };
     let [next_dir, next_account] = [0, 1].map(|index| keys::number(&query.cursor, index).unwrap_or(0));
     if query.topic() == Topic::Quotas {
-        report.quotas(cred, InodeNo(next_dir), next_account)?;
+        report.quotas(InodeNo(next_dir), next_account)?;
         return Ok(report.page);
     }
 
@@ -75,13 +85,13 @@ impl Report<'_> {
         self.add(self.top, row, &accounts)
     }
 
-    fn quotas(&mut self, cred: &Cred, next_dir: InodeNo, next_account: u64) -> io::Result<()> {
-        let scope = Scope { root: self.top.get(), user: Some(cred.clone()) };
+    fn quotas(&mut self, next_dir: InodeNo, next_account: u64) -> io::Result<()> {
+        let scope = Scope { root: self.top.get(), user: Some(self.cred.clone()) };
         let dirs = policies(self.tx, InodeNo(next_dir.get().saturating_sub(1)), PAGE + 1)?;
 
         for (dir, row) in dirs.iter().take(PAGE).filter(|(_, row)| policy::has_quotas(row)) {
             let Some(inode) = self.tx.find_inode(*dir)? else { continue };
-            let is_visible = permissions::permits(self.tx, cred, &inode, READ | EXEC)?
+            let is_visible = permissions::permits(self.tx, self.cred, &inode, READ | EXEC)?
                 && scope::contains(self.tx, &scope, &inode)?;
             if !is_visible {
                 continue;
@@ -106,11 +116,24 @@ impl Report<'_> {
     fn add(&mut self, dir: InodeNo, row: &DirectoryRow, accounts: &[Account]) -> io::Result<()> {
         let trash_s = self.directories.trash_seconds(self.tx, dir)?;
         let path = self.path_of(dir)?;
+        let owns =
+            |dir| self.tx.find_inode(dir).map(|found| found.is_some_and(|dir| dir.attr.uid == self.cred.uid));
+        let sees_all = self.cred.is_root() || owns(dir)? || owns(InodeNo::ROOT)?;
 
         for account in accounts.iter().copied() {
-            if self.page.usages.len() == PAGE {
+            if self.examined == PAGE {
                 self.page.next = owner_quotas::key(dir, account.number()).into();
                 break;
+            }
+
+            self.examined += 1;
+            let is_callers = match account {
+                Account::User(uid) => uid == self.cred.uid,
+                Account::Group(gid) => self.cred.in_group(gid),
+                _ => true,
+            };
+            if !sees_all && !is_callers {
+                continue;
             }
 
             let totals = self.ledger.get(self.tx, dir, row, account)?;
