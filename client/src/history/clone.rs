@@ -200,9 +200,12 @@ impl History<'_> {
     /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a
     /// full one may be.
     async fn fits_in_place_of(self, ino: InodeNo, target: &Target, space: &v1::FsStats) -> FsResult<bool> {
-        let old = self.find(target).await?.map_or(0, |old| old.size);
+        let new = self.client.getattr(ino).await?;
+        // Another owner's file frees nothing in the quotas of this one's user and group.
+        let has_same_owner = |old: &Attr| (old.uid, old.gid) == (new.uid, new.gid);
+        let old = self.find(target).await?.filter(has_same_owner).map_or(0, |old| old.size);
         let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
-        Ok(is_within_quota && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
+        Ok(is_within_quota && new.size <= space.free_bytes.saturating_add(old))
     }
 
     /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the

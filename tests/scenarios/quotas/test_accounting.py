@@ -87,14 +87,16 @@ def test_a_dormant_sessions_orphan_does_not_count(sandbox):
     cluster.kill("holder")
 
 
-@pytest.mark.parametrize("release", [None, "0.2.0"])
-def test_a_restore_needs_no_space_for_both_files(sandbox, release):
+@pytest.mark.parametrize(("release", "owner"), [(None, []), (None, ["--user", "7"]), ("0.2.0", [])])
+def test_a_restore_needs_no_space_for_both_files(sandbox, release, owner):
     programs = released(release) if release else PROGRAMS
     cluster, top = start(sandbox)
     write_synced(top / "file", b"a" * 800)
+    os.chown(top / "file", 7, 7)
+    os.setxattr(top / "file", "user.a", bytes(300))
     cluster.dfs("snapshot", "create", "/top", "before")
     write_synced(top / "file", b"b" * 900)
-    cluster.dfs("quota", "set", "/top", "--bytes", "1000")
+    cluster.dfs("quota", "set", "/top", "--bytes", "1000", *owner)
 
     run(f"{programs}/dfs", "snapshot", "restore", "/top", "before", env=cluster.environment)
     assert (top / "file").read_bytes() == b"a" * 800

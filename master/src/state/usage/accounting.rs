@@ -232,13 +232,17 @@ impl Accountant<'_> {
 
 fn rule_of(s: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Rule> {
     let Some(command::Body::Mutation(change)) = &command.body else { return Ok(Rule::Exempt) };
-    if let Some(mutation::Op::CopyRange(copy)) = &change.op
-        && charges::are_kept(s.tree())
-    {
-        for ino in [copy.from, copy.to] {
-            if s.tx.get(&keys::orphan(InodeNo(ino)))?.is_some() {
-                return Ok(Rule::Staged);
-            }
+    let inos = match &change.op {
+        _ if !charges::are_kept(s.tree()) => [None, None],
+        Some(mutation::Op::CopyRange(copy)) => [Some(copy.from), Some(copy.to)],
+        Some(mutation::Op::SetAttr(set)) if set.size.is_none() => [Some(set.ino), None],
+        Some(mutation::Op::SetXattr(set)) => [Some(set.ino), None],
+        _ => [None, None],
+    };
+
+    for ino in inos.into_iter().flatten() {
+        if s.tx.get(&keys::orphan(InodeNo(ino)))?.is_some() {
+            return Ok(Rule::Staged);
         }
     }
     Ok(Rule::Strict)

@@ -21,8 +21,8 @@ pub enum Rule {
     /// It is the leader's, and cannot be refused.
     Exempt,
     Strict,
-    /// It clones data into or out of an orphan, as a restore and a locked WebDAV upload do. That stores no
-    /// data, so the files with and without a name may each fill a directory's quota.
+    /// It clones data into or out of an orphan, or sets its attributes, as a restore and a locked WebDAV
+    /// upload do. That stores no file data, so the files with and without a name may each fill a quota.
     Staged,
 }
 
@@ -98,7 +98,7 @@ impl Deltas {
             for (account, delta) in shares.iter() {
                 let Some(quota) = owner_quotas::get(&s.tx, *dir, row, account)? else { continue };
                 let total = self.ledger.get(&s.tx, *dir, row, account)? + delta;
-                let is_staged = self.rule == Rule::Staged && account == Account::All;
+                let is_staged = self.rule == Rule::Staged;
                 check_quota(account, quota, delta, total, is_staged)?;
             }
         }
