@@ -17,7 +17,7 @@ pub fn skipped() -> Duration {
     SKIPPED.get()
 }
 
-/// Any open session would expire.
+/// All sessions must have ended: the leader takes a skip for a pause, and defers their expiry.
 pub async fn skip(time: Duration, masters: &[String], daemons: &[String]) {
     let links = || masters.iter().flat_map(|master| daemons.iter().map(move |daemon| (master, daemon)));
 

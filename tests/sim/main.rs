@@ -138,7 +138,7 @@ enum Scenario {
     Tenants,
     /// A year of nightly jobs on a cluster that is 80 % full.
     Year,
-    /// Its first seven weeks.
+    /// Its first two weeks, which are too few to level off.
     Weeks,
     /// Locks and unsynced data under outages of up to two minutes, with the default timeouts.
     Outages,
@@ -201,7 +201,7 @@ impl Scenario {
             Self::WrongClock => wrong_clock::run(seed),
             Self::Tenants => tenants::run(seed),
             Self::Year => year::run(seed, 365),
-            Self::Weeks => year::run(seed, 49),
+            Self::Weeks => year::run(seed, 14),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
             Self::PausedLeaders => outages::run(seed, outages::Schedule::paused_leaders(seed)),
         }

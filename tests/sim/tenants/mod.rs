@@ -38,7 +38,7 @@ const ENCRYPTED: &str = "the data was encrypted";
 const CODED: &str = "a chunk was erasure-coded";
 pub const MUST: [&str; 6] = [REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
 
-const TICK_MS: u64 = 20;
+const TICK: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(100);
 /// The last fault has healed by then.
 const CALM: Duration = world::FAULTS_END.saturating_add(Duration::from_secs(10));
@@ -57,8 +57,7 @@ struct World {
 }
 
 pub fn run(seed: u64) -> Result<Report, Violation> {
-    let mut network =
-        world::network_builder(seed, Duration::from_millis(crate::number("K_TICK").unwrap_or(TICK_MS)));
+    let mut network = world::network_builder(seed, TICK);
     let mut sim = network.simulation_duration(Duration::from_secs(600)).build();
     let mut cluster = site::start(&mut sim, seed);
     let shared = Rc::new(World {
@@ -133,6 +132,7 @@ impl World {
         let (env, _) = world::client_env(1, site::authenticated(self.seed));
         let mut expected = self.set_up(&env).await?;
         until(|| self.results.borrow().len() > TENANTS.len() && env::now() >= CALM).await;
+        until(|| state::sessions(self.kv()).is_ok_and(|sessions| sessions.is_empty())).await;
 
         for mut results in self.results.take() {
             expected.files.append(&mut results.files);
