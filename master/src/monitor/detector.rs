@@ -55,11 +55,18 @@ impl Detection {
         events.iter().for_each(|event| *by_user.entry(event.uid).or_default() += 1);
         let uid = by_user.into_iter().max_by_key(|(_, events)| *events).and_then(|(uid, _)| uid);
 
+        let is_authors = events.last().is_some_and(|event| event.uid == uid);
+        let own_file = events.iter().rfind(|event| event.uid == uid).and_then(|event| event.file.as_ref());
+        let path = match own_file {
+            Some(file) if !is_authors => Bytes::from([&file.dir[..], &b"/"[..]].concat()),
+            _ => last.path.clone(),
+        };
+
         let alert = Alert {
             rule: rule.into(),
             actor: last.actor.clone().map(|actor| Actor { uid, ..actor }),
             count: total(events),
-            path: last.path.clone(),
+            path,
             ..Alert::default()
         };
         Self { alert, files: events.iter().filter_map(|event| event.file.clone()).collect(), is_follow_up }
@@ -237,10 +244,12 @@ mod tests {
         let examine = |ino| {
             let record = AuditRecord {
                 actor: Some(Actor { uid: Some(if ino == 500 { 8 } else { 7 }), ..Actor::default() }),
+                path: Bytes::from(if ino == 500 { "/other/f" } else { "/own/f" }),
                 loss: Some(Loss { cause: Cause::Overwritten.into(), ino, age_s: OLD }),
                 ..AuditRecord::default()
             };
             let found = detector.examine(ino, &record)?;
+            assert!(found.alert.path.starts_with(b"/own/"));
             Some((ino, found.files.len(), found.alert.actor?.uid?))
         };
 
