@@ -191,6 +191,11 @@ impl SimDisk {
         Some((*path).clone())
     }
 
+    /// The bytes of all files.
+    pub fn used(&self) -> u64 {
+        self.names.lock().live.values().map(|content| content.lock().live.len() as u64).sum()
+    }
+
     /// Whether a crash now could lose bytes of a file that outlives it.
     pub fn is_dirty(&self) -> bool {
         self.names.lock().durable.values().any(|content| !content.lock().pending.is_empty())
@@ -314,7 +319,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, _path: &Path) -> io::Result<Space> {
-        let used: u64 = self.names.lock().live.values().map(|content| content.lock().live.len() as u64).sum();
+        let used = self.used();
         let free = if self.medium.lock().full { 0 } else { CAPACITY.saturating_sub(used) };
         Ok(Space { total_bytes: CAPACITY, free_bytes: free })
     }

@@ -36,7 +36,8 @@ const ALERTED: &str = "trash expired beside an open alert";
 const BACKED_UP: &str = "an automatic backup was taken";
 const ENCRYPTED: &str = "the data was encrypted";
 const CODED: &str = "a chunk was erasure-coded";
-pub const MUST: [&str; 6] = [REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
+const SHORT: &str = "a daemon was nearly full";
+pub const MUST: [&str; 7] = [SHORT, REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
 
 const TICK: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(100);
@@ -131,7 +132,12 @@ impl World {
     async fn administer(self: Rc<Self>) -> Outcome<()> {
         let (env, _) = world::client_env(1, site::authenticated(self.seed));
         let mut expected = self.set_up(&env).await?;
-        until(|| self.results.borrow().len() > TENANTS.len() && env::now() >= CALM).await;
+        let mut fullest = 0;
+        while self.results.borrow().len() <= TENANTS.len() || env::now() < CALM {
+            fullest = self.disks.iter().map(|(_, disk)| disk.used()).fold(fullest, u64::max);
+            sleep(POLL).await;
+        }
+        self.count(SHORT, (fullest > site::CAPACITY / 10 * 9).into());
         until(|| state::sessions(self.kv()).is_ok_and(|sessions| sessions.is_empty())).await;
 
         for mut results in self.results.take() {

@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const STEPS: u64 = 36;
+/// A tenant takes one step for so many bytes of its quota.
+const QUOTA_PER_STEP: u64 = 8 << 10;
 const THINK: Duration = Duration::from_millis(100);
 /// The trash of `brief` expires while the faults strike.
 const NAMES: [&str; 4] = ["a", "b", "c", "brief/d"];
@@ -80,7 +81,7 @@ impl Program {
         self.change("brief", Op::SetTrash(SetTrash { seconds: Some(3) })).await?;
         self.change("brief", Op::SetSchedule(Schedule { hourly: 1, ..Schedule::default() })).await?;
 
-        let steps = crate::number("K_STEPS").unwrap_or(STEPS);
+        let steps = self.member.quota / QUOTA_PER_STEP;
         let mass_change_at = self.random.random_range(0..steps);
         for step in 0..steps {
             if step == mass_change_at {

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 pub const DAEMONS: u64 = 5;
 /// Enough for the quotas and their history. The tenants' garbage makes space short.
-const CAPACITY: u64 = 6 << 20;
+pub const CAPACITY: u64 = 7 << 19;
 pub const MASS_CHANGE_FILES: usize = 10;
 pub const VERSIONS: u32 = 2;
 pub const ADMIN_SNAPSHOT: &str = "admin";
@@ -129,7 +129,7 @@ pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64) -> Cluster {
         config.audit.new_file_s = 0;
     };
     let daemon = |config: &mut dfs_chunkd::Config| {
-        config.capacity = Some(ByteSize(crate::number("K_CAP").unwrap_or(CAPACITY)));
+        config.capacity = Some(ByteSize(CAPACITY));
         config.scrub_bandwidth = ByteSize(256 << 10);
     };
 
