@@ -214,7 +214,7 @@ impl Proposer {
         let mut waiters = Vec::new();
         while let Some(next) = waiting.front() {
             let work = batch.estimate(&*self.kv, &mut next.command);
-            if !budget.add(next.flow.session, work) {
+            if !budget.add(next.flow, work) {
                 break;
             }
 
