@@ -1,7 +1,7 @@
 //! Which stored bytes only the trash, snapshots or versions keep.
 //!
 //! Clones and snapshots share bytes, so a file's size does not say what its removal frees. The users of each
-//! extent do. A byte belongs to the first [`Keeper`] that has a slice on it, and that keeper's slices divide
+//! extent do. A byte belongs to the first `Keeper` that has a slice on it, and that keeper's slices divide
 //! it among them. A walk over all slices thus counts each byte once, and needs no memory.
 
 use super::as_of::{AsOf, NOW};

@@ -22,7 +22,7 @@ const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
 /// From level 7, a command also ends once it has changed this many counters, or read as many KiB of xattrs.
 const WORK_MAX: usize = 16 * PAGE;
 
-/// Whether the leader has to propose [`step`].
+/// Whether the leader has to propose `step`.
 ///
 /// # Errors
 /// The store's.

@@ -1,7 +1,7 @@
 //! The trash index: finds the entries below a path or a directory, in the order of their removal.
 //!
 //! A row is a bitmap of the entries that belong to one subject, among a block of 64 consecutive numbers. A
-//! removal only sets its bit under [`Subject::ALL`]. A background step later adds whole blocks to the other
+//! removal only sets its bit under `Subject::ALL`. A background step later adds whole blocks to the other
 //! subjects, so that the entries of a directory share the rows of its ancestors. A search reads every entry
 //! of the few blocks that are newer than that.
 
