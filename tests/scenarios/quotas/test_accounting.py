@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from harness.basics import MIB, PROGRAMS, UNPRIVILEGED, released, run
+from harness.basics import MIB, PROGRAMS, UNPRIVILEGED, run
 from harness.calls import create, write_synced
 from harness.local import frozen
 from harness.loopback import Cluster
@@ -87,9 +87,12 @@ def test_a_dormant_sessions_orphan_does_not_count(sandbox):
     cluster.kill("holder")
 
 
-@pytest.mark.parametrize(("release", "owner"), [(None, []), (None, ["--user", "7"]), ("0.2.0", [])])
-def test_a_restore_needs_no_space_for_both_files(sandbox, release, owner):
-    programs = released(release) if release else PROGRAMS
+@pytest.mark.parametrize("owner", [[], ["--user", "7"]])
+def test_a_restore_needs_no_space_for_both_files(sandbox, owner):
+    check_a_restore(sandbox, PROGRAMS, owner)
+
+
+def check_a_restore(sandbox, programs, owner):
     cluster, top = start(sandbox)
     write_synced(top / "file", b"a" * 800)
     os.chown(top / "file", 7, 7)

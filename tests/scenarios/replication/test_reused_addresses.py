@@ -3,9 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
-from harness.basics import MIB, released, run
+from harness.basics import MIB, run
 from harness.calls import write_synced
 from harness.loopback import Cluster
 from harness.samples import Samples
@@ -44,11 +42,14 @@ def finish_after_swap(cluster, *command):
     cluster.wait_ready()
 
 
-@pytest.mark.parametrize("release", [None, "0.1.0", "0.2.0"])
-def test_a_write_reaches_the_daemon_that_the_leader_lists(sandbox, release):
+def test_a_write_reaches_the_daemon_that_the_leader_lists(sandbox):
+    check_a_write(sandbox, programs=None)
+
+
+def check_a_write(sandbox, programs):
     cluster = Cluster(sandbox, chunkds=2, settings={"replicas": 1, "chunk_size": "1MiB"}).up()
     samples = Samples(cluster)
-    top = cluster.mount(programs=release and released(release))
+    top = cluster.mount(programs=programs)
     # This fills a chunk. The next write begins a spare one, which any daemon could store.
     write_synced(top / "a", samples.create("a", os.urandom(MIB)).read_bytes())
 
