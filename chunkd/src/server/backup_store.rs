@@ -80,7 +80,7 @@ impl BackupStoreService {
         Ok(reply)
     }
 
-    /// It opens the file anew: a read would succeed on the cached descriptor of a file that was deleted.
+    /// Reopens the chunk's file: a read would succeed on the cached descriptor of a file that was deleted.
     fn has_chunk(&self, chunk: ChunkId, length: u64) -> bool {
         let Context { env, store, .. } = &*self.context;
         let is_known = store.found(chunk).is_some_and(|found| !found.damaged && found.length >= length);

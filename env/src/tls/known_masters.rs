@@ -235,7 +235,7 @@ impl KnownMasters {
         }
     }
 
-    /// Checks an address that has answered, before anything that it says is believed.
+    /// Checks an address that has answered, before the caller trusts its reply.
     ///
     /// # Errors
     /// It is retired, and a member accepts a connection.

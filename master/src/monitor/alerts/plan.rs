@@ -31,7 +31,7 @@ const ROWS_MAX: usize = 1024;
 const ROOT_SNAPSHOTS_MAX: usize = 16;
 
 /// An author's budget, once with snapshots and once without: the directories, the occasions under a quota,
-/// and the occasions on which a directory that it has already hit is protected anew.
+/// and the occasions on which a directory that it has already hit is protected again.
 const DIRECTORIES_MAX: usize = 32;
 const TENANT_ROUNDS_MAX: usize = 3;
 const RENEWING_ROUNDS_MAX: usize = 2;
