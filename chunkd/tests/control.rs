@@ -254,6 +254,30 @@ async fn holder(
     (daemon, attached, attaching)
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_is_reported_for_a_leader_that_no_longer_waits_for_it() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let (source, _source_master, _keep) = holder(dir.path(), "d0", 7).await;
+    let (_target, mut master, _keep_too) = holder(dir.path(), "d1", 8).await;
+    let copy = v1::CopyOrder {
+        chunk: 7,
+        epoch: 2,
+        length: 400_000,
+        capacity: 64 << 20,
+        sources: vec![source.address().to_owned()],
+        ..v1::CopyOrder::default()
+    };
+    assert_eq!(master.order(1, v1::order::Op::Copy(copy)).await.failure, None);
+
+    let reported = async {
+        while !master.reported.iter().any(|found| found.chunk == 7 && found.sealed) {
+            let report = master.frame().await.report.unwrap_or_default();
+            master.reported.extend(report.chunks);
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), reported).await.expect("the replica is reported");
+}
+
 /// Changes a byte of the record at this payload offset. Headers are small beside payloads.
 fn damage(dir: &std::path::Path, name: &str, offset: usize) {
     let files = chunk_files(&dir.join(name));

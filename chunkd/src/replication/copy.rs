@@ -130,7 +130,11 @@ impl Copier {
             }
             (fetched, _) => fetched?,
         }
-        self.install(target.chunk, draft).await
+        let settled = self.install(target.chunk, draft).await?;
+
+        // Report the chunk: the leader may have stopped waiting for the response.
+        self.store.note(target.chunk);
+        Ok(settled)
     }
 
     /// Starts a replica unless a good one exists locally. `replace` marks the local one as corrupt.

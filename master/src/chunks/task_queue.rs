@@ -65,6 +65,9 @@ struct Queues {
     queues: [VecDeque<Task>; 2],
     /// The queued and running tasks of each queue.
     known: [BTreeSet<Task>; 2],
+    /// Deletions that were added again since they were queued or began to run. A running one may have reached
+    /// its daemon before the replica did.
+    repeated: BTreeSet<Task>,
     /// Fenced chunks for which no replica was long enough, including those being retried.
     parked: BTreeSet<ChunkId>,
     /// Daemons with replica tasks that did not fit into the queue.
@@ -87,6 +90,9 @@ impl TaskQueue {
         let queue_kind = task.queue_kind() as usize;
         let mut inner = self.inner();
         if inner.known[queue_kind].contains(&task) {
+            if matches!(task, Task::Delete { .. }) {
+                inner.repeated.insert(task);
+            }
             return;
         }
 
@@ -120,6 +126,7 @@ impl TaskQueue {
                     return None;
                 }
                 if let Some(task) = inner.queues[queue_kind as usize].pop_front() {
+                    inner.repeated.remove(&task);
                     return Some(task);
                 }
             }
@@ -128,9 +135,14 @@ impl TaskQueue {
         }
     }
 
-    /// A task was done.
+    /// A task was done. A deletion that was added while it ran is queued again.
     pub fn done(&self, task: Task) {
-        self.inner().known[task.queue_kind() as usize].remove(&task);
+        let mut inner = self.inner();
+        inner.known[task.queue_kind() as usize].remove(&task);
+        if inner.repeated.remove(&task) {
+            drop(inner);
+            self.add(task, false);
+        }
     }
 
     /// Whether the replica queue is so full that callers should defer tasks that can wait.
@@ -194,6 +206,22 @@ impl TaskQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_deletion_runs_again_only_if_it_was_added_while_it_ran() {
+        let tasks = TaskQueue::default();
+        let task = Task::Delete { node: NodeId(1), chunk: ChunkId(1) };
+        tasks.add(task, false);
+        assert_eq!(tasks.next(QueueKind::Replicas).await, Some(task));
+        tasks.add(task, false);
+        tasks.done(task);
+        assert_eq!(tasks.pending(QueueKind::Replicas), 1);
+
+        tasks.add(task, false);
+        assert_eq!(tasks.next(QueueKind::Replicas).await, Some(task));
+        tasks.done(task);
+        assert_eq!(tasks.pending(QueueKind::Replicas), 0);
+    }
 
     #[tokio::test]
     async fn a_chunk_is_sealed_however_many_replicas_are_to_be_deleted() {

@@ -39,7 +39,8 @@ pub(crate) async fn reconcile_replica(
     let Some(claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
         return Ok(again);
     };
-    let Some(chunk) = read(manager, id) else { return Ok(After::Done) };
+    // The drop of a chunk deletes only its listed replicas.
+    let Some(chunk) = read(manager, id) else { return Ok(After::Another(Task::Delete { node, chunk: id })) };
 
     let listed = chunk.nodes.contains(&node.get());
     match chunk.phase() {
