@@ -11,7 +11,7 @@ use dfs_proto::v1::{
     StatFs, TakeLease, Unlink, admin_client::AdminClient, answer::Body, change_node_request::Change, hold,
     mutation, order, query,
 };
-use dfs_proto::{ByteOffset, ChunkId, InodeNo, NodeId, SessionId, limits};
+use dfs_proto::{ByteOffset, ChunkId, InodeNo, NodeId, SessionId, limits, v1};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -352,6 +352,89 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
     assert_eq!((status.chunks, status.live_bytes), (0, 0));
     let kv = master.node().kv();
     assert_eq!(dfs_master::state::check_invariants(&*kv), Vec::<String>::new());
+    master.shutdown().await;
+}
+
+/// How long an unused chunk is kept in the races with its drop.
+const DROP_DELAY: Duration = Duration::from_secs(3);
+
+/// None: the chunk was dropped.
+fn row(master: &Master, chunk: u64) -> Option<v1::ChunkState> {
+    dfs_master::state::chunk_state(&*master.node().kv(), ChunkId(chunk)).unwrap()
+}
+
+/// A sealed chunk of 100 bytes that has just lost its file. It lacks a replica, and daemon 3 is away.
+async fn just_unused(master: &Master) -> (u64, Vec<Daemon>) {
+    let daemons = daemons(master.address(), &[1, 2]).await;
+    let mut writer = client(master.address()).await;
+    writer.stay_alive();
+    let id = written(&mut writer).await.0.chunk;
+    daemons.iter().for_each(|daemon| daemon.hold(id, 100));
+    writer.goodbye().await;
+    eventually("the chunk is sealed", || async { daemons[0].sealed(id).is_some() }).await;
+    drop(daemon::attach(master.address(), daemon::hello(3, 1)).await.unwrap());
+
+    let mut other = client(master.address()).await;
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
+    other.goodbye().await;
+    eventually("no file uses the chunk", || async { row(master, id).unwrap().live == 0 }).await;
+    (id, daemons)
+}
+
+/// A build of the workspace has the feature.
+#[cfg(feature = "sim")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_being_listed_when_its_chunk_is_due_is_deleted() {
+    use dfs_master::storage::{SimStorage, Storage};
+    use std::sync::Arc;
+
+    let dir = tempfile::tempdir().unwrap();
+    let log = SimStorage::new();
+    let storage = Storage::Sim(Arc::clone(&log));
+    let master = start_with(Config { keep_deleted: DROP_DELAY, storage, ..config(dir.path()) }).await;
+    let (id, _daemons) = just_unused(&master).await;
+
+    // The command that lists the replica stays in the log, unapplied, until after the chunk is due.
+    log.set_sync_time(DROP_DELAY + Duration::from_secs(2));
+    let memory = Memory { lengths: [(id, 100)].into(), ..Memory::default() };
+    let late = daemon::start(master.address(), 3, memory).await;
+    eventually("the replica is closed", || async { late.sealed(id).is_some() }).await;
+    tokio::time::sleep(DROP_DELAY).await;
+    log.set_sync_time(Duration::ZERO);
+    assert!(!row(&master, id).unwrap().nodes.contains(&3), "it was listed too soon");
+
+    eventually("the replica is deleted", || async { !late.has(id) }).await;
+    master.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unlisted_replica_whose_chunk_is_dropped_during_its_check_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start_with(Config { keep_deleted: DROP_DELAY, ..config(dir.path()) }).await;
+    let (id, _daemons) = just_unused(&master).await;
+
+    let (out, mut orders) = daemon::attach(master.address(), daemon::hello(3, 1)).await.unwrap();
+    let mut next_order = async || loop {
+        if let Some(order) = soon(orders.message()).await.unwrap().unwrap().order {
+            break order;
+        }
+    };
+    let found = v1::ChunkFound { chunk: id, length: 100, sealed: true, ..Default::default() };
+    let report = Some(v1::ChunkReport { chunks: vec![found], last: true });
+    out.send(v1::NodeFrame { report, ..Default::default() }).await.unwrap();
+    let mut order = next_order().await;
+    assert!(matches!(order.op, Some(order::Op::Seal(_))), "{order:?}");
+
+    eventually("the chunk is dropped", || async { row(&master, id).is_none() }).await;
+    while matches!(order.op, Some(order::Op::Seal(_))) {
+        let failure = Some(dfs_proto::FsError::new(ErrorCode::ErrorTimedOut, "its disk is slow").into());
+        let done = Some(v1::OrderDone { id: order.id, failure, ..Default::default() });
+        out.send(v1::NodeFrame { done, ..Default::default() }).await.unwrap();
+        order = next_order().await;
+    }
+
+    assert_eq!(order.op, Some(order::Op::Delete(v1::DeleteOrder { chunk: id })));
     master.shutdown().await;
 }
 
