@@ -2,6 +2,7 @@
 //! evens out the daemons.
 
 pub(crate) mod drain;
+mod forecast;
 mod members;
 mod obstacle;
 pub mod plan;

@@ -15,6 +15,7 @@
 //!
 //! `run.rs` carries out the decisions.
 
+use super::forecast::Forecast;
 use crate::chunks::placement::{Candidate, Domain, Health, Holder, NoPlace, Placement};
 use dfs_proto::limits::{RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::v1::ChunkState;
@@ -24,6 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The difference in fill, in thousandths, above which replicas are rebalanced. A smaller one would move
 /// replicas back and forth as files come and go.
 pub(super) const UNEVEN: u64 = 100;
+
+/// A move leaves its target emptier than its source was by more than this, in thousandths. It allows for
+/// record headers, which a chunk's length omits.
+const GAIN_MIN: u64 = UNEVEN / 4;
 
 /// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or
 /// racks.
@@ -76,6 +81,7 @@ pub struct Replicas<'a> {
     faults: &'a BTreeMap<NodeId, ReplicaFault>,
     /// If other fragments or a tier can rebuild it: how many replicas they are worth.
     elsewhere: Option<usize>,
+    forecast: Option<&'a Forecast>,
 }
 
 impl<'a> Replicas<'a> {
@@ -94,6 +100,7 @@ impl<'a> Replicas<'a> {
             holders,
             faults,
             elsewhere: None,
+            forecast: None,
         }
     }
 
@@ -101,6 +108,11 @@ impl<'a> Replicas<'a> {
     #[must_use]
     pub fn in_stripe(self, used: bool, elsewhere: Option<usize>) -> Self {
         Self { used, elsewhere, ..self }
+    }
+
+    /// The same while other chunks are being copied.
+    pub(super) fn with_forecast(self, forecast: &'a Forecast) -> Self {
+        Self { forecast: Some(forecast), ..self }
     }
 
     fn is_good(&self, holder: &Holder) -> bool {
@@ -248,7 +260,7 @@ impl<'a> Replicas<'a> {
             // No move undoes the gain of the other kind of move, so rebalancing terminates.
             let urgency = if after > now && self.parts(candidate, now) {
                 Urgency::Close
-            } else if after == now && candidate.fill() + UNEVEN < left.fill {
+            } else if after == now && self.evens_out(left, candidate) {
                 Urgency::Unbalanced
             } else {
                 return None;
@@ -259,6 +271,14 @@ impl<'a> Replicas<'a> {
         let parting = better.iter().copied().filter(|candidate| self.parts(candidate, now));
         let spreading = parting.filter_map(moves).find(|(_, urgency)| *urgency == Urgency::Close);
         spreading.or_else(|| better.into_iter().find_map(moves))
+    }
+
+    /// Whether a move lessens a large difference in fill, and gives no reason for a move back.
+    fn evens_out(&self, from: &Holder, to: &Candidate) -> bool {
+        let at_rest = Forecast::default();
+        let forecast = self.forecast.unwrap_or(&at_rest);
+        to.fill() + UNEVEN < from.fill
+            && forecast.highest_fill(to, self.length) + GAIN_MIN < forecast.lowest_fill(from)
     }
 
     /// Whether a daemon has enough space and is on a host or in a rack without a replica, while some replicas
@@ -369,6 +389,7 @@ mod tests {
     use super::*;
     use crate::chunks::placement::Spread;
     use proptest::prelude::*;
+    use std::time::Duration;
 
     const GIB: u64 = 1 << 30;
     const CAPACITY: ByteLen = ByteLen(64 << 20);
@@ -381,6 +402,7 @@ mod tests {
         /// Daemons that have not reported yet.
         silent: BTreeSet<NodeId>,
         chunk: ChunkState,
+        forecast: Forecast,
     }
 
     impl World {
@@ -403,7 +425,13 @@ mod tests {
                 live: 1,
                 ..Default::default()
             };
-            Self { nodes, faults: BTreeMap::new(), silent: BTreeSet::new(), chunk }
+            Self {
+                nodes,
+                faults: BTreeMap::new(),
+                silent: BTreeSet::new(),
+                chunk,
+                forecast: Forecast::default(),
+            }
         }
 
         fn node(&mut self, node: u64) -> &mut Candidate {
@@ -432,7 +460,7 @@ mod tests {
         fn step(&self) -> Step {
             let holders = self.holders();
             let mut random = || 1 << 63;
-            Replicas::new(&self.chunk, &holders, &self.faults).next(
+            Replicas::new(&self.chunk, &holders, &self.faults).with_forecast(&self.forecast).next(
                 &self.nodes,
                 &Spread,
                 CAPACITY,
@@ -629,6 +657,37 @@ mod tests {
         let mut world = World::new(4, &[1, 2, 3], 3);
         world.node(4).free = ByteLen(GIB + (200 << 20));
         assert_eq!(world.step(), Step::Nothing);
+    }
+
+    #[test]
+    fn a_chunk_that_is_larger_than_the_imbalance_stays() {
+        let mut world = World::new(2, &[1], 1);
+        world.node(2).free = ByteLen(GIB + (300 << 20));
+        world.chunk.committed = 150 << 20;
+        assert!(matches!(world.step(), Step::Copy { .. }));
+        world.chunk.committed = 300 << 20;
+        assert_eq!(world.step(), Step::Nothing);
+    }
+
+    #[test]
+    fn a_move_counts_the_others_until_heartbeats_show_them() {
+        for (node, is_target) in [(1, false), (2, true)] {
+            let mut world = World::new(2, &[1], 1);
+            world.node(2).free = ByteLen(GIB + (300 << 20));
+            world.chunk.committed = 150 << 20;
+            let space = (world.node(node).free, world.node(node).total);
+
+            world.forecast.begin(NodeId(node), is_target, 150 << 20, space);
+            world.forecast.expire(Duration::from_secs(60));
+            assert_eq!(world.step(), Step::Nothing, "the other copy runs");
+
+            world.forecast.end(NodeId(node), Duration::from_secs(60));
+            world.forecast.expire(Duration::from_secs(61));
+            assert_eq!(world.step(), Step::Nothing, "the last heartbeat may be older");
+
+            world.forecast.expire(Duration::from_secs(62));
+            assert!(matches!(world.step(), Step::Copy { .. }));
+        }
     }
 
     fn world() -> impl Strategy<Value = World> {

@@ -1,6 +1,7 @@
 //! The repair job: copies and drops replicas, the most urgent chunks first, with a bounded number of copies
 //! in flight.
 
+use super::forecast::Forecast;
 use super::members::Subject;
 use super::plan::{Step, Urgency};
 use super::queue::Claim;
@@ -60,29 +61,37 @@ impl BackgroundJob for Repairer {
         let Self(manager) = self;
         let repairs = &manager.repairs;
         let mut running = FuturesUnordered::new();
+        let mut forecast = Forecast::default();
         loop {
             if repairs.inner().closed {
                 return;
             }
 
+            forecast.expire(manager.now());
             while running.len() < STEPS_AT_ONCE
-                && let Some((chunk, claim, step)) = next_step(&manager)
+                && let Some((chunk, claim, step)) = next_step(&manager, &forecast)
             {
                 let mut pending = None;
+                let mut involved = Vec::new();
                 if let Step::Copy { to, .. } = &step {
                     // The chunk scanner finds the chunk again.
                     let Some(replica) = manager.nodes.begin_replicas([*to]) else { continue };
                     pending = Some(replica);
                     repairs.begin(*to);
+                    involved = forecast_copy(&manager, &mut forecast, &chunk, *to);
                     manager.nodes.expect_bytes(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
                 }
-                running.push(run_step(&manager, chunk, claim, step, pending));
+                let work = run_step(&manager, chunk, claim, step, pending);
+                running.push(futures::future::join(work, std::future::ready(involved)));
             }
 
             tokio::select! {
-                Some(result) = running.next(), if !running.is_empty() => {
+                Some((result, involved)) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
                         return;
+                    }
+                    for node in involved {
+                        forecast.end(node, manager.now());
                     }
                 }
                 () = repairs.wake.notified() => {}
@@ -91,12 +100,30 @@ impl BackgroundJob for Repairer {
     }
 }
 
+/// Records the beginning of a copy, and returns the daemons whose fill it may change.
+fn forecast_copy(
+    manager: &ChunkManager,
+    forecast: &mut Forecast,
+    chunk: &ChunkState,
+    to: NodeId,
+) -> Vec<NodeId> {
+    let space_of = |beat: &v1::Heartbeat| (ByteLen(beat.free_bytes), ByteLen(beat.total_bytes));
+    let mut involved = Vec::new();
+    for node in chunk.nodes.iter().copied().map(NodeId).chain([to]) {
+        if let Some(space) = manager.nodes.read_heartbeat(node, space_of) {
+            forecast.begin(node, node == to, chunk.committed, space);
+            involved.push(node);
+        }
+    }
+    involved
+}
+
 /// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk
 /// scanner finds them again. Chunks whose possible targets are all busy stay.
-fn next_step(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
+fn next_step<'a>(manager: &'a ChunkManager, forecast: &Forecast) -> Option<(ChunkState, Claims<'a>, Step)> {
     let repairs = &manager.repairs;
     for _ in 0..ROUNDS {
-        let (step, forgotten) = first_step(manager);
+        let (step, forgotten) = first_step(manager, forecast);
         if step.is_some() || !forgotten {
             return step;
         }
@@ -107,7 +134,10 @@ fn next_step(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
 }
 
 /// Examines the most urgent chunks. Returns a step, and whether any chunk left the queue without one.
-fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>, bool) {
+fn first_step<'a>(
+    manager: &'a ChunkManager,
+    forecast: &Forecast,
+) -> (Option<(ChunkState, Claims<'a>, Step)>, bool) {
     let repairs = &manager.repairs;
     let mut forgotten = false;
     let with_slots = |all: &[Candidate]| -> Vec<Candidate> {
@@ -142,8 +172,11 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
 
         let member = Member::of(manager, chunk.clone());
         let stripe = Stripe::of(manager, &chunk);
-        let mut step =
-            if stripe.is_none() && !is_waiting { sampled_step(manager, &member) } else { Step::Nothing };
+        let mut step = if stripe.is_none() && !is_waiting {
+            sampled_step(manager, forecast, &member)
+        } else {
+            Step::Nothing
+        };
         if step == Step::Nothing {
             if stripe.is_none() && must_wait(&member) {
                 is_waiting = true;
@@ -156,11 +189,11 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
             } else {
                 Cow::Borrowed(free.as_slice())
             };
-            step = plan(manager, &chunk, &subject, &free);
+            step = plan(manager, forecast, &chunk, &subject, &free);
 
             if step == Step::Nothing {
                 if free.len() == subject.candidates.len()
-                    || plan(manager, &chunk, &subject, &subject.candidates) == Step::Nothing
+                    || plan(manager, forecast, &chunk, &subject, &subject.candidates) == Step::Nothing
                 {
                     match subject.replicas().urgency() {
                         // Back off: the chunk scanner would requeue it before anything changes, and there may
@@ -186,17 +219,24 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
     (None, forgotten)
 }
 
-fn plan(manager: &ChunkManager, chunk: &ChunkState, subject: &Subject<'_>, targets: &[Candidate]) -> Step {
+fn plan(
+    manager: &ChunkManager,
+    forecast: &Forecast,
+    chunk: &ChunkState,
+    subject: &Subject<'_>,
+    targets: &[Candidate],
+) -> Step {
     let mut random = || manager.leader.master.env.random();
-    subject.replicas().next(targets, &*manager.placement, ByteLen(chunk.committed), &mut random)
+    let replicas = subject.replicas().with_forecast(forecast);
+    replicas.next(targets, &*manager.placement, ByteLen(chunk.committed), &mut random)
 }
 
 /// The step for a chunk without a stripe, if it needs no target or a sample of the daemons has a good one.
-fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
+fn sampled_step(manager: &ChunkManager, forecast: &Forecast, member: &Member) -> Step {
     let chunk = &member.state;
     let subject = Subject::plain(member, &[]);
     match subject.replicas().urgency() {
-        Some(Urgency::OverReplicated) => plan(manager, chunk, &subject, &[]),
+        Some(Urgency::OverReplicated) => plan(manager, forecast, chunk, &subject, &[]),
         // A faulty replica is rebuilt on its own daemon, which the sample may lack.
         Some(_) if member.faults.is_empty() => {
             let least = ByteLen(chunk.committed + RECORD_MAX as u64);
@@ -210,7 +250,7 @@ fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
                 .retain(|one| manager.repairs.has_slot(one.node) && !chunk.nodes.contains(&one.node.get()));
 
             if sample.suffices(chunk.wanted_replicas as usize) {
-                plan(manager, chunk, &subject, &sample.candidates)
+                plan(manager, forecast, chunk, &subject, &sample.candidates)
             } else {
                 Step::Nothing
             }
