@@ -1,6 +1,7 @@
 //! Two tenants and their neighbour share small daemons under all faults (I22, I23), with the trash, versions,
 //! snapshots, clones, quotas, alerts and automatic backups on. Every third seed is encrypted, and every
-//! fourth has an erasure code. Afterwards the clocks pass the end of each retention in turn.
+//! fourth has an erasure code. In another fourth, a tenant leaves a dormant session. Afterwards the clocks
+//! pass the end of each retention in turn.
 
 mod programs;
 mod site;
@@ -37,7 +38,8 @@ const BACKED_UP: &str = "an automatic backup was taken";
 const ENCRYPTED: &str = "the data was encrypted";
 const CODED: &str = "a chunk was erasure-coded";
 const SHORT: &str = "a daemon was nearly full";
-pub const MUST: [&str; 7] = [SHORT, REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
+const DORMANT: &str = "a session was dormant";
+pub const MUST: [&str; 8] = [SHORT, DORMANT, REFUSED, ALERTED, BACKED_UP, ENCRYPTED, CODED, world::COMPACTED];
 
 const TICK: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(100);
@@ -118,7 +120,8 @@ impl World {
         let outcome = if member.name == NEIGHBOUR.name {
             program.run_neighbour(|| self.results.borrow().len() < TENANTS.len()).await
         } else {
-            program.run_tenant(self.kv()).await
+            let vanishes = member.name == TENANTS[1].name && self.seed % 4 == 3;
+            program.run_tenant(self.kv(), vanishes).await
         };
         let results = outcome.map_err(|error| format!("I23: {}: {error}", member.name))?;
         tracing::info!("is done");
@@ -139,6 +142,7 @@ impl World {
         }
         self.count(SHORT, (fullest > site::CAPACITY / 10 * 9).into());
         until(|| state::sessions(self.kv()).is_ok_and(|sessions| sessions.is_empty())).await;
+        self.count(DORMANT, state::dormancy::load(self.kv())?.sessions.len() as u64);
 
         for mut results in self.results.take() {
             expected.files.append(&mut results.files);
@@ -184,7 +188,7 @@ impl World {
         Ok(expected)
     }
 
-    /// The trash lasts a day, and an alert three.
+    /// The trash and a dormant session last a day, and an alert three.
     async fn pass_retentions(&self, mut history: i23::History) -> Outcome<()> {
         self.settle(22 * HOUR, || {
             history.check(self.kv(), NEIGHBOUR.dir)?;

@@ -76,7 +76,8 @@ impl Program {
         self.finish().await
     }
 
-    pub async fn run_tenant(mut self, kv: &dyn Kv) -> Outcome<Results> {
+    /// `vanishes`: its machine stops at the end, with a removed file open.
+    pub async fn run_tenant(mut self, kv: &dyn Kv, vanishes: bool) -> Outcome<Results> {
         self.fs.mkdir(self.member.path("brief"), 0o755).await?;
         self.change("brief", Op::SetTrash(SetTrash { seconds: Some(3) })).await?;
         self.change("brief", Op::SetSchedule(Schedule { hourly: 1, ..Schedule::default() })).await?;
@@ -99,16 +100,31 @@ impl Program {
         }
 
         self.delete_history_of_others(kv).await?;
-        self.finish().await
+        if vanishes { self.vanish().await } else { self.finish().await }
+    }
+
+    async fn vanish(mut self) -> Outcome<Results> {
+        if let Some(name) = self.files.keys().next().copied() {
+            self.remove_while_open(name).await?;
+        }
+        unless(ErrorCode::ErrorQuota, self.fs.sync().await)?;
+
+        // The simulator stops a client's tasks when it returns. Until then, nothing may be closed.
+        let results = self.take_results();
+        std::mem::forget(self);
+        Ok(results)
     }
 
     async fn finish(mut self) -> Outcome<Results> {
         self.orphan = None;
         unless(ErrorCode::ErrorQuota, self.fs.shutdown().await)?;
+        Ok(self.take_results())
+    }
 
+    fn take_results(&mut self) -> Results {
         let dir = self.member.dir;
-        self.results.files.extend(self.files.into_iter().map(|(name, data)| (format!("{dir}/{name}"), data)));
-        Ok(self.results)
+        let files = self.files.iter().map(|(name, data)| (format!("{dir}/{name}"), data.clone())).collect();
+        Results { files, ..std::mem::take(&mut self.results) }
     }
 
     async fn step(&mut self, name: &'static str) -> FsResult<()> {
@@ -121,11 +137,7 @@ impl Program {
             0 | 1 => self.truncate(name).await,
             2 => self.overwrite(name).await,
             3 => self.clone_part(name).await,
-            4 => {
-                self.orphan =
-                    Some(self.fs.open(self.member.path(name), OpenOptions::new().read(true)).await?);
-                self.remove(name).await
-            }
+            4 => self.remove_while_open(name).await,
             5 => {
                 unless(ErrorCode::ErrorNotFound, self.change("", Op::DeleteSnapshot("own".into())).await)?;
                 self.change("", site::snapshot("own")).await
@@ -153,6 +165,11 @@ impl Program {
     async fn remove(&mut self, name: &str) -> FsResult<()> {
         self.files.remove(name);
         unless(ErrorCode::ErrorNotFound, self.fs.remove(self.member.path(name)).await).map(drop)
+    }
+
+    async fn remove_while_open(&mut self, name: &str) -> FsResult<()> {
+        self.orphan = Some(self.fs.open(self.member.path(name), OpenOptions::new().read(true)).await?);
+        self.remove(name).await
     }
 
     async fn truncate(&mut self, name: &'static str) -> FsResult<()> {

@@ -121,8 +121,6 @@ pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64) -> Cluster {
         config.encryption.encrypt = seed.is_multiple_of(3);
         config.chunk_size = 256 << 10;
         config.backups_kept = 2;
-        // A fault can take the end of a session, which would then keep its removed files.
-        config.dormant = Duration::ZERO;
         config.trash = 24 * crate::idle::HOUR;
         config.backup_every = Duration::from_secs(10);
         config.audit.mass_change_files = MASS_CHANGE_FILES;
