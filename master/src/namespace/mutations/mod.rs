@@ -12,13 +12,13 @@ mod trash;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
-use super::reply::{Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
+use super::reply::{Answered, Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use super::write_grants::Effects;
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::space::pacing;
 use crate::chunks::{host_loss, write_quorum};
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state::history::views;
 use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
 use crate::state::{self, Applied};
@@ -27,6 +27,7 @@ use dfs_proto::limits::EARLIER_SESSIONS_MAX;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Answer, Command, Cred, ErrorCode, Mutation, command, mutation};
 use dfs_proto::{FsError, InodeNo, SessionId};
+use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,11 +50,23 @@ pub struct RequestFields {
 }
 
 /// Checks and proposes a mutation, and builds its response.
-pub async fn mutate(
+pub fn mutate(
+    link: Arc<SessionLink>,
+    asked: RequestFields,
+    mutation: Mutation,
+) -> impl Future<Output = Result<Done, NotLeading>> {
+    let seq = asked.seq;
+    try_mutate(link, asked, mutation).map(move |result| match result {
+        Ok(answered) => Ok(Done::Reply(answered)),
+        Err(error) => error.into_failure().map(|refusal| Done::Reply(reply(seq, failed(refusal)))),
+    })
+}
+
+async fn try_mutate(
     link: Arc<SessionLink>,
     asked: RequestFields,
     mut mutation: Mutation,
-) -> Result<Done, NotLeading> {
+) -> LeaderResult<Answered> {
     let RequestFields {
         seq,
         lowest_unanswered,
@@ -66,10 +79,10 @@ pub async fn mutate(
     } = asked;
     if earlier.len() > EARLIER_SESSIONS_MAX {
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
-        return Ok(Done::Reply(reply(seq, failed(error))));
+        return Err(error.into());
     }
 
-    let Some(op) = &mutation.op else { return Ok(Done::Reply(not_understood(seq))) };
+    let Some(op) = &mutation.op else { return Ok(not_understood(seq)) };
     if let mutation::Op::Commit(commit) = op {
         let ino = InodeNo(commit.ino);
         let now = link.namespace.now();
@@ -86,8 +99,8 @@ pub async fn mutate(
         let needs = behind.as_ref().map_or(0, |behind| behind.needs);
         let held_back =
             needs != 0 && !state::is_made(&*link.namespace.kv(), link.session, needs).unwrap_or(true);
-        let error = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
-        return Ok(Done::Reply(reply(seq, failed(error))));
+        let error: FsError = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
+        return Err(error.into());
     }
 
     if let mutation::Op::Commit(commit) = op
@@ -101,7 +114,7 @@ pub async fn mutate(
         ended(&link, &earlier).await;
     }
     if is_fenced && !was_applied(&link, &earlier, seq).await {
-        return Ok(Done::Reply(lock_was_lost(seq)));
+        return Ok(lock_was_lost(seq));
     }
 
     let makes = match (&behind, op) {
@@ -109,15 +122,7 @@ pub async fn mutate(
             let ino = InodeNo(behind.ino);
             // A client that names a number it has not reserved gets no right to that inode.
             let may = state::may_number(&*link.namespace.kv(), link.session, &earlier, seq, ino);
-            match may {
-                Ok(may) => may.then_some(ino),
-                Err(error) => {
-                    return Ok(Done::Reply(reply(
-                        seq,
-                        failed(store_failed("checking a reserved inode number", &error)),
-                    )));
-                }
-            }
+            may.map_err(|error| store_failed("checking a reserved inode number", &error))?.then_some(ino)
         }
         _ => None,
     };
@@ -140,33 +145,21 @@ pub async fn mutate(
             } else {
                 Box::pin(admission::admit(&link, op, &cred, seq, &earlier)).await
             };
-            match Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await {
-                Ok(change) => change,
-                Err(error) => return Ok(Done::Reply(reply(seq, failed(error.into_failure()?)))),
-            }
+            Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await?
         }
     };
 
     // The recorded response of a repeated mutation may be stale: other sessions may have made changes since.
     let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
     // An operation under the session's own write leases grants no leases, repeated or not.
-    let repeated =
-        match if holds_leases { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) }
-        {
-            Ok(repeated) => repeated,
-            Err(error) => {
-                return Ok(Done::Reply(reply(
-                    seq,
-                    failed(store_failed("looking up a recorded response", &error)),
-                )));
-            }
-        };
+    let repeated = !holds_leases
+        && state::is_answered(&*link.namespace.kv(), sessions, seq)
+            .map_err(|error| store_failed("looking up a recorded response", &error))?;
 
     if let Some(mutation::Op::Commit(commit)) = &mutation.op
         && commit.prepare
-        && let Err(error) = check_prepared(&link, commit, repeated)
     {
-        return Ok(Done::Reply(reply(seq, failed(error))));
+        check_prepared(&link, commit, repeated)?;
     }
 
     let is_replayed = !earlier.is_empty();
@@ -180,15 +173,13 @@ pub async fn mutate(
             is_postponed = true;
         } else if overtaken::is_overtaken(&*kv, op, behind, is_replayed) {
             let text = "another client has changed the file since its lease was lost";
-            return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorConflict, text)))));
+            return Err(FsError::new(ErrorCode::ErrorConflict, text).into());
         }
     }
 
     let open_inodes = super::charges::open_inodes(&link.namespace, op, behind.as_ref());
-    if let Some(op) = mutation.op.as_mut().filter(|_| !repeated)
-        && let Err(error) = link.confinement().safeguard(op, &cred, behind.is_some())
-    {
-        return Ok(Done::Reply(reply(seq, failed(error))));
+    if let Some(op) = mutation.op.as_mut().filter(|_| !repeated) {
+        link.confinement().safeguard(op, &cred, behind.is_some())?;
     }
 
     // The next operation must find the new rights in the state.
@@ -200,23 +191,16 @@ pub async fn mutate(
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
-            match place(&link.namespace.chunks, alloc).await {
-                Ok(pending) => change.pending_replicas = Some(pending),
-                Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
-            }
+            change.pending_replicas = Some(place(&link.namespace.chunks, alloc).await?);
         }
         Some(mutation::Op::Create(create)) if create.open => {
             creating = Some(Creating::begin(&link, makes, cred.uid));
         }
         Some(mutation::Op::CopyRange(copy)) if !repeated => {
-            if let Err(error) = write_quorum::check_copy(&link.namespace.chunks, copy) {
-                return Ok(Done::Reply(reply(seq, failed(error))));
-            }
+            write_quorum::check_copy(&link.namespace.chunks, copy)?;
         }
         Some(mutation::Op::SetAttr(set)) if !repeated => {
-            if let Err(error) = host_loss::check_policy(&link.namespace.chunks, set) {
-                return Ok(Done::Reply(reply(seq, failed(error))));
-            }
+            host_loss::check_policy(&link.namespace.chunks, set)?;
         }
         Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
         Some(
@@ -236,9 +220,7 @@ pub async fn mutate(
         | None => {}
     }
 
-    if let Err(error) = trash::restrict(&link, &cred, &mut mutation) {
-        return Ok(Done::Reply(reply(seq, failed(error))));
-    }
+    trash::restrict(&link, &cred, &mut mutation)?;
 
     let opening = creating.is_some();
     let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
@@ -279,13 +261,13 @@ pub async fn mutate(
         drop(change);
         effects.ended(&link, &answer).await;
         link.namespace.chunks.complete(link.holder(), &mut answer, appends);
-        return Ok(Done::Reply(reply(seq, answer)));
+        return Ok(reply(seq, answer));
     }
 
     let (seen, leases) = change.end(&answer, opening && created);
     effects.ended(&link, &answer).await;
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
-    Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
+    Ok(leased(seq, Shown { answer, seen, leases }))
 }
 
 /// Refuses a mutation that must not reach the lease table.
