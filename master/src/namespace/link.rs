@@ -2,6 +2,7 @@
 
 use super::confinement::{AccessRule, Confinement};
 use super::opens::Access;
+use super::query_slice::QuerySlice;
 use super::state::Namespace;
 use crate::chunks::locations::Holder;
 use crate::chunks::write_quorum;
@@ -35,6 +36,7 @@ pub struct SessionLink {
     pub(crate) replaced: watch::Receiver<u64>,
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub async_order: Arc<tokio::sync::Mutex<()>>,
+    pub(super) query_slice: QuerySlice,
     pub quorum_retries: write_quorum::Retries,
     /// Spares most asynchronous operations and commits the search for their quotas.
     pub quota_sampler: AtomicU64,
@@ -60,6 +62,7 @@ impl SessionLink {
             generation,
             replaced,
             async_order: Arc::default(),
+            query_slice: QuerySlice::default(),
             quorum_retries: Default::default(),
             quota_sampler: Default::default(),
             has_window,

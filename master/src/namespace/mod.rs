@@ -19,6 +19,7 @@ pub(crate) mod mutations;
 pub mod opens;
 pub(crate) mod orphans;
 pub(crate) mod queries;
+mod query_slice;
 pub(crate) mod quotas;
 pub(crate) mod recall_guard;
 pub(crate) mod reply;

@@ -71,7 +71,16 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
         if at % READS_IN_A_ROW == READS_IN_A_ROW - 1 {
             tokio::task::yield_now().await;
         }
-        match try_answer(&link, &read, opening.as_ref(), WaitPolicy::ForHints) {
+
+        let attempt = || try_answer(&link, &read, opening.as_ref(), WaitPolicy::ForHints);
+        let result = match &read.op {
+            ReadOp::Query(_) | ReadOp::Hold(hold::Op::Open(_)) => {
+                link.query_slice.run(|| link.namespace.now(), attempt).await
+            }
+            // A release of locks must not fall behind a later request.
+            ReadOp::Hold(_) => attempt(),
+        };
+        match result {
             Ok(shown) => replies.push(leased(read.seq, shown)),
             Err(Unready::Hidden(ino)) => {
                 waiting.push(
