@@ -6,6 +6,7 @@
 //! modules of the same name drive it: `vfs/async_meta/` decides whether an operation may be asynchronous and
 //! updates the caches, and `session/async_meta/` sends it, checks the answer and replays it.
 
+mod backlog;
 pub(crate) mod contention;
 pub(crate) mod deferred_errors;
 pub(crate) mod idle_leases;

@@ -5,6 +5,7 @@
 //! that order. Any other request that names an inode touched by one of them is sent after its answer, so that
 //! the request sees what the application has already seen.
 
+use super::backlog::Backlog;
 use super::deferred_errors::DeferredErrors;
 use super::ordered_queue::QueuePosition;
 use super::refused_resizes::RefusedResizes;
@@ -53,6 +54,7 @@ pub(crate) struct OpTracker {
     unanswered: BTreeSet<QueuePosition>,
     /// How many of them the quotas allow.
     pub window: Option<usize>,
+    backlog: Backlog,
     /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease
     /// and delay no lease return.
     own_from: QueuePosition,
@@ -122,18 +124,18 @@ impl OpTracker {
     /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the
     /// limit.
     pub fn backpressure(&self) -> Barrier {
-        if self.unanswered.len() < self.limit() {
-            return Barrier::Nothing;
-        }
+        let limit = self.limit().min(self.backlog.limit());
+        let Some(excess) = self.unanswered.len().checked_sub(limit) else { return Barrier::Nothing };
         self.unanswered
             .iter()
-            .nth(self.limit() / DRAIN_SHARE)
-            .map_or(Barrier::Nothing, |place| Barrier::All(*place))
+            .nth(excess + limit / DRAIN_SHARE)
+            .map_or_else(|| self.all(), |place| Barrier::All(*place))
     }
 
     /// Records an operation on these inodes that is about to be sent.
     pub fn add(&mut self, place: QueuePosition, touched: impl IntoIterator<Item = u64>, born: Option<u64>) {
         self.unanswered.insert(place);
+        self.backlog.added(place, self.unanswered.len());
         self.touched.extend(touched.into_iter().chain(born).map(|ino| (ino, place)));
         self.born.extend(born.map(|ino| (ino, place)));
     }
@@ -153,6 +155,8 @@ impl OpTracker {
         if !self.unanswered.remove(&place) {
             return;
         }
+        self.backlog.ended(place);
+
         match self.unanswered.first().copied() {
             None => {
                 self.places().for_each(HashMap::clear);
