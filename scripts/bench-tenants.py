@@ -127,6 +127,7 @@ def measure_latency(quiet: Path, busy: Path, elsewhere: Path, rounds: int) -> No
         "beside_creates": (create_files, busy),
         "beside_other_cluster": (create_files, elsewhere),
         "beside_deep_creates": (create_files, deep),
+        "on_the_busy_mount": (create_files, quiet),
     }
 
     times: dict[str, list[float]] = {name: [] for name in loads}

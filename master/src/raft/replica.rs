@@ -26,6 +26,7 @@ use prost::Message;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The local replica, and the state that the Raft tasks of one master share.
@@ -50,6 +51,8 @@ pub struct ReplicaState {
     /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be
     /// applied.
     pub owed: AtomicU64,
+    /// How long the state machine has worked in total.
+    pub apply_time: Mutex<Duration>,
     /// Whether this master may stand for election.
     pub elections: Arc<Elections>,
     /// The entries that this master has yet to apply as a follower.
@@ -113,6 +116,7 @@ impl ReplicaState {
             disk_reserve,
             crowded: AtomicBool::new(false),
             owed: AtomicU64::new(0),
+            apply_time: Mutex::default(),
             elections: Arc::default(),
             backlog: Backlog::default(),
             appending: tokio::sync::Mutex::default(),

@@ -45,6 +45,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut answers = Vec::new();
         for entry in entries {
             let log_id = entry.log_id;
+            let began = self.0.env.clock.boot();
             // Queries should not have to wait for an expensive entry.
             let (batch, is_long) = estimate_cost(&entry);
             let applied = if is_long || self.0.store.needs_backpressure() {
@@ -53,6 +54,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             } else {
                 self.0.apply_entry(entry, batch)
             };
+            *self.0.apply_time.lock() += self.0.env.clock.boot().saturating_sub(began);
 
             match applied {
                 Ok(answer) => answers.push(answer),

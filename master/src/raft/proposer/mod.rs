@@ -2,7 +2,7 @@
 //!
 //! Two entries are in flight at a time. While the first is synced and replicated, the second is ready to
 //! follow without a pause, and new commands collect for the third. A deeper pipeline would only make the
-//! entries smaller.
+//! entries smaller. Beside another identity, a busy session fills only one of the two.
 //!
 //! The task accepts every proposal at once, so that none waits behind another session's backlog. The window
 //! of each session bounds the queue.
@@ -20,9 +20,9 @@ use dfs_env::Env;
 use dfs_proto::limits;
 use entry_budget::EntryBudget;
 use fair_queue::{FairQueue, Flow};
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use std::io;
@@ -47,6 +47,15 @@ pub struct Proposal {
 }
 
 type Waiters = Vec<oneshot::Sender<Result<Outcome, NotLeader>>>;
+
+/// An entry in flight.
+struct Flight {
+    /// The session that waits for its end.
+    paused: Option<u64>,
+    proposed_at: Duration,
+    /// The state machine's total at that time.
+    apply_time: Duration,
+}
 
 /// The group commit task.
 pub struct Proposer {
@@ -74,9 +83,9 @@ impl Proposer {
     pub async fn run(mut self) {
         let mut waiting: FairQueue<Proposal> = FairQueue::new();
         let mut arrived = Vec::new();
-        let mut under_way: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+        let mut under_way: FuturesUnordered<BoxFuture<'static, Flight>> = FuturesUnordered::new();
         let mut packer = Packer::new();
-        let mut budget = EntryBudget::default();
+        let mut budget = EntryBudget::new();
         loop {
             tokio::select! {
                 biased;
@@ -89,9 +98,15 @@ impl Proposer {
                         // Dropping them tells their callers that the outcome is unknown.
                         under_way.clear();
                         waiting = FairQueue::new();
+                        budget = EntryBudget::new();
                     }
                 }
-                Some(()) = under_way.next(), if !under_way.is_empty() => {}
+                Some(flight) = under_way.next(), if !under_way.is_empty() => {
+                    if let Some(session) = flight.paused {
+                        let latency = self.env.clock.boot().saturating_sub(flight.proposed_at);
+                        budget.resume(session, latency, self.apply_time().saturating_sub(flight.apply_time));
+                    }
+                }
                 count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX) => {
                     if count == 0 {
                         return;
@@ -121,7 +136,7 @@ impl Proposer {
                     break;
                 }
 
-                if waiting.is_empty() {
+                if waiting.front().is_none_or(|next| budget.is_paused(next.flow)) {
                     break;
                 }
 
@@ -142,7 +157,11 @@ impl Proposer {
                             let shared = Arc::clone(&self.shared);
                             let term = packer.term();
                             let applied = move || shared.leader_lease.renew(term, proposed_at);
-                            under_way.push(Box::pin(deliver(result, waiters, applied, given_up)));
+                            let paused = budget.pause_filler();
+                            let flight = Flight { paused, proposed_at, apply_time: self.apply_time() };
+                            under_way.push(
+                                deliver(result, waiters, applied, given_up).map(move |()| flight).boxed(),
+                            );
                         }
                         Err(_) => refuse(waiters, &self.not_leader(false)),
                     },
@@ -154,6 +173,10 @@ impl Proposer {
                 }
             }
         }
+    }
+
+    fn apply_time(&self) -> Duration {
+        *self.shared.apply_time.lock()
     }
 
     /// Which commands the disks have no space for.
@@ -212,7 +235,7 @@ impl Proposer {
         let first = waiting.front().map(|first| &*first.command);
         let mut batch = packer.begin(&*self.kv, leadership.term, &*self.env.clock, first)?;
         let mut waiters = Vec::new();
-        while let Some(next) = waiting.front() {
+        while let Some(next) = waiting.front().filter(|next| !budget.is_paused(next.flow)) {
             let work = batch.estimate(&*self.kv, &mut next.command);
             if !budget.add(next.flow, work) {
                 break;
