@@ -1,6 +1,6 @@
 """The space and read speed of an image after ten random overwrites, with default settings.
 
-usage: scripts/bench --image [--quick], which calls: bench-image.py WORK MEBIBYTES
+usage: scripts/bench --image [--replicas N] [--quick], which calls: bench-image.py WORK MEBIBYTES REPLICAS
 """
 
 import json
@@ -16,7 +16,6 @@ from typing import Any
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 PROGRAMS = Path(os.environ.get("DFS_BIN_DIR") or TARGET / "release")
-REPLICAS = 3
 ROUNDS = 5
 PATIENCE_S = 3600
 
@@ -35,16 +34,16 @@ def fio(path: Path, *options: str) -> float:
     return sum(float(report["jobs"][0][direction]["bw"]) for direction in ("read", "write")) / 1024
 
 
-def settle(mebibytes: int) -> None:
-    """Waits for the background jobs, without reading the image."""
+def settle(size: int) -> None:
+    """Waits for the background jobs, without reading the image. `size` counts all replicas."""
     began = time.monotonic()
     while time.monotonic() < began + PATIENCE_S:
         time.sleep(5)
         progress = next(job["progress"] for job in dfs("jobs") if job["name"] == "defragmentation")
-        used = sum(node["used_bytes"] for node in dfs("status")["nodes"]) / REPLICAS / (mebibytes << 20)
-        held = dfs("backup", "status")["reclaimable_bytes"] / REPLICAS / (mebibytes << 20)
+        used = sum(node["used_bytes"] for node in dfs("status")["nodes"]) / size
+        held = dfs("backup", "status")["reclaimable_bytes"] / size
         garbage = dfs("gc", "--dry-run")
-        unused = (garbage["dead_bytes"] + garbage["half_dead_bytes"]) / REPLICAS / (mebibytes << 20)
+        unused = (garbage["dead_bytes"] + garbage["half_dead_bytes"]) / size
 
         if not progress["waiting_files"] and unused <= held:
             print(f"settled after {time.monotonic() - began:.0f} s")
@@ -64,12 +63,12 @@ def read(work: Path, name: str) -> float:
         run("umount", work / "reader")
 
 
-def measure(work: Path, mebibytes: int) -> None:
+def measure(work: Path, mebibytes: int, replicas: int) -> None:
     write = [f"--size={mebibytes}M", "--end_fsync=1", "--fallocate=none"]
     fio(work / "mnt/image", *write, "--rw=write", "--bs=1M")
     overwrite = ["--rw=randwrite", "--bs=4k", "--norandommap", f"--io_size={10 * mebibytes}M"]
     print(f"overwriting {mebibytes} MiB: {fio(work / 'mnt/image', *write, *overwrite):.0f} MiB/s", flush=True)
-    settle(mebibytes)
+    settle(replicas * mebibytes << 20)
 
     fio(work / "mnt/fresh", *write, "--rw=write", "--bs=1M")
     orders = [sorted(["image", "fresh"], reverse=number % 2 == 0) for number in range(ROUNDS)]
@@ -81,16 +80,17 @@ def measure(work: Path, mebibytes: int) -> None:
     )
 
 
-def main(work: Path, mebibytes: int) -> None:
+def main(work: Path, mebibytes: int, replicas: int) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     quickstart: list[str | Path] = [ROOT / "scripts/quickstart", "--json", "--home", work / "home"]
+    layout = ["--no-gateway", f"--chunkds={replicas}", f"--replicas={replicas}"]
     (work / "reader").mkdir()
     try:
-        os.environ.update(json.loads(run(*quickstart, "--no-gateway", work / "mnt"))["environment"])
-        measure(work, mebibytes)
+        os.environ.update(json.loads(run(*quickstart, *layout, work / "mnt"))["environment"])
+        measure(work, mebibytes, replicas)
     finally:
         run(*quickstart, "--down", "--force")
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), int(sys.argv[2]))
+    main(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]))
