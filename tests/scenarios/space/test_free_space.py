@@ -61,3 +61,10 @@ def test_trash_on_other_daemons_stays(start):
 
     cluster.put("/new", 4)
     assert cluster.trash() == ["/elsewhere"]
+
+
+def test_a_waiting_write_does_not_wait_for_a_session_lifetime(start):
+    cluster = start(more={"session_ttl_s": 120})
+    cluster.discard("/old", 20)
+    cluster.put("/new", 12)
+    assert "/old" not in cluster.trash()

@@ -7,7 +7,7 @@ use dfs_proto::v1::{self, ChunkState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-/// The grace period of a chunk that was compacted for space. A slower reader fetches the layout again.
+/// The grace period of a chunk whose space is needed. A slower reader fetches the layout again.
 const URGENT_GRACE: Duration = Duration::from_secs(1);
 
 /// How long idle chunks are kept.
@@ -17,18 +17,22 @@ pub(super) struct Delays {
     /// Chunks that never held a byte. No backup refers to them, so `keep_deleted` does not apply.
     pub empty_chunks: BTreeSet<ChunkId>,
     pub urgent_chunks: BTreeSet<ChunkId>,
+    pub writes_wait: bool,
 }
 
 impl Delays {
-    pub fn usual(&self) -> Duration {
+    fn usual(&self) -> Duration {
         self.session_ttl.max(self.keep_deleted)
     }
 
     fn of(&self, chunk: ChunkId) -> Duration {
-        if self.urgent_chunks.contains(&chunk) {
+        if self.empty_chunks.contains(&chunk) {
+            return self.session_ttl;
+        }
+        if self.writes_wait || self.urgent_chunks.contains(&chunk) {
             return URGENT_GRACE.max(self.keep_deleted);
         }
-        if self.empty_chunks.contains(&chunk) { self.session_ttl } else { self.usual() }
+        self.usual()
     }
 }
 
@@ -116,6 +120,7 @@ mod tests {
             keep_deleted: Duration::from_millis(50),
             empty_chunks: [empty, fencing].into(),
             urgent_chunks: BTreeSet::new(),
+            writes_wait: false,
         };
         let due_after = |ms| {
             let now = (start + Duration::from_millis(ms), Duration::ZERO);
@@ -126,6 +131,18 @@ mod tests {
         assert_eq!(due_after(21), [empty]);
         assert_eq!(due_after(51), [plain, empty]);
         assert_eq!(due_after(TOKEN_TTL_MS + 1), [plain, empty, fencing]);
+    }
+
+    #[test]
+    fn waiting_writes_shorten_the_grace_period_but_not_the_retention() {
+        let delays = |keep_deleted_s| Delays {
+            session_ttl: Duration::from_secs(20),
+            keep_deleted: Duration::from_secs(keep_deleted_s),
+            empty_chunks: BTreeSet::new(),
+            urgent_chunks: BTreeSet::new(),
+            writes_wait: true,
+        };
+        assert_eq!([0, 30].map(|kept| delays(kept).of(ChunkId(1)).as_secs()), [1, 30]);
     }
 
     #[test]

@@ -72,8 +72,9 @@ impl GarbageCollector {
             keep_deleted: master.settings.keep_deleted,
             empty_chunks: self.empty_chunks.borrow().clone(),
             urgent_chunks: manager.rewrites.urgent().ids(),
+            writes_wait: manager.space.is_exhausted(manager.now()),
         };
-        let nearly_due = delays.usual().saturating_sub(SPACE_WAIT);
+        let nearly_due = delays.keep_deleted.saturating_sub(SPACE_WAIT);
 
         self.grace.begin();
         let mut after = ChunkId(0);

@@ -64,7 +64,7 @@ pub fn shortage(need: Need, rooms: &[Room], pending: impl Fn(NodeId) -> u64) -> 
     Some(Shortage { missing: missing.min(wants.len()), required, wants })
 }
 
-/// Nobody knows how much a waiting write needs, and each purge takes a session lifetime to show. So the
+/// Nobody knows how much a waiting write needs, and each purge takes several seconds to show. So the
 /// relief doubles when writes have used up one purge and wait again. Times are since boot.
 #[derive(Default)]
 pub struct Stalls {
