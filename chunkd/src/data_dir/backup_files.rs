@@ -17,7 +17,7 @@ const MANIFEST: &str = "manifest";
 pub struct BackupFiles<'a> {
     pub disk: &'a dyn Disk,
     pub dirs: &'a Dirs,
-    /// The daemon's `reserve`. Backups may use half of it, because a full cluster needs a new backup before
+    /// The daemon's `reserve`. Backups may use most of it, because a full cluster needs a new backup before
     /// it can free what the last one holds.
     pub reserve_bytes: u64,
 }
@@ -94,7 +94,7 @@ impl BackupFiles<'_> {
         if file.len()? != offset {
             return Err(io::Error::other(format!("its copy of backup {} does not end at {offset}", key.id)));
         }
-        if self.disk.space(dir)?.free_bytes < self.reserve_bytes / 2 + data.len() as u64 {
+        if self.disk.space(dir)?.free_bytes < self.reserve_bytes / 32 + data.len() as u64 {
             return Err(io::Error::new(io::ErrorKind::StorageFull, format!("{} is full", dir.display())));
         }
 

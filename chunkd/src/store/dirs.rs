@@ -28,7 +28,7 @@ pub enum Limit {
     Usual,
     /// The whole capacity, and a quarter of the reserve.
     Headroom,
-    /// Also beyond the capacity, for a daemon whose headroom is taken or smaller than a chunk.
+    /// Also beyond the capacity, and most of the reserve: the headroom may be taken, or smaller than a chunk.
     Rescue,
 }
 
@@ -43,7 +43,11 @@ impl Limit {
     }
 
     fn kept_free(self, reserve: u64) -> u64 {
-        if self == Self::Usual { reserve } else { reserve - reserve / 4 }
+        match self {
+            Self::Usual => reserve,
+            Self::Headroom => reserve - reserve / 4,
+            Self::Rescue => reserve / 16,
+        }
     }
 }
 
@@ -390,7 +394,7 @@ mod tests {
 
     #[test]
     fn only_an_allowed_chunk_uses_the_headroom() {
-        for (capacity, most) in [(None, 925), (Some(400), 800)] {
+        for (capacity, most) in [(None, 994), (Some(400), 800)] {
             let dirs = dirs(capacity);
             let fits = |chunk, bytes| dirs.admit_for(ChunkId(chunk), &dirs.all[0], bytes).is_ok();
             dirs.allow_headroom(ChunkId(7));

@@ -1,6 +1,7 @@
 """Writes to full chunk daemons wait for compaction, which has space of its own."""
 
 import os
+import shutil
 
 import pytest
 
@@ -25,17 +26,38 @@ def remove(cluster, numbers):
     sync(cluster.top)
 
 
-def test_a_full_disk_with_sparse_chunks_takes_writes(sandbox, start):
+@pytest.fixture
+def disk(sandbox):
     sandbox.private_mounts()
     disk = sandbox.work / "data/chunkd-1"
     disk.mkdir(parents=True)
     run("mount", "-t", "tmpfs", "-o", "size=64M", "tmpfs", disk)
     sandbox.cleanup.callback(run, "umount", "--lazy", disk)
+    return disk
 
+
+def fill(disk, left):
+    """Takes the disk's space, as another program would."""
+    (disk / "other").write_bytes(bytes(shutil.disk_usage(disk).free - left))
+
+
+def test_a_full_disk_with_sparse_chunks_takes_writes(disk, start):
     cluster = start(SETTINGS | {"replicas": 1}, {"reserve": "16MiB"}, chunkds=1)
     write(cluster, range(40))
     remove(cluster, (number for number in range(40) if number % 4))
     write(cluster, range(40, 60))
+    cluster.compare()
+
+
+@pytest.mark.parametrize(("left", "first_kept"), [(4 * MIB, 0), (0, 8)], ids=["nearly", "completely"])
+def test_space_comes_back_on_a_disk_that_another_program_has_filled(disk, start, left, first_kept):
+    cluster = start(SETTINGS | {"replicas": 1}, {"reserve": "16MiB"}, chunkds=1)
+    write(cluster, range(34))
+    fill(disk, left)
+    cluster.wait_for("the daemon is full", lambda: cluster.json("df")["free_bytes"] == 0)
+
+    remove(cluster, (number for number in range(34) if number % 4 or number < first_kept))
+    write(cluster, [34])
     cluster.compare()
 
 
@@ -67,3 +89,9 @@ def test_coded_chunks_are_compacted_on_daemons_without_any_room(start):
     remove(cluster, range(0, 32, 3))
     write(cluster, [32])
     cluster.compare()
+
+
+def test_a_backup_fits_beside_the_copies_whose_old_chunks_it_must_release(disk, start):
+    cluster = start(SETTINGS | {"replicas": 1}, {"reserve": "16MiB"}, chunkds=1)
+    fill(disk, MIB)
+    cluster.dfs("backup", "now")

@@ -5,7 +5,8 @@
 //! 1. Copies take at most half of a daemon's free space.
 //! 2. The headroom is used in rounds. The next begins when the old chunks are gone, and writers have used up
 //!    what that freed.
-//! 3. A round exceeds a daemon's capacity only if the headroom within it frees nothing useful.
+//! 3. A round exceeds a daemon's capacity only if the headroom within it frees nothing useful, and then by
+//!    a tenth, or by the fewest copies that do.
 
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::{ChunkId, NodeId};
@@ -103,11 +104,25 @@ impl Source {
 
 /// The chunks to compact now. `sources`: those with the largest dead share first.
 pub fn select(sources: &[Source], rooms: &Rooms, writes_wait: bool) -> Vec<Source> {
-    let within_capacity = select_within(sources, rooms, writes_wait, |room| room.headroom);
-    if within_capacity.iter().map(|source| source.dead).sum::<u64>() >= GAIN_MIN {
-        return within_capacity;
+    let limits: [fn(&Room) -> u64; 2] =
+        [|room| room.headroom, |room| room.rescue.min(room.headroom + room.goal)];
+    for limit in limits {
+        let chosen = select_within(sources, rooms, writes_wait, limit);
+        if chosen.iter().map(|source| source.dead).sum::<u64>() >= GAIN_MIN {
+            return chosen;
+        }
     }
-    select_within(sources, rooms, writes_wait, |room| room.rescue)
+
+    let mut fewest = Vec::new();
+    let mut gain = 0;
+    for source in select_within(sources, rooms, writes_wait, |room| room.rescue) {
+        gain += source.dead;
+        fewest.push(source);
+        if gain >= GAIN_MIN {
+            break;
+        }
+    }
+    fewest
 }
 
 fn select_within(
@@ -243,6 +258,12 @@ mod tests {
         let steps = [(true, 0), (true, 14), (true, 15), (false, 16), (true, 17)];
         let verdicts = steps.map(|(goes_on, at)| stall.is_too_long(goes_on, Duration::from_secs(at)));
         assert_eq!(verdicts, [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_small_daemon_exceeds_its_capacity_by_a_tenth_or_by_one_copy() {
+        let with_tenth = |mib| chosen(4, Room { headroom: 8 * MIB, goal: mib * MIB, ..FULL }, true);
+        assert_eq!([25, 130].map(with_tenth), [1, 2]);
     }
 
     #[test]
