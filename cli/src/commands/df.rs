@@ -109,7 +109,7 @@ fn uses_table(report: &SpaceReport, size: impl Fn(u64) -> String) -> String {
 }
 
 /// Divides the used space into dfs's chunks and the rest: the disks' other contents and their reserve.
-/// `free_trash`: the part of the trash that counts as free.
+/// `free_trash`: the part of the trash and the garbage that counts as free.
 fn split_used_space(stats: &FsStats, free_trash: u64) -> (u64, u64) {
     let chunks = stats
         .live_bytes

@@ -63,7 +63,7 @@ pub fn collect(chunks: &ChunkManager) -> Option<SpaceReport> {
     report.overhead = Some(StoredBytes { local, ..StoredBytes::default() });
 
     let with_trash = space::available_bytes(chunks, chunks.leader.master.tree().trash_bytes);
-    report.free_trash_bytes = with_trash.saturating_sub(space::available_bytes(chunks, 0));
+    report.free_trash_bytes = with_trash.saturating_sub(space::unused_or_held_bytes(chunks));
     report.age_s = chunks.now().saturating_sub(ledger.began.min(survey.began)).as_secs();
     Some(report)
 }

@@ -5,6 +5,7 @@ use super::gains::Gains;
 use super::walk::{PAUSE, Walk};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::space::ledger::{self, Survey};
+use crate::chunks::space::note_live_bytes;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::state::history::retained::{self, Piece, Use};
@@ -68,6 +69,7 @@ impl PeriodicJob for Surveyor {
         let cluster = self.chunks.leader.master.cluster()?;
         let tree = cluster.tree.unwrap_or_default();
         let held_below = ledger::held_below(&*kv)?;
+        note_live_bytes(&self.chunks, cluster.live_bytes);
 
         let trash_bytes = tree.trash_bytes;
         let stamp = [

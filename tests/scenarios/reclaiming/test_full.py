@@ -95,3 +95,15 @@ def test_a_backup_fits_beside_the_copies_whose_old_chunks_it_must_release(disk, 
     cluster = start(SETTINGS | {"replicas": 1}, {"reserve": "16MiB"}, chunkds=1)
     fill(disk, MIB)
     cluster.dfs("backup", "now")
+
+
+def test_garbage_that_counts_as_free_does_not_count_as_used(disk, start):
+    cluster = start(SETTINGS | {"replicas": 1, "trash_s": 0}, {"reserve": "16MiB"}, chunkds=1)
+    write(cluster, range(12))
+    remove(cluster, [0, 4])
+
+    def is_counted():
+        space = cluster.json("df")
+        return space["free_bytes"] // MIB == 37 and space["dfs_bytes"] // MIB == 10
+
+    cluster.wait_for("df is right", is_counted)

@@ -21,6 +21,9 @@ class SmallCluster(Cluster):
     def trash(self, path="/"):
         return [entry["path"] for entry in self.json("trash", "ls", path)]
 
+    def free(self):
+        return self.json("df")["free_bytes"] / MIB
+
     def uses(self):
         """The whole MiB on the disks, for each use that has any."""
         uses = self.json("df")["uses"] or []

@@ -1,6 +1,12 @@
 """What counts as free space, and which trash gives way to a write."""
 
+import os
+
+import pytest
+
 from harness.basics import MIB
+from harness.calls import write_synced
+from harness.settings import write_key
 
 
 def test_only_trash_that_frees_space_counts_as_free_and_gives_way(start):
@@ -68,3 +74,60 @@ def test_a_waiting_write_does_not_wait_for_a_session_lifetime(start):
     cluster.discard("/old", 20)
     cluster.put("/new", 12)
     assert "/old" not in cluster.trash()
+
+
+def write_files(cluster, count):
+    """Files of 1 MiB that share chunks."""
+    top = cluster.mount()
+    for number in range(count):
+        write_synced(top / str(number), b"x" * MIB)
+    cluster.stop("mount")
+
+
+def test_purged_trash_stays_free_and_goes_before_other_trash(start):
+    cluster = start(more={"chunk_size": "16MiB", "compact_after_s": 3600})
+    write_files(cluster, 22)
+    cluster.wait_shown("nearly full")
+    cluster.dfs("rm", *(f"/{number}" for number in range(6)))
+    cluster.dfs("trash", "empty", "/")
+    cluster.wait_for("the purge is counted", lambda: cluster.uses() == {"live": 16, "awaiting_compaction": 6})
+    assert 7 < cluster.free() < 8
+    assert "nearly full" not in cluster.dfs("status", check=False).stdout
+    with open(cluster.mount() / "reserved", "wb") as file, pytest.raises(OSError, match="No space left"):
+        os.posix_fallocate(file.fileno(), 0, 11 * MIB)
+
+    # The copy exceeds the capacity by more than it frees. That is no reason for a purge.
+    cluster.dfs("rm", "/20", "/21")
+    cluster.put("/new", 4)
+    assert {"/20", "/21"} <= set(cluster.trash())
+    cluster.wait_for("df is right", lambda: 5 < cluster.free() < 6)
+
+
+@pytest.mark.parametrize("more", [{"encrypt": True}, {"initial_level": 6}], ids=["encrypted", "level-6"])
+def test_trash_that_an_explicit_backup_holds_is_not_free_until_its_release(sandbox, start, more):
+    cluster = start(more=more | {"wrapping_key_file": write_key(sandbox.work / "wrapping.key")})
+    cluster.discard("/held", 10)
+    cluster.run("dfs-master", "backup", "--config", cluster.config("master-1"), cluster.home / "backup")
+
+    def unused():
+        return cluster.status()["nodes"][0]["free_bytes"] / MIB
+
+    def is_new_data_unheld():
+        cluster.dfs("put", cluster.config("chunkd-1"), "/probe")
+        cluster.dfs("rm", "/probe")
+        before = unused()
+        return cluster.free() > max(before, unused())
+
+    cluster.wait_for("the backup's hold has its bound", is_new_data_unheld)
+    cluster.discard("/plain", 10)
+    cluster.wait_for("df is right", lambda: 13 < cluster.free() < 14 and cluster.uses() == {"trash": 20})
+
+    cluster.put("/new", 10)
+    assert set(cluster.trash()) - {"/probe"} == {"/held"}
+    cluster.dfs("trash", "empty", "/")
+    cluster.wait_for("the purge is counted", lambda: cluster.uses() == {"live": 10, "backups": 10})
+    cluster.wait_for("df is right", lambda: 3 < cluster.free() < 4)
+
+    cluster.dfs("backup", "release", 1)
+    cluster.wait_for("the release is counted", lambda: 13 < cluster.free() < 14)
+    cluster.put("/newer", 10)

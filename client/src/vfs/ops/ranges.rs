@@ -97,9 +97,13 @@ impl Client {
         let needed = missing.saturating_mul(replicas) / usual;
 
         for first in [true, false] {
-            let v1::FsStats { free_bytes, given_up_bytes, .. } = self.statfs().await?;
+            let stats = self.statfs().await?;
+            // The free space may include the garbage already.
+            let kept = stats.live_bytes.saturating_sub(stats.trash_bytes).saturating_sub(stats.saved_bytes);
+            let garbage = stats.given_up_bytes.min(stats.used_bytes.saturating_sub(kept));
+
             // Free space fluctuates, so allow a margin.
-            let available = free_bytes.saturating_add(free_bytes / 16).saturating_add(given_up_bytes);
+            let available = stats.free_bytes.saturating_add(stats.free_bytes / 16).saturating_add(garbage);
             if needed <= available {
                 return Ok(());
             }

@@ -96,7 +96,7 @@ impl ChunkScanner {
             tokio::time::sleep(PAUSE).await;
         }
 
-        self.manager.space.ledger.send_replace(Some(Arc::new(ledger)));
+        self.manager.space.publish(ledger, self.manager.now());
         FINISHED.add(1);
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! The counts of stored bytes: the chunk scanner's of all chunks, and the survey's of the history.
 
 use super::USEFUL_BYTES_MIN;
+use super::garbage::{self, Garbage};
 use super::rooms::{self, ByDaemon};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas;
-use crate::state::Kv;
 use crate::state::retention::{self, Holder};
+use crate::state::{Kv, cluster_row};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, StoredBytes};
 use dfs_proto::{ChunkId, NodeId};
@@ -37,7 +38,13 @@ pub fn held_below(kv: &dyn Kv) -> io::Result<u64> {
 pub struct Ledger {
     /// Since boot.
     pub began: Duration,
+    pub took: Duration,
     held_below: u64,
+    /// The largest copy that each daemon can take.
+    copy_limits: ByDaemon,
+    /// The counters of the state and of pacing when the scan began.
+    pub live_bytes: u64,
+    pub written_bytes: u64,
 
     pub referenced: StoredBytes,
     pub backups: StoredBytes,
@@ -48,41 +55,75 @@ pub struct Ledger {
     /// What garbage collection frees by itself, and what it frees after a seal or a compaction.
     pub idle: ByDaemon,
     pub recoverable: ByDaemon,
+    /// For statfs, which must not count on estimates.
+    pub garbage: Garbage,
 }
 
 impl Ledger {
     pub fn begin(manager: &ChunkManager) -> io::Result<Self> {
-        Ok(Self { began: manager.now(), held_below: held_below(&*manager.kv())?, ..Self::default() })
+        let mut copy_limits = garbage::borrowed_bytes(manager, true);
+        for room in rooms::read(manager) {
+            let rescue = manager.nodes.read_heartbeat(room.node, |beat| beat.rescue_bytes).unwrap_or(0);
+            *copy_limits.0.entry(room.node).or_default() += room.free + rescue;
+        }
+
+        let kv = manager.kv();
+        let written_bytes = manager.space.pacing().written_bytes;
+        Ok(Self {
+            began: manager.now(),
+            held_below: held_below(&*kv)?,
+            copy_limits,
+            live_bytes: cluster_row(&*kv)?.unwrap_or_default().live_bytes,
+            written_bytes,
+            ..Self::default()
+        })
     }
 
     pub fn add_page(&mut self, manager: &ChunkManager, page: &[ChunkState]) -> io::Result<()> {
         let kv = manager.kv();
         for chunk in page.iter().filter(|chunk| !chunk.is_fragment() && chunk.committed > 0) {
-            if !chunk.is_idle() {
-                self.add_used(&*kv, chunk)?;
-                continue;
-            }
-
-            let id = ChunkId(chunk.chunk);
-            let is_kept = replicas::is_kept(manager, id);
-            match retention::holder(&*kv, id)? {
-                Some(Holder::Automatic) if !is_kept => self.automatic_backups.count(chunk, chunk.committed),
-                None if !is_kept => {
-                    self.awaiting_deletion.count(chunk, chunk.committed);
-                    self.idle.count(chunk, &rooms::holders(&*kv, chunk)?, chunk.committed);
-                }
-                _ => self.backups.count(chunk, chunk.committed),
-            }
+            let holders = rooms::holders(&*kv, chunk)?;
+            let unused = if chunk.is_idle() {
+                self.add_idle(manager, chunk, &holders)?
+            } else {
+                self.add_used(chunk, &holders)
+            };
+            self.garbage.unused.count(chunk, &holders, unused);
+            self.garbage.staying.count(chunk, &holders, chunk.committed - unused);
         }
         Ok(())
     }
 
-    fn add_used(&mut self, kv: &dyn Kv, chunk: &ChunkState) -> io::Result<()> {
+    /// Returns the bytes that give way to a write.
+    fn add_idle(
+        &mut self,
+        manager: &ChunkManager,
+        chunk: &ChunkState,
+        holders: &[NodeId],
+    ) -> io::Result<u64> {
+        let id = ChunkId(chunk.chunk);
+        let is_kept = replicas::is_kept(manager, id);
+        match retention::holder(&*manager.kv(), id)? {
+            Some(Holder::Automatic) if !is_kept => self.automatic_backups.count(chunk, chunk.committed),
+            None if !is_kept => {
+                self.awaiting_deletion.count(chunk, chunk.committed);
+                self.idle.count(chunk, holders, chunk.committed);
+            }
+            _ => {
+                self.backups.count(chunk, chunk.committed);
+                return Ok(0);
+            }
+        }
+        Ok(chunk.committed)
+    }
+
+    /// Returns the bytes that give way to a write.
+    fn add_used(&mut self, chunk: &ChunkState, holders: &[NodeId]) -> u64 {
         self.referenced.count(chunk, chunk.live);
         let dead = chunk.committed.saturating_sub(chunk.live);
         if chunk.chunk < self.held_below {
             self.backups.count(chunk, dead);
-            return Ok(());
+            return 0;
         }
         self.awaiting_compaction.count(chunk, dead);
 
@@ -91,11 +132,14 @@ impl Ledger {
         let bytes = recoverable_bytes(chunk, cut);
         let is_open = chunk.phase() == Phase::Open;
         if bytes == 0 || (is_open && bytes < USEFUL_BYTES_MIN) {
-            return Ok(());
+            return 0;
         }
 
-        self.recoverable.count(chunk, &rooms::holders(kv, chunk)?, bytes);
-        Ok(())
+        self.recoverable.count(chunk, holders, bytes);
+
+        let copy = chunk.live / u64::from(chunk.form().data.max(1));
+        let fits = |node: &NodeId| self.copy_limits.0.get(node).is_none_or(|limit| copy <= *limit);
+        if holders.iter().all(fits) { recoverable_bytes(chunk, 0) } else { 0 }
     }
 }
 
@@ -141,6 +185,23 @@ mod tests {
     fn a_few_dead_bytes_of_a_chunk_are_not_recovered() {
         let chunk = ChunkState { committed: 3200, live: 3150, ..ChunkState::default() };
         assert_eq!([0, 49, 50, 9999].map(|purged| recoverable_bytes(&chunk, purged)), [0, 0, 100, 3200]);
+    }
+
+    #[test]
+    fn dead_bytes_are_free_only_if_a_compaction_can_free_them() {
+        let node = NodeId(1);
+        let chunk = ChunkState {
+            chunk: 5,
+            committed: 100,
+            live: 60,
+            phase: Phase::Sealed.into(),
+            ..ChunkState::default()
+        };
+        let freed = |held_below, limit| {
+            let copy_limits = ByDaemon([(node, limit)].into());
+            Ledger { held_below, copy_limits, ..Ledger::default() }.add_used(&chunk, &[node])
+        };
+        assert_eq!([freed(5, 60), freed(6, 60), freed(5, 59)], [40, 0, 0]);
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! What allocation and the jobs that free space tell each other while the chunk daemons are full.
 
+pub mod garbage;
 pub mod ledger;
 pub mod pacing;
 pub mod rooms;
 
 use super::manager::ChunkManager;
 use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
+use garbage::Pending;
 use ledger::{Ledger, Survey};
 use pacing::Pacing;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,6 +21,9 @@ use tokio::sync::watch;
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long a failed allocation shows that a writer waits. Clients retry more often.
 const EXHAUSTED_FOR: Duration = Duration::from_secs(5);
+const QUICK_SCAN: Duration = Duration::from_millis(100);
+/// New garbage matters to statfs once it has one of so many free bytes.
+const NOTABLE_GARBAGE_SHARE: u64 = 100;
 /// The fewest freed bytes that help a writer.
 pub const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
 
@@ -46,6 +51,8 @@ pub struct SpacePressure {
     /// Those of these quorums for which the trash frees nothing.
     hopeless: Mutex<Vec<usize>>,
     pacing: Mutex<Pacing>,
+    /// The garbage of the previous counts, whose deletion the daemons may not have reported yet.
+    recent_garbage: Mutex<Pending>,
 
     /// The last complete counts. None: this leader has none yet.
     pub ledger: watch::Sender<Option<Arc<Ledger>>>,
@@ -64,6 +71,7 @@ impl SpacePressure {
             waiting: Mutex::default(),
             hopeless: Mutex::default(),
             pacing: Mutex::default(),
+            recent_garbage: Mutex::default(),
             ledger: watch::Sender::new(None),
             survey: watch::Sender::new(None),
             survey_requested_at: Mutex::default(),
@@ -143,6 +151,15 @@ impl SpacePressure {
         self.pacing.lock()
     }
 
+    pub fn publish(&self, mut ledger: Ledger, now: Duration) {
+        ledger.took = now.saturating_sub(ledger.began);
+        if let Some(previous) = self.ledger.send_replace(Some(Arc::new(ledger))) {
+            let mut recent = self.recent_garbage.lock();
+            recent.expire(now);
+            recent.note(previous.garbage.unused.clone(), now + REPORT_DELAY);
+        }
+    }
+
     pub fn request_survey(&self, now: Duration) {
         *self.survey_requested_at.lock() = now;
     }
@@ -163,11 +180,48 @@ pub fn available_bytes(manager: &ChunkManager, trash_bytes: u64) -> u64 {
     let survey = manager.space.survey.borrow().clone().filter(|_| is_freed_in_time(manager));
     let held = manager.space.reclaimable().bytes;
     let used = manager.nodes.space().chunks;
+    let garbage_on = current_garbage(manager);
 
     rooms::writable_bytes(manager, |room| {
         let trash = survey.as_ref().map_or(0, |survey| survey.freeable_on(room.node, trash_bytes));
-        trash + ledger::share(room.used, held, used)
+        trash + ledger::share(room.used, held, used).max(garbage_on(room))
     })
+}
+
+/// The same without the trash and the garbage.
+pub fn unused_or_held_bytes(manager: &ChunkManager) -> u64 {
+    let held = manager.space.reclaimable().bytes;
+    let used = manager.nodes.space().chunks;
+    rooms::writable_bytes(manager, |room| ledger::share(room.used, held, used))
+}
+
+/// The garbage of each daemon, including what only automatic backups hold.
+fn current_garbage(manager: &ChunkManager) -> impl Fn(&rooms::Room) -> u64 {
+    let ledger = manager.space.ledger.borrow().clone().filter(|_| is_freed_in_time(manager));
+    let recent = manager.space.recent_garbage.lock().highest(manager.now());
+    let borrowed = garbage::borrowed_bytes(manager, true);
+    let written_bytes = manager.space.pacing().written_bytes;
+    let replicas = u64::from(manager.leader.replicas.max(1));
+    let daemons = manager.nodes.registered() as u64;
+
+    move |room| {
+        let Some(ledger) = &ledger else { return 0 };
+        let dropped = recent.on(room.node).saturating_sub(ledger.garbage.unused.on(room.node));
+        let written = ledger::share(written_bytes.wrapping_sub(ledger.written_bytes), replicas, daemons);
+        ledger.garbage.on(room, dropped + borrowed.on(room.node), written)
+    }
+}
+
+/// Has the chunks counted again if statfs would otherwise miss much new garbage.
+pub fn note_live_bytes(manager: &ChunkManager, live_bytes: u64) {
+    // A long scan keeps its usual rest.
+    let ledger = manager.space.ledger.borrow().clone();
+    let Some(ledger) = ledger.filter(|ledger| ledger.took < QUICK_SCAN) else { return };
+
+    let died = ledger.live_bytes.saturating_sub(live_bytes);
+    if died >= USEFUL_BYTES_MIN && died >= rooms::writable_bytes(manager, |_| 0) / NOTABLE_GARBAGE_SHARE {
+        manager.scanner.request_scan();
+    }
 }
 
 #[cfg(test)]

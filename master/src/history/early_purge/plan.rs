@@ -5,7 +5,7 @@
 //! would purge the same amount again.
 
 use crate::chunks::space::USEFUL_BYTES_MIN;
-use crate::chunks::space::rooms::{ByDaemon, Room};
+use crate::chunks::space::rooms::Room;
 use crate::space::search::{Shortage, Want};
 use dfs_proto::NodeId;
 use std::time::Duration;
@@ -97,27 +97,6 @@ impl Stalls {
     }
 }
 
-/// Recent counts of the bytes that daemons will delete, each with its expiry in time since boot. A purge
-/// reaches the next count late, and a deletion leaves the count before the daemon reports the space.
-#[derive(Default)]
-pub struct Pending(Vec<(ByDaemon, Duration)>);
-
-impl Pending {
-    pub fn note(&mut self, bytes: ByDaemon, until: Duration) {
-        self.0.push((bytes, until));
-    }
-
-    pub fn highest(&mut self, now: Duration) -> ByDaemon {
-        self.0.retain(|(_, until)| now < *until);
-
-        let mut highest = ByDaemon::default();
-        for (node, bytes) in self.0.iter().flat_map(|(count, _)| &count.0) {
-            highest.0.insert(*node, highest.on(*node).max(*bytes));
-        }
-        highest
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -174,13 +153,5 @@ mod tests {
 
         let small = [Room { total: 10 * GIB, ..rooms(&[0])[0] }];
         assert_eq!(wanted(Need::Failed { quorum: 1, doublings: 2 }, &small, GIB), Some(vec![3 * GIB]));
-    }
-
-    #[test]
-    fn a_count_is_pending_until_its_space_should_have_shown() {
-        let mut pending = Pending::default();
-        pending.note(ByDaemon([(NodeId(1), 3)].into()), Duration::from_secs(10));
-        pending.note(ByDaemon([(NodeId(1), 2)].into()), Duration::from_secs(20));
-        assert_eq!([9, 10, 20].map(|now| pending.highest(Duration::from_secs(now)).on(NodeId(1))), [3, 2, 0]);
     }
 }

@@ -1,10 +1,11 @@
 //! The job that purges trash for writes: it reads their needs, takes the trash's turn among what gives way,
 //! and tells allocation when the trash cannot help.
 
-use super::plan::{self, Need, Pending, Stalls};
+use super::plan::{self, Need, Stalls};
 use crate::backup::automatic::pressure::{self, TrashTurn};
 use crate::chunks::compact::EXPEDITE;
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::space::garbage::{self, Pending};
 use crate::chunks::space::rooms::{self, ByDaemon};
 use crate::chunks::{space, write_quorum};
 use crate::history::propose_step;
@@ -175,22 +176,11 @@ impl EarlyPurge {
             let mut bytes = ledger.idle.clone();
             if is_freeing || !is_overdue {
                 bytes.add_all(&ledger.recoverable);
-                bytes.add_all(&self.borrowed_bytes());
+                bytes.add_all(&garbage::borrowed_bytes(&self.chunks, false));
             }
             self.pending.note(bytes, now + COUNT_LAG);
         }
         self.pending.highest(now)
-    }
-
-    /// What the copies of urgent compactions take until their old chunks are gone.
-    fn borrowed_bytes(&self) -> ByDaemon {
-        let mut bytes = ByDaemon::default();
-        for urgent in self.chunks.rewrites.urgent().0.values().filter(|urgent| urgent.dropped_at.is_none()) {
-            for node in &urgent.source.holders {
-                *bytes.0.entry(*node).or_default() += urgent.source.live;
-            }
-        }
-        bytes
     }
 
     async fn search(&mut self, shortage: &Shortage, rank: Rank, last: u64) -> LeaderResult<Found> {
