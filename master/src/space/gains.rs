@@ -70,8 +70,32 @@ impl Gains {
         self.chunks.len() >= CHUNKS_MAX
     }
 
+    /// Makes room in a search that has reached its bounds: only the candidates that free space remain.
+    pub fn prune<K>(&mut self, candidates: &mut Vec<(K, ChunkId)>) {
+        candidates.retain(|(_, chunk)| !self.relieved_by(*chunk).is_empty());
+        self.forget_chunks();
+    }
+
     /// Keeps the sums. Later pieces of the same chunks may then count too little, but never too much.
     pub fn forget_chunks(&mut self) {
         self.chunks.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_at_its_bounds_spares_the_entries_that_free_nothing() {
+        let chunk = |purged| {
+            let state = ChunkState { committed: 3200, live: 3200, ..ChunkState::default() };
+            Chunk { state, holders: vec![NodeId(1)], purged }
+        };
+        let chunks = [(ChunkId(1), chunk(99)), (ChunkId(2), chunk(100))].into();
+        let mut candidates = vec![("too little", ChunkId(1)), ("enough", ChunkId(2))];
+
+        Gains { chunks, ..Gains::default() }.prune(&mut candidates);
+        assert_eq!(candidates, [("enough", ChunkId(2))]);
     }
 }

@@ -101,8 +101,7 @@ pub async fn find(
                 }
             }
             if gains.is_full() || candidates.len() >= CANDIDATES_MAX {
-                candidates.retain(|(_, chunk)| !gains.relieved_by(*chunk).is_empty());
-                gains.forget_chunks();
+                gains.prune(&mut candidates);
                 is_cut_short = !candidates.is_empty();
             }
         }
