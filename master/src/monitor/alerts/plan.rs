@@ -18,7 +18,7 @@ use crate::state::audit::protection::is_within;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::alert::Rule;
-use dfs_proto::v1::{Alert, AlertsRow, Protection, SnapshotRow};
+use dfs_proto::v1::{Alert, AlertsRow, HistoryAccount, Protection, SnapshotRow};
 use std::collections::BTreeSet;
 
 /// A mass change that goes on for this long gets another alert.
@@ -50,6 +50,8 @@ pub struct Area {
     pub needs_snapshot: bool,
     /// Under a quota: all that the author owns there, which the last round of its budget protects.
     pub tenancy: Option<Place>,
+    /// The author's history allowance there.
+    pub account: Option<HistoryAccount>,
 }
 
 /// What the detector has found.
@@ -166,6 +168,7 @@ impl Incident {
             delay_ms,
             needs_snapshot,
             awaits_snapshot: needs_snapshot,
+            account: area.account,
         })
     }
 }
@@ -241,7 +244,7 @@ mod tests {
     fn area(dir: u64) -> Area {
         let lineage = [dir, HOME].map(InodeNo).into();
         let place = Place { dir: Some(InodeNo(dir)), path: format!("/{dir}").into(), lineage };
-        Area { place, needs_snapshot: true, tenancy: None }
+        Area { place, needs_snapshot: true, tenancy: None, account: None }
     }
 
     /// Returns the directory that is newly protected.

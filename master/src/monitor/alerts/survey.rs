@@ -5,20 +5,22 @@ use super::areas::{self, STRAY_RATIO};
 use super::plan::{Area, Place};
 use crate::monitor::detector::{LostFile, directory_of};
 use crate::state::audit::paths;
-use crate::state::audit::protection::{is_within, lineage};
-use crate::state::kv::{Kv, Tx};
-use crate::state::{self, usage};
+use crate::state::audit::protection::{Protected, is_within, lineage};
+use crate::state::kv::{Kv, Tx, at_one_moment};
+use crate::state::{self, trim, usage};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::attr::STICKY;
 use dfs_proto::v1::answer::Body;
-use dfs_proto::v1::{self, Actor, Attr, Cred, Kind, query};
+use dfs_proto::v1::{self, Actor, Attr, Cred, HistoryAccount, Kind, query};
 use std::collections::BTreeMap;
 use std::io;
 
 /// The files that are looked at, whatever the rule's limit.
 const SAMPLE: usize = 512;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
+
+static OVERDRAWN: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 
 pub struct Survey<'k> {
     kv: &'k dyn Kv,
@@ -40,6 +42,11 @@ impl<'k> Survey<'k> {
 
     pub fn is_confined(&self) -> bool {
         !self.home.is_empty()
+    }
+
+    /// Whether the author is root of the whole cluster, whom no quota is meant to contain.
+    fn is_operator(&self) -> bool {
+        self.uid == Some(0) && !self.is_confined()
     }
 
     /// The affected directories; first those that need a snapshot. `earlier`: what the alert protects so far.
@@ -67,10 +74,40 @@ impl<'k> Survey<'k> {
             for path in areas::choose(&losses, &reached, |dir| self.is_at_risk(dir)) {
                 let place = self.place(path)?;
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
-                found.push(Area { needs_snapshot, tenancy: self.tenancy(&place.path)?, place });
+                let tenancy = self.tenancy(&place.path)?;
+                let account = self.account(&place.path)?;
+                found.push(Area { place, needs_snapshot, tenancy, account });
             }
         }
-        Ok(found)
+        self.within_allowances(found)
+    }
+
+    fn account(&self, path: &Bytes) -> io::Result<Option<HistoryAccount>> {
+        if self.is_operator() {
+            return Ok(None);
+        }
+        let dir = self.nearest(path)?;
+        at_one_moment(self.kv, |kv| trim::account_of(&Tx::new(kv), dir, self.uid))
+    }
+
+    /// Leaves out the areas whose allowance is overdrawn. Each protection could hold another quota.
+    fn within_allowances(&self, mut areas: Vec<Area>) -> io::Result<Vec<Area>> {
+        let mut accounts: Vec<_> = areas.iter().filter_map(|area| area.account).collect();
+        accounts.sort_by_key(|account| (account.dir, account.subject));
+        accounts.dedup();
+
+        for account in accounts {
+            if !at_one_moment(self.kv, |kv| is_overdrawn(kv, account))? {
+                continue;
+            }
+
+            areas.retain(|area| area.account != Some(account));
+            if let Some(suppressed) = OVERDRAWN.now() {
+                let dir = usage::allowance::shown_path(self.kv, InodeNo(account.dir))?;
+                tracing::warn!(%dir, suppressed, "the history allowance is used up; alerts protect no more");
+            }
+        }
+        Ok(areas)
     }
 
     /// A file's directory, and whether the trash is on there.
@@ -134,8 +171,7 @@ impl<'k> Survey<'k> {
 
     /// The author's highest own directory at or above a path, if a quota is meant to contain it there.
     fn tenancy(&self, path: &Bytes) -> io::Result<Option<Place>> {
-        let is_admin = self.uid == Some(0) && !self.is_confined();
-        if is_admin || usage::limits(self.kv, self.nearest(path)?)?.is_empty() {
+        if self.is_operator() || usage::limits(self.kv, self.nearest(path)?)?.is_empty() {
             return Ok(None);
         }
 
@@ -149,4 +185,10 @@ impl<'k> Survey<'k> {
             top = parent;
         }
     }
+}
+
+fn is_overdrawn(kv: &dyn Kv, account: HistoryAccount) -> io::Result<bool> {
+    let tx = Tx::new(kv);
+    let protected = Protected::load(&tx, &state::cluster_row(kv)?.unwrap_or_default())?;
+    trim::is_overdrawn(&tx, &protected, account)
 }

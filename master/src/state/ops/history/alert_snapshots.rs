@@ -4,11 +4,12 @@
 use super::snapshots;
 use crate::state::context::ApplyContext;
 use crate::state::history::keys::{listed, listed_by, snapshot, snapshot_root};
+use crate::state::keys::tag;
 use crate::state::kv::Tx;
 use crate::state::rows::{Inode, OpResult, number, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::monitor::alerts::name_after_removal;
-use dfs_proto::v1::{Alert, AlertsRow, ErrorCode, SnapshotRow};
+use dfs_proto::v1::{Alert, AlertsRow, ErrorCode, HistoryAccount, SnapshotRow};
 use std::io;
 
 /// The most snapshots that one `rmdir` moves.
@@ -43,6 +44,17 @@ pub fn find(
         }
     }
     Ok(found)
+}
+
+/// The account that pays for a new snapshot, if a tenant's alert has taken it.
+pub(super) fn payer(tx: &Tx<'_>, new: &SnapshotRow) -> io::Result<Option<HistoryAccount>> {
+    if !new.belongs_to_alert() {
+        return Ok(None);
+    }
+
+    let row: AlertsRow = tx.row(&[tag::ALERTS])?.unwrap_or_default();
+    let Some(alert) = row.alerts.iter().find(|alert| new.name == alert.snapshot) else { return Ok(None) };
+    Ok(row.protections_of(alert.id).filter(|one| one.dir == new.root).find_map(|one| one.account))
 }
 
 /// Takes the snapshots off a directory that is being removed, or refuses the removal. The caller writes

@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | trash entry | the removal | the inode's, on its newest entry, once only the trash keeps it |
 //! | version | when the file leaves it behind | the slices and xattrs that were preserved for it |
-//! | snapshot | its creation, unless it is the admin's | the same |
+//! | snapshot | its creation, if a tenant has taken it or raised its alert | the same |
 
-use super::{snapshots, trim};
+use super::{alert_snapshots, snapshots, trim};
 use crate::state::context::ApplyContext;
 use crate::state::history::keys::{listed, listed_by, snapshot, split_history};
 use crate::state::history::{content, views};
@@ -98,6 +98,9 @@ fn add_snapshot(s: &mut ApplyContext<'_>, row: &SnapshotRow) -> OpResult<()> {
     if row.name.is_empty() {
         let previous = previous_version(s, row)?;
         return Ok(previous.map_or(Ok(()), |previous| add_version(s, &previous))?);
+    }
+    if let Some(account) = alert_snapshots::payer(&s.tx, row)? {
+        return Ok(charges::open(&mut s.tx, snapshot_charge(row.id), account, false, 0)?);
     }
     if snapshots::is_admins(&s.tx, row)? {
         return Ok(());

@@ -7,17 +7,20 @@ use crate::state::context::ApplyContext;
 use crate::state::history::keys as history_keys;
 use crate::state::kv::{Kv, Tx, at_one_moment};
 use crate::state::rows::{OpResult, number, refused};
+use crate::state::usage::Directories;
 use crate::state::usage::allowance::keys::{Item, queued};
 use crate::state::usage::allowance::{self, charges};
 use dfs_proto::InodeNo;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{
-    ChargeRow, ErrorCode, HistoryAccount, SnapshotRow, TrashKey, TrashKeys, TrashRow, TrimHistory,
+    Attr, ChargeRow, ErrorCode, HistoryAccount, SnapshotRow, TrashKey, TrashKeys, TrashRow, TrimHistory,
 };
 use std::io;
 
 /// The positions of a queue that one command reads.
 const PAGE: usize = if cfg!(test) { 3 } else { PURGE_MAX };
+/// The positions that decide whether an alert may protect more.
+const WEIGHED_MAX: usize = 4 * PAGE;
 
 enum Victim {
     Entry(TrashKey),
@@ -76,6 +79,45 @@ pub fn search(kv: &dyn Kv, protected: &Protected, account: HistoryAccount, from:
         let next = page.last().map_or(from, |(position, _)| position + 1);
         Ok(if page.len() == PAGE { Search::Continue(next) } else { Search::End(next) })
     })
+}
+
+/// The account that pays for a user's history in a directory. None for `uid`: the directory's owner.
+///
+/// # Errors
+/// The store's.
+pub fn account_of(tx: &Tx<'_>, dir: InodeNo, uid: Option<u32>) -> io::Result<Option<HistoryAccount>> {
+    let Some(inode) = tx.find_inode(dir)? else { return Ok(None) };
+    let owner = Attr { uid: uid.unwrap_or(inode.attr.uid), ..inode.attr };
+
+    let mut directories = Directories::default();
+    let dirs: Vec<_> = directories.chain(tx, dir)?.iter().map(|(above, _)| *above).collect();
+    Ok(allowance::payer(tx, &mut directories, dirs, &owner)?.map(|(account, _)| account))
+}
+
+/// Whether what cannot give way exceeds an allowance. A long queue is judged by its oldest items.
+///
+/// # Errors
+/// The store's.
+pub fn is_overdrawn(tx: &Tx<'_>, protected: &Protected, account: HistoryAccount) -> io::Result<bool> {
+    let mut usage = allowance::read(tx, account)?;
+    if allowance::is_used_up(&usage) {
+        return Ok(true);
+    }
+    if protected.is_empty() || !allowance::is_exceeded(&usage) {
+        return Ok(false);
+    }
+
+    let mut has_protected = false;
+    for (_, key) in queue(tx, account, 0, WEIGHED_MAX)? {
+        match victim(tx, protected, &key)? {
+            Some((_, charge)) => charges::subtract(&mut usage, &charge),
+            None => has_protected = true,
+        }
+        if !allowance::is_exceeded(&usage) {
+            return Ok(false);
+        }
+    }
+    Ok(has_protected)
 }
 
 /// Removes the versions that must go, and returns the trash entries, which the caller purges.

@@ -1,0 +1,88 @@
+"""The space that a tenant's alerts and schedules hold."""
+
+import os
+
+import pytest
+
+from harness.basics import MIB
+from harness.clocks import FakeClockCluster
+
+FILES = 4
+ALERTS = {"authentication": "optional", "audit.mass_change_files": FILES, "audit.new_file_s": 0}
+
+
+def add_tenant(cluster):
+    credential = cluster.home / "tenant.credential"
+    cluster.dfs("mkdir", "/tenant")
+    cluster.as_admin("access", "create", "tenant", "--path", "/tenant", "--out", credential)
+    return "--credential", credential
+
+
+def fill(cluster, name, mebibytes):
+    cluster.dfs("mkdir", f"/tenant/{name}")
+    for number in range(FILES):
+        cluster.put(f"/tenant/{name}/{number}", mebibytes)
+
+
+def protected(cluster):
+    return [path for alert in cluster.json("alerts") for path in alert["directories"]]
+
+
+def test_a_tenants_alert_snapshots_count_in_its_allowance(start):
+    cluster = start(more=ALERTS)
+    tenant = add_tenant(cluster)
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB", "--history", "3MiB")
+    fill(cluster, "first", 1)
+    fill(cluster, "second", 1)
+    top = cluster.mount(options=f"credential={tenant[1]}")
+
+    def truncate(name, size):
+        for number in range(FILES):
+            os.truncate(top / name / str(number), size)
+
+    truncate("first", MIB - 1)
+    cluster.wait_for("the alert has a snapshot", lambda: cluster.json("snapshot", "ls", "/tenant/first"))
+    truncate("first", 0)
+    cluster.refused(1, "allowance", *tenant, "snapshot", "create", "/", "own")
+
+    truncate("second", 0)
+    cluster.wait_logged("master-1", "alerts protect no more.*dir=/tenant")
+    cluster.dfs("fsck")
+    assert protected(cluster) == ["/tenant/first"]
+
+    cluster.dfs("alerts", "clear", 1, "--delete-snapshot")
+    cluster.dfs(*tenant, "snapshot", "create", "/", "own")
+
+
+def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(start):
+    cluster = start(more=ALERTS)
+    tenant = add_tenant(cluster)
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
+    fill(cluster, "first", 0)
+    fill(cluster, "second", 0)
+    cluster.dfs(*tenant, "rm", "-r", "/first")
+    cluster.wait_for("the trash is protected", lambda: protected(cluster))
+    kept = cluster.trash()
+
+    cluster.dfs("quota", "set", "/tenant", "--history-rows", 2)
+    cluster.dfs(*tenant, "rm", "-r", "/second")
+    cluster.wait_logged("master-1", "alerts protect no more")
+    cluster.wait_for("only the first removal is left", lambda: cluster.trash() == kept)
+    assert protected(cluster) == ["/tenant/first"]
+
+
+@pytest.mark.needs("faketime")
+def test_a_schedule_deletes_old_snapshots_when_the_allowance_refuses_a_new_one(sandbox):
+    cluster = FakeClockCluster(sandbox, ["master-1", "chunkd-1"], authentication="optional").up()
+    tenant = add_tenant(cluster)
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB", "--history-rows", 1)
+    cluster.dfs(*tenant, "snapshot", "create", "/", "own")
+    cluster.dfs(*tenant, "snapshot", "schedule", "/", "--hourly", 1)
+
+    def names():
+        return [one["name"] for one in cluster.json("snapshot", "ls", "/tenant")]
+
+    cluster.wait_for("the schedule has run", lambda: len(names()) == 2)
+    cluster.reboot(days=0.1)
+    cluster.wait_logged("master-1", "schedule failed.*allowance")
+    cluster.wait_for("the old snapshot is deleted", lambda: names() == ["own"])
