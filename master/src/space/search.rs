@@ -22,6 +22,7 @@ pub enum Rank {
     Unheld,
     /// What no alert protects.
     Unprotected,
+    /// Also what only root's alerts protect.
     All,
 }
 
@@ -82,12 +83,13 @@ pub async fn find(
     }
 
     let protected = super::protected(&chunks.leader)?;
+    let protected = if rank == Rank::All { protected.holding_space() } else { protected };
     let mut walk = Walk::begin(&*kv, first, last, since_ms).await?;
     let mut gains = Gains::new(held_below);
     let mut candidates = Vec::new();
     let mut is_cut_short = false;
     while let Some((key, entry)) = walk.next_entry().await? {
-        let is_spared = rank < Rank::All && protected.keeps_entry(&Tx::new(&*kv), &entry)?;
+        let is_spared = protected.keeps_entry(&Tx::new(&*kv), &entry)?;
         let mut next = (!is_spared).then(Vec::new);
         let known = gains.bytes;
 

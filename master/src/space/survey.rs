@@ -8,7 +8,9 @@ use crate::chunks::space::ledger::{self, Survey};
 use crate::chunks::space::note_live_bytes;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
+use crate::state::audit::protection::Protected;
 use crate::state::history::retained::{self, Piece, Use};
+use crate::state::kv::Tx;
 use crate::state::{self, Kv};
 use std::io;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ const NOTABLE_SHARE: u64 = 100;
 const SNAPSHOTS_MAX: usize = 1 << 16;
 
 /// Counters of which one changes with nearly every change of the result.
-type Stamp = [u64; 6];
+type Stamp = [u64; 7];
 
 pub struct Surveyor {
     chunks: Arc<ChunkManager>,
@@ -70,6 +72,7 @@ impl PeriodicJob for Surveyor {
         let tree = cluster.tree.unwrap_or_default();
         let held_below = ledger::held_below(&*kv)?;
         note_live_bytes(&self.chunks, cluster.live_bytes);
+        let protected = super::protected(&self.chunks.leader)?.holding_space();
 
         let trash_bytes = tree.trash_bytes;
         let stamp = [
@@ -79,6 +82,7 @@ impl PeriodicJob for Surveyor {
             cluster.live_bytes,
             cluster.files,
             held_below,
+            protected.version(),
         ];
         if began < self.ended_at + self.rest(stamp, trash_bytes) {
             return Ok(());
@@ -87,7 +91,7 @@ impl PeriodicJob for Surveyor {
         let mut survey = Survey { began, trash_bytes, ..Survey::default() };
         count_history(&*kv, &mut survey).await?;
         if trash_bytes > 0 {
-            count_trash(&*kv, &mut survey, tree.last_trash, held_below).await?;
+            count_trash(&*kv, &mut survey, tree.last_trash, held_below, &protected).await?;
         }
         self.chunks.space.survey.send_replace(Some(Arc::new(survey)));
 
@@ -111,15 +115,25 @@ async fn count_history(kv: &dyn Kv, survey: &mut Survey) -> io::Result<()> {
     }
 }
 
-async fn count_trash(kv: &dyn Kv, survey: &mut Survey, last: u64, held_below: u64) -> io::Result<()> {
+async fn count_trash(
+    kv: &dyn Kv,
+    survey: &mut Survey,
+    last: u64,
+    held_below: u64,
+    protected: &Protected,
+) -> io::Result<()> {
     let mut walk = Walk::begin(kv, 0, last, 0).await?;
     let mut gains = Gains::new(held_below);
     while let Some((_, entry)) = walk.next_entry().await? {
+        let stays = protected.keeps_entry(&Tx::new(kv), &entry)?;
         let mut next = Some(Vec::new());
         while let Some(from) = next {
             let page = walk.data_of(&entry, from).await?;
             next = page.next;
             count(kv, survey, &page.pieces)?;
+            if stays {
+                continue;
+            }
 
             if gains.is_full() {
                 gains.forget_chunks();

@@ -71,6 +71,31 @@ def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(sta
     assert protected(cluster) == ["/tenant/first"]
 
 
+def test_a_full_cluster_keeps_what_a_tenants_alert_protects(start):
+    cluster = start(more=ALERTS)
+    tenant = add_tenant(cluster)
+    fill(cluster, "victim", 5)
+    cluster.dfs(*tenant, "rm", "-r", "/victim")
+    cluster.wait_for("the trash is protected", lambda: protected(cluster))
+    kept = cluster.trash()
+
+    assert "No space left" in cluster.put("/tenant/flood", 6, check=False).stderr
+    assert set(kept) <= set(cluster.trash())
+    cluster.wait_for("df leaves it out", lambda: cluster.json("df")["free_bytes"] < 5 * MIB)
+
+    cluster.dfs("alerts", "clear", 1)
+    cluster.wait_for("df counts it", lambda: cluster.json("df")["free_bytes"] > 15 * MIB)
+
+
+def test_a_cleanup_by_root_brings_space_back_despite_its_alert(start):
+    cluster = start(more=ALERTS)
+    add_tenant(cluster)
+    fill(cluster, "old", 5)
+    cluster.dfs("rm", "-r", "/tenant/old")
+    cluster.wait_for("the trash is protected", lambda: protected(cluster))
+    cluster.put("/new", 6)
+
+
 @pytest.mark.needs("faketime")
 def test_a_schedule_deletes_old_snapshots_when_the_allowance_refuses_a_new_one(sandbox):
     cluster = FakeClockCluster(sandbox, ["master-1", "chunkd-1"], authentication="optional").up()

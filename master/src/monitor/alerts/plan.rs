@@ -52,6 +52,8 @@ pub struct Area {
     pub tenancy: Option<Place>,
     /// The author's history allowance there.
     pub account: Option<HistoryAccount>,
+    /// Its trash stays on a full cluster too, or the author could purge it by writing.
+    pub holds_space: bool,
 }
 
 /// What the detector has found.
@@ -169,6 +171,7 @@ impl Incident {
             needs_snapshot,
             awaits_snapshot: needs_snapshot,
             account: area.account,
+            holds_space: area.holds_space,
         })
     }
 }
@@ -244,7 +247,7 @@ mod tests {
     fn area(dir: u64) -> Area {
         let lineage = [dir, HOME].map(InodeNo).into();
         let place = Place { dir: Some(InodeNo(dir)), path: format!("/{dir}").into(), lineage };
-        Area { place, needs_snapshot: true, tenancy: None, account: None }
+        Area { place, needs_snapshot: true, tenancy: None, account: None, holds_space: true }
     }
 
     /// Returns the directory that is newly protected.

@@ -76,7 +76,13 @@ impl<'k> Survey<'k> {
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
                 let tenancy = self.tenancy(&place.path)?;
                 let account = self.account(&place.path)?;
-                found.push(Area { place, needs_snapshot, tenancy, account });
+                found.push(Area {
+                    place,
+                    needs_snapshot,
+                    tenancy,
+                    account,
+                    holds_space: !self.is_operator(),
+                });
             }
         }
         self.within_allowances(found)

@@ -97,6 +97,13 @@ impl Protected {
         Self { time, ..self }
     }
 
+    /// Only the directories whose trash stays when a write finds no space.
+    #[must_use]
+    pub fn holding_space(mut self) -> Self {
+        self.directories.retain(|one| one.protection.holds_space);
+        self
+    }
+
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.directories.is_empty()
