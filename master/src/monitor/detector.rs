@@ -25,6 +25,8 @@ const FOLLOW_UP_DIVISOR: usize = 10;
 /// A deeper directory counts as its ancestor within these bounds.
 const DIRECTORY_BYTES_MAX: usize = 512;
 const DIRECTORY_DEPTH_MAX: usize = 24;
+/// The temporary name from which a restore replaces a file.
+const RESTORE_PREFIX: &[u8] = b".dfs-restore-";
 
 /// The directory of a path. That of the root is empty.
 pub fn directory_of(path: &[u8]) -> Bytes {
@@ -120,6 +122,12 @@ fn hash(value: impl std::hash::Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
+/// Any program can use such a name, but gains nothing over removing the file and creating it again.
+fn is_restore(record: &AuditRecord) -> bool {
+    let name = record.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    record.op == "rename" && name.starts_with(RESTORE_PREFIX)
+}
+
 impl Detector {
     pub fn new(settings: AuditSettings) -> Self {
         Self { settings, sources: LruCache::new(SOURCES_MAX) }
@@ -128,7 +136,8 @@ impl Detector {
     /// Examines the next record.
     pub fn examine(&mut self, time_ms: u64, record: &AuditRecord) -> Option<Detection> {
         let detects_mass_changes = self.settings.mass_change_files > 0;
-        let affects_losses = record.loss.is_some() || record.op == "create";
+        let adds_name = matches!(record.op.as_str(), "create" | "link");
+        let affects_losses = adds_name || (record.loss.is_some() && !is_restore(record));
         let (rule, limit) = match record.error.as_str() {
             "" if !detects_mass_changes || !affects_losses => return None,
             "" => (Rule::MassChange, self.settings.mass_change_files as u64),
@@ -157,7 +166,8 @@ impl Detector {
             event.file = Some(LostFile { ino, dir, is_removed });
             event.unlinked = (record.op == "unlink").then(|| hash(&record.path));
         } else if rule == Rule::MassChange {
-            // git and tar update a file by removing it and creating it again.
+            // git and tar update a file by removing it and creating it again. So does a restore in a full
+            // quota, with a link.
             let created = Some(hash(&record.path));
             let before = source.events.len();
             source.events.retain(|event| event.unlinked != created);
@@ -231,6 +241,7 @@ mod tests {
                 "{op}"
             );
         }
+        assert_eq!(alerts(&["unlink", "link"], OLD, 1), 0);
         assert_eq!((alerts(&["write", "rename"], 0, 1), alerts(&["rename", "write"], 0, 1)), (4, 4));
         assert_eq!(
             (alerts(&["unlink", "create"], OLD, 1), alerts(&["create", "rename", "unlink"], 0, 1)),

@@ -99,6 +99,23 @@ def test_a_removal_is_kept_by_the_trash_alone_and_nothing_else_is(cluster, top):
     assert len(os.listdir(top / "victim")) == FILES
 
 
+def test_a_restore_that_replaces_files_raises_no_alert(cluster, top):
+    populate(top / "restored", FILES)
+    populate(top / "removed", FILES)
+    cluster.dfs("snapshot", "create", "/work/restored", "before")
+    for path in (top / "restored").iterdir():
+        with path.open("a") as file:
+            file.write("more")
+    sync(top)
+    cluster.dfs(*identity(cluster, "restorer"), "snapshot", "restore", "/work/restored", "before")
+    assert (top / "restored/f0").read_text() == "contents 0"
+
+    # The log is examined in order.
+    cluster.dfs("rm", "-r", "/work/removed")
+    cluster.wait_for("an alert is raised", lambda: cluster.json("alerts"))
+    assert [alert["directories"] for alert in cluster.json("alerts")] == [["/work/removed"]]
+
+
 def test_later_alerts_in_one_directory_do_not_keep_earlier_removals(sandbox):
     cluster = Cluster(sandbox, 1, 1, SETTINGS | {"audit.hold_s": 4}).up()
     cluster.dfs("set", "--trash", "1s", "/")
