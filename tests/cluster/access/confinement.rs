@@ -220,3 +220,41 @@ async fn an_open_outlasts_a_chmod_and_a_reconnect_but_a_create_shows_no_layout()
     assert_eq!(other.send(layout).await, Err(ErrorCode::ErrorAccess));
     secure.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_allocation_exceeds_the_bounds_only_for_a_file_with_that_policy() {
+    let secure = Secure::start().await;
+    secure.files.write("/file", "contents").await.expect("written");
+    let ino = secure.set("/file", 0o644, 1000).await;
+    let exception = op!(mutation SetAttr { ino: ino, replicas: Some(9), chunk_size: Some(4096) });
+    secure.attach(&secure.admin, hello()).await.attr(exception).await;
+
+    let env = secure.identity("user", message!(IdentityRow { user: Some(user(1000)) }), 0).await;
+    let mut session = secure.attach(&env, hello()).await;
+    for is_open in [false, true] {
+        let alloc = op!(mutation AllocChunks { count: 1, replicas: 9, chunk_size: 4096 });
+        let Ok(Body::Chunks(new)) = session.send(alloc).await else { panic!("no chunk") };
+        assert_eq!(new.chunks[0].wanted_replicas == 9, is_open);
+        assert_eq!(new.chunks[0].capacity < 8192, is_open);
+        session.send(op!(hold Open { ino: ino, write: true })).await.expect("opened");
+    }
+    secure.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_asynchronous_link_needs_access_to_the_file_too() {
+    let secure = Secure::start().await;
+    let dir = secure.dir("/shared", 0o777).await;
+    let env = secure.identity("user", message!(IdentityRow { user: Some(user(1000)) }), 0).await;
+    let mut session = secure.attach(&env, hello()).await;
+
+    for (owner, expected) in [(2000, Err(ErrorCode::ErrorNotPermitted)), (1000, Ok(()))] {
+        let path = format!("/{owner}");
+        secure.files.write(&path, "contents").await.expect("written");
+        let ino = secure.set(&path, 0o644, owner).await;
+
+        let link = op!(mutation Link { ino: ino, new_parent: dir, new_name: "link".into() });
+        assert_eq!(session.send_behind(link, Some(v1::Behind::default())).await.map(drop), expected);
+    }
+    secure.stop().await;
+}

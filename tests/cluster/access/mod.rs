@@ -185,8 +185,12 @@ struct RawSession {
 
 impl RawSession {
     async fn send(&mut self, op: request::Op) -> Result<Body, ErrorCode> {
+        self.send_behind(op, None).await
+    }
+
+    async fn send_behind(&mut self, op: request::Op, behind: Option<v1::Behind>) -> Result<Body, ErrorCode> {
         self.seq += 1;
-        let request = message!(Request { seq: self.seq, cred: Some(user(0)), op: Some(op) });
+        let request = message!(Request { seq: self.seq, cred: Some(user(0)), op: Some(op), behind: behind });
         let ended = ErrorCode::ErrorSessionExpired;
         self.frames.unbounded_send(message!(ClientFrame { requests: vec![request] })).map_err(|_| ended)?;
 

@@ -19,6 +19,9 @@ use dfs_proto::v1::{self, Attr, Cred, ErrorCode, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::io;
 
+/// How many of a session's open files, and of its write leases, may justify an allocation.
+const WRITTEN_MAX: usize = 512;
+
 fn read<T>(result: io::Result<T>) -> FsResult<T> {
     result.map_err(|error| store_failed("checking a mutation", &error))
 }
@@ -29,6 +32,7 @@ impl Confinement<'_> {
         let is_confined = self.rule.restricts_reads;
         match op {
             Op::Link(link) => self.check_link(link, cred, is_async),
+            Op::AllocChunks(alloc) if is_confined => self.restrict_allocation(alloc),
             Op::SetAttr(set) if is_confined && set.sets_policy() => {
                 // A restore or an upload copies a file's policy together with its mode, and must not fail.
                 let current = self.attr(InodeNo(set.ino))?;
@@ -85,6 +89,45 @@ impl Confinement<'_> {
             tiers: read(tiers::read(&*self.namespace.kv()))?,
             daemons: self.namespace.chunks.nodes.registered(),
         })
+    }
+
+    /// An allocation names no file, and an admin may have given a policy beyond the bounds to any that the
+    /// session writes. Other values become the defaults. A refusal would fail buffered writes whose file's
+    /// policy has just changed.
+    fn restrict_allocation(&self, alloc: &mut v1::AllocChunks) -> FsResult<()> {
+        let bounds = self.bounds()?;
+        let wanted = v1::SetAttr {
+            replicas: Some(alloc.replicas),
+            min_replicas: Some(alloc.min_replicas),
+            chunk_size: Some(alloc.chunk_size),
+            ..v1::SetAttr::default()
+        };
+        let mut allowed = wanted;
+        if bounds.restrict(&mut allowed, &self.attr(self.rule.root())?).is_ok() {
+            return Ok(());
+        }
+
+        for ino in self.written_inodes() {
+            let mut policy = wanted;
+            if bounds.restrict(&mut policy, &self.attr(ino)?).is_ok() {
+                return Ok(());
+            }
+        }
+
+        alloc.replicas = allowed.replicas.unwrap_or(0);
+        alloc.min_replicas = allowed.min_replicas.unwrap_or(0);
+        alloc.chunk_size = allowed.chunk_size.unwrap_or(0);
+        Ok(())
+    }
+
+    /// The leases include the directories of files whose creation is still on its way.
+    fn written_inodes(&self) -> Vec<InodeNo> {
+        let tables = self.namespace.tables();
+        let is_written =
+            |ino: &InodeNo| tables.opens.access(self.session, *ino).is_some_and(|open| open.write);
+        let mut inos: Vec<_> = tables.opens.of(self.session).filter(is_written).take(WRITTEN_MAX).collect();
+        inos.extend(tables.leases.write_leased_by(self.session).into_iter().rev().take(WRITTEN_MAX));
+        inos
     }
 
     fn restrict_retention(&self, ino: InodeNo, change: &mut tree_change::Op) -> FsResult<()> {
