@@ -5,7 +5,7 @@ use crate::leader::{LeaderResult, store_failed};
 use crate::namespace::link::SessionLink;
 use crate::namespace::write_barrier::{Barrier, Pass};
 use crate::namespace::{charges, recall_guard};
-use crate::state::kv::at_one_moment;
+use crate::state::kv::{Tx, at_one_moment};
 use crate::state::{self, Applied, feature_level, snapshots};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
@@ -67,11 +67,12 @@ pub async fn admit(
 /// The state machine compares a snapshot's lock with the state's time, which a wrong clock may have advanced.
 fn check_lock(link: &SessionLink, dir: InodeNo, change: &v1::tree_change::Op) -> FsResult<()> {
     let v1::tree_change::Op::DeleteSnapshot(name) = change else { return Ok(()) };
-    let rows = snapshots::of_directory(&*link.namespace.kv(), dir)
-        .map_err(|error| store_failed("reading the snapshots", &error))?;
+    let hash_key = link.namespace.leader.master.cluster()?.hash_key.as_ref().try_into().unwrap_or_default();
+    let row = at_one_moment(&*link.namespace.kv(), |kv| snapshots::find(&Tx::new(kv), &hash_key, dir, name))
+        .map_err(|error| store_failed("reading a snapshot", &error))?;
 
     let time = link.namespace.leader.master.clock.reading();
-    if rows.iter().any(|row| row.name == *name && time.is_locked(row)) {
+    if row.is_some_and(|row| time.is_locked(&row)) {
         return Err(FsError::new(v1::ErrorCode::ErrorNotPermitted, snapshots::LOCKED));
     }
     Ok(())

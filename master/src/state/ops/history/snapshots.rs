@@ -53,12 +53,11 @@ pub(in crate::state) fn list(
     rows.map(|found| found.map(|(row, _)| row)).collect()
 }
 
-pub(in crate::state) fn find(
-    tx: &Tx<'_>,
-    hash_key: &[u8; 16],
-    dir: InodeNo,
-    name: &[u8],
-) -> io::Result<Option<SnapshotRow>> {
+/// The snapshot of a directory that has this name.
+///
+/// # Errors
+/// The store's.
+pub fn find(tx: &Tx<'_>, hash_key: &[u8; 16], dir: InodeNo, name: &[u8]) -> io::Result<Option<SnapshotRow>> {
     let key = snapshot_name(hash_key, dir, name);
     Ok(list(tx, &(key.clone(), keys::successor(&key)), 1)?.pop())
 }
