@@ -4,7 +4,7 @@
 use super::deltas::{Deltas, Rule};
 use super::ledger::Ledger;
 use super::totals::{Totals, Weight};
-use super::{charges, depth};
+use super::{charges, depth, policy};
 use crate::state::context::ApplyContext;
 use crate::state::keys::{self, NO_PARENT, tag};
 use crate::state::kv::{Changes, Key};
@@ -17,6 +17,10 @@ use std::io;
 
 /// The most bytes of one inode's xattrs. Listing them, or adding one, reads them all.
 const XATTR_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 64 << 20 };
+/// The same for a directory with a quota, whose counters leave them out, and the first batch version with
+/// that limit. The largest value fits.
+const QUOTA_XATTR_BYTES_MAX: u64 = 128 << 10;
+const QUOTA_XATTRS_LIMITED_SINCE: u32 = 16;
 
 /// A change of one directory's counters. It applies to the ledgers that include its link.
 struct Posting {
@@ -272,6 +276,12 @@ fn resize_xattrs(s: &mut ApplyContext<'_>, inode: &mut Inode, growth: i64, rule:
 
     // A directory counts in its parent, but its xattrs must also fit into what its own quotas leave.
     if inode.is_dir() {
+        let is_large =
+            s.batch_version >= QUOTA_XATTRS_LIMITED_SINCE && inode.xattr_bytes > QUOTA_XATTR_BYTES_MAX;
+        if is_large && policy::has_quotas(s.directories.get(&s.tx, inode.ino())?) {
+            return refused(ErrorCode::ErrorQuota, "a directory with a quota can have 128 KiB of attributes");
+        }
+
         let weight = Weight::of(inode);
         let totals = Totals { extra_bytes: weight.totals.extra_bytes, ..Totals::default() };
         let mut own = Deltas::new(Ledger::in_force(s.tree()), rule);

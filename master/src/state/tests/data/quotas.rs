@@ -192,6 +192,19 @@ fn xattrs_and_symlinks_count_beyond_a_small_allowance() {
 }
 
 #[test]
+fn the_xattrs_of_a_quotas_directory_cannot_fill_it_once_more() {
+    let w = counted_world();
+    let dir = mkdir(&w, ROOT, "dir");
+    limit(&w, dir, Account::All, Some(1 << 30)).unwrap();
+
+    let value = vec![0; 60_000];
+    let fill =
+        |ino| ["user.a", "user.b", "user.c"].map(|name| w.set_xattr(&root(), ino, name, &value).is_ok());
+    assert_eq!(fill(dir), [true, true, false]);
+    assert_eq!(fill(mkdir(&w, dir, "sub")), [true; 3]);
+}
+
+#[test]
 fn a_quota_holds_at_each_step_of_an_upgrade_and_of_a_repair() {
     let w = World::new();
     let op = Some(system::Op::TreeStep(v1::TreeStep { op: Some(Step::CountUsage(v1::CountUsage {})) }));
