@@ -89,7 +89,7 @@ pub fn run_tracked<T>(
         // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
         let is_first_run = preserved_cluster.is_none();
         if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
-            charge::changes_since(s, start)?;
+            charge::changes_since(s, start, command)?;
             accounting::account(s, &changes, command)?;
             return Ok(result);
         }
@@ -97,7 +97,7 @@ pub fn run_tracked<T>(
         s.tx.rollback_to(start);
         s.cluster = preserved_cluster.unwrap_or_else(|| cluster.clone());
         preserve::rows(s, &changes)?;
-        charge::changes_since(s, start)?;
+        charge::changes_since(s, start, command)?;
         preserved_cluster = Some(s.cluster.clone());
     }
 }

@@ -6,7 +6,7 @@
 //! | version | when the file leaves it behind | the slices and xattrs that were preserved for it |
 //! | snapshot | its creation, if a tenant has taken it or raised its alert | the same |
 
-use super::{alert_snapshots, snapshots, trim};
+use super::{alert_snapshots, snapshots, trim, versions};
 use crate::state::context::ApplyContext;
 use crate::state::history::keys::{listed, listed_by, snapshot, split_history};
 use crate::state::history::{content, views};
@@ -17,21 +17,26 @@ use crate::state::usage::Totals;
 use crate::state::usage::allowance::keys::{entry_charge, snapshot_charge};
 use crate::state::usage::allowance::{self, charges};
 use dfs_proto::tree::InodeClass;
+use dfs_proto::v1::command::Body;
 use dfs_proto::v1::history_row::Old;
-use dfs_proto::v1::{DentryRow, HistoryRow, SliceRow, SnapshotRow, TrashRow};
+use dfs_proto::v1::{ChargeRow, Command, DentryRow, HistoryRow, SliceRow, SnapshotRow, TrashRow};
 use dfs_proto::{ByteOffset, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
+
+/// The first batch version that records when a version was superseded.
+const DATES_SINCE: u32 = 16;
 
 /// How the history rows of one snapshot have changed.
 #[derive(Default)]
 struct Growth {
     bytes: u64,
     rows: i64,
+    has_slices: bool,
 }
 
 /// Charges what has changed since `start`. Refuses a snapshot for which the allowance has no room.
-pub fn changes_since(s: &mut ApplyContext<'_>, start: Savepoint) -> OpResult<()> {
+pub fn changes_since(s: &mut ApplyContext<'_>, start: Savepoint, command: &Command) -> OpResult<()> {
     if !s.tree().uses_allowances {
         return Ok(());
     }
@@ -54,6 +59,7 @@ pub fn changes_since(s: &mut ApplyContext<'_>, start: Savepoint) -> OpResult<()>
                 let sum = growth.entry(id).or_default();
                 sum.bytes += preserved_bytes(&s.tx, original, &decode(key, &row)?)?;
                 sum.rows += 1;
+                sum.has_slices |= original[0] == tag::SLICE;
             }
             // An existing snapshot loses only the rows of temporary files, which have no bytes.
             (tag::HISTORY, Some(_), None) => growth.entry(split_history(key)?.1).or_default().rows -= 1,
@@ -61,7 +67,7 @@ pub fn changes_since(s: &mut ApplyContext<'_>, start: Savepoint) -> OpResult<()>
         }
     }
 
-    for (id, Growth { bytes, rows }) in growth {
+    for (id, Growth { bytes, rows, has_slices }) in growth {
         if bytes > 0
             && let Some(row) = s.tx.row(&snapshot(id))?
         {
@@ -71,8 +77,35 @@ pub fn changes_since(s: &mut ApplyContext<'_>, start: Savepoint) -> OpResult<()>
             charge.bytes = charge.bytes.saturating_add(bytes);
             charge.rows = charge.rows.saturating_add_signed(rows).max(1);
         })?;
+
+        let is_write = matches!(command.body, Some(Body::Mutation(_)));
+        if has_slices && is_undated(s, id)? && (is_write || is_outdated(&s.tx, id)?) {
+            date(s, id)?;
+        }
     }
     Ok(())
+}
+
+/// Whether a version that can give way lacks the time from which an alert's protection of it counts. Its
+/// successor's will not do: the allowance may refuse or remove that.
+fn is_undated(s: &ApplyContext<'_>, id: u64) -> io::Result<bool> {
+    let charge = s.tx.row::<ChargeRow>(&snapshot_charge(id))?;
+    let lacks_date = charge.is_some_and(|charge| charge.position != 0 && charge.superseded_ms.is_none());
+    Ok(lacks_date && s.batch_version >= DATES_SINCE)
+}
+
+fn date(s: &mut ApplyContext<'_>, id: u64) -> io::Result<()> {
+    let now_ms = s.now.millis();
+    charges::change(&mut s.tx, snapshot_charge(id), |charge| charge.superseded_ms = Some(now_ms))
+}
+
+/// Whether a version's file is removed or has other content. Defragmentation preserves slices too.
+fn is_outdated(tx: &Tx<'_>, id: u64) -> io::Result<bool> {
+    let Some(version) = tx.row::<SnapshotRow>(&snapshot(id))? else { return Ok(false) };
+    let Some(file) = tx.find_inode(InodeNo(version.root))? else { return Ok(true) };
+
+    let is_changed = !versions::has_same_content(&content::attr(tx, &version)?, &file.attr);
+    Ok(is_changed || file.attr.nlink == 0)
 }
 
 fn add_entry(s: &mut ApplyContext<'_>, key: &[u8], row: &TrashRow) -> io::Result<()> {
@@ -96,8 +129,12 @@ fn weigh_trashed(tx: &mut Tx<'_>, ino: InodeNo) -> io::Result<()> {
 
 fn add_snapshot(s: &mut ApplyContext<'_>, row: &SnapshotRow) -> OpResult<()> {
     if row.name.is_empty() {
-        let previous = previous_version(s, row)?;
-        return Ok(previous.map_or(Ok(()), |previous| add_version(s, &previous))?);
+        let Some(previous) = previous_version(s, row)? else { return Ok(()) };
+        add_version(s, &previous)?;
+        if is_undated(s, previous.id)? {
+            date(s, previous.id)?;
+        }
+        return Ok(());
     }
     if let Some(account) = alert_snapshots::payer(&s.tx, row)? {
         return Ok(charges::open(&mut s.tx, snapshot_charge(row.id), account, false, 0)?);

@@ -11,12 +11,15 @@ use crate::state::keys;
 use crate::state::kv::Tx;
 use crate::state::ops::history::snapshots;
 use crate::state::usage::Directories;
+use crate::state::usage::allowance::keys::snapshot_charge;
 use crate::time::{Reading, TOLERANCE_MS};
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::alert::Rule;
-use dfs_proto::v1::{Alert, AlertsRow, ClusterRow, Protection, SnapshotRow, Timestamp, TrashKey, TrashRow};
+use dfs_proto::v1::{
+    Alert, AlertsRow, ChargeRow, ClusterRow, Protection, SnapshotRow, Timestamp, TrashKey, TrashRow,
+};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -158,7 +161,9 @@ impl Protected {
 
         let later = (keys::successor(&listed(&self.hash_key, version)), listed_by(InodeNo(version.owner)).1);
         let successor = snapshots::list(tx, &later, 1)?.pop();
-        let lost_ms = successor.map_or(self.time.now_ms, |next| millis(next.created));
+        let followed_ms = successor.map_or(self.time.now_ms, |next| millis(next.created));
+        let charge = tx.row::<ChargeRow>(&snapshot_charge(version.id))?.unwrap_or_default();
+        let lost_ms = followed_ms.min(charge.superseded_ms.unwrap_or(u64::MAX));
         Ok(above.iter().any(|directory| self.covers(directory, millis(version.created), lost_ms)))
     }
 

@@ -85,6 +85,22 @@ impl Tenant {
         allowance::read(&kv::Tx::new(&self.w.kv), account).unwrap().bytes
     }
 
+    /// Replaces the alerts by a new one, which protects the directory for 1,000 s.
+    fn raise_alert(&self) {
+        let raised_ms = self.w.now().millis();
+        let rule = v1::alert::Rule::MassChange.into();
+        let until_ms = raised_ms + 1_000_000;
+        let row = v1::AlertsRow {
+            version: crate::state::audit::read::alerts(&self.w.kv).unwrap().version + 1,
+            alerts: vec![v1::Alert { rule, open: true, raised_ms, until_ms, ..Default::default() }],
+            protections: vec![v1::Protection { dir: self.dir, ..Default::default() }],
+            first_scoped: Some(0),
+            ..Default::default()
+        };
+        let op = Some(v1::audit_step::Op::SetAlerts(row));
+        self.w.system(system::Op::AuditStep(v1::AuditStep { op })).unwrap();
+    }
+
     fn trash(&self) -> Vec<String> {
         let entries = trash::entries(&self.w.kv, v1::TrashKey::default(), 100).unwrap();
         entries.iter().map(|(_, row)| row.path.escape_ascii().to_string()).collect()
@@ -152,6 +168,22 @@ fn a_version_is_as_old_as_its_replacement() {
         assert_eq!(t.settle(), charged);
     }
     assert_eq!(cluster_row(&t.w.kv).unwrap().unwrap().live_bytes, 120);
+}
+
+#[test]
+fn later_alerts_do_not_keep_a_version_that_has_no_successor() {
+    let t = Tenant::new();
+    let file = t.file(t.dir, "file", 60);
+    t.by_admin(file, Change::SetVersions(5));
+    t.by_admin(t.dir, quota(50));
+    t.w.clock.set(t.w.clock.get() + 5000);
+    t.write(file, 60);
+
+    for charged in [60, 60, 0] {
+        t.raise_alert();
+        assert_eq!(t.settle(), charged);
+        t.w.clock.set(t.w.clock.get() + 600);
+    }
 }
 
 #[test]

@@ -44,7 +44,8 @@ pub fn open(
     let charge = super::update(tx, account, |row| {
         row.last_position += 1;
         let position = if gives_way { FITTING + row.last_position } else { 0 };
-        let charge = ChargeRow { account: Some(account), position, bytes: 0, rows: 1, retention_s };
+        let charge =
+            ChargeRow { account: Some(account), position, rows: 1, retention_s, ..ChargeRow::default() };
         add(row, &charge);
         charge
     })?;
