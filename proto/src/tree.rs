@@ -116,9 +116,21 @@ impl v1::TrashKey {
     }
 }
 
+/// Whether a normalised path is that of `dir`, or below it. The root's path is empty.
+#[must_use]
+pub fn is_within(path: &[u8], dir: &[u8]) -> bool {
+    matches!(path.strip_prefix(dir), Some([] | [b'/', ..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_is_compared_by_whole_names() {
+        let dirs = ["", "/a", "/a/bc", "/a/b", "/a/bc/d"];
+        assert_eq!(dirs.map(|dir| is_within(b"/a/bc", dir.as_bytes())), [true, true, true, false, false]);
+    }
 
     proptest::proptest! {
         #[test]

@@ -5,6 +5,7 @@
 
 use super::is_dir;
 use bytes::Bytes;
+use dfs_proto::tree::is_within;
 use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{Attr, Timestamp, TrashItem, TrashKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +68,7 @@ impl Removed {
     }
 
     pub fn contains(&self, other: &Self) -> bool {
-        matches!(other.path.strip_prefix(&self.path[..]), Some([] | [b'/', ..]))
+        is_within(&other.path, &self.path)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::state::keys::{self, tag};
 use crate::state::kv::Tx;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
-use dfs_proto::tree::InodeClass;
+use dfs_proto::tree::{InodeClass, is_within};
 use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{self, Cred, TrashItem, TrashKey, TrashPage, TrashRow, TreeState};
 use std::io;
@@ -74,7 +74,7 @@ impl Listing<'_> {
 
     fn items(&self, entries: &[(TrashKey, TrashRow)]) -> io::Result<Vec<TrashItem>> {
         let top = &self.query.name[..];
-        let is_wanted = |path: &&[u8]| matches!(path.strip_prefix(top), Some([] | [b'/', ..]));
+        let is_wanted = |path: &&[u8]| is_within(path, top);
         let folds_trees = self.query.trash.is_some_and(|options| options.trees);
         let mut viewer = Viewer::new(self.tx, self.cred, self.base);
 
