@@ -11,7 +11,7 @@ use dfs_proto::{FeatureLevel, FsResult, InodeNo};
 pub fn restrict(link: &SessionLink, cred: &Cred, mutation: &mut v1::Mutation) -> FsResult<()> {
     match &mut mutation.op {
         Some(mutation::Op::Unlink(unlink))
-            if unlink.removal.is_some() && link.namespace.leader.master.level()? < FeatureLevel::V7 =>
+            if unlink.removal.is_some() && !link.has_level(FeatureLevel::V7)? =>
         {
             unlink.removal = None;
         }
