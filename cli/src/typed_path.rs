@@ -164,6 +164,9 @@ impl Remote {
             if self.refuses_ambiguity {
                 self.refuse_two_meanings(vec![path.to_vec()], Needs::Entry).await?;
             }
+            if self.shell_is_in_other_dir(&current).await {
+                print_error(&format!("warning: {}", describe_ambiguity(&current, None)));
+            }
             return Ok(current);
         };
 
@@ -188,7 +191,7 @@ impl Remote {
     }
 
     /// Whether the shell is in a directory of this cluster other than `dir`. Unlike [`Remote::shell_dir`], it
-    /// also works if the mount's identity is confined to another root.
+    /// also works if the mount shows a snapshot, or its identity is confined to another root.
     async fn shell_is_in_other_dir(&self, dir: &[u8]) -> bool {
         let Some(local) = std::env::current_dir().ok().filter(|local| mount_of(local).is_some()) else {
             return false;

@@ -85,6 +85,17 @@ def test_backup_programs_read_only_what_has_changed(cluster):
     assert "no snapshot of this name" in missing.stderr
 
 
+def test_a_relative_path_that_misses_the_snapshot_gets_a_warning(cluster):
+    (cluster.top / "same").write_text("live")
+    assert not cluster.dfs("cat", "same", cwd=cluster.top).stderr
+
+    cluster.dfs("snapshot", "create", "/", "s")
+    place = cluster.mount("backup", "snapshot=s")
+    for shell in (place, place / "d"):
+        assert "warning: relative paths start at /" in cluster.dfs("cat", "same", cwd=shell).stderr
+        cluster.refused(2, "is ambiguous", "rm", "same", cwd=shell)
+
+
 def test_the_numbers_hold_after_a_restore_from_a_backup(sandbox):
     """A restore skips far ahead, both in inode numbers and in snapshot ids."""
     cluster = Cluster(sandbox, 1, 1, {"replicas": 1}).up()
