@@ -7,6 +7,8 @@ use crate::v1::{self, mutation, tree_change};
 pub const FEATURE: &str = "this command";
 /// The unlisted directory that shows a directory's snapshots.
 pub const SNAPSHOTS_DIR: &[u8] = b".snapshots";
+/// How the temporary name of a restored file begins.
+pub const RESTORE_PREFIX: &str = ".dfs-restore-";
 /// The most snapshots of one directory.
 pub const SNAPSHOTS_MAX: usize = 4096;
 /// The most versions of one file, and the most snapshots that a schedule keeps of one period.

@@ -4,6 +4,7 @@ use super::{History, Target};
 use crate::{OpenFile, OpenFlags};
 use bytes::Bytes;
 use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
@@ -138,7 +139,7 @@ impl History<'_> {
         }
 
         // Before the clone, which counts in the quota even without a name.
-        let space = if replaces { Some(self.space_for(source, target).await?) } else { None };
+        let space = if replaces { Some(self.space_for(target).await?) } else { None };
         let anonymous = v1::Create { anonymous: true, name: Bytes::new(), ..target.create(Kind::File) };
         let (new, file) =
             client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
@@ -153,18 +154,14 @@ impl History<'_> {
     }
 
     pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
-        let space = if replaces {
-            Some(self.space_for(&self.client.getattr(ino).await?, target).await?)
-        } else {
-            None
-        };
+        let space = if replaces { Some(self.space_for(target).await?) } else { None };
         self.link_within(ino, target, space).await
     }
 
-    async fn space_for(self, file: &Attr, target: &Target) -> FsResult<v1::FsStats> {
-        self.client
-            .statfs_as(&v1::Cred { uid: file.uid, gid: file.gid, groups: Vec::new() }, target.dir)
-            .await
+    /// What the quotas of the present file leave, including those of its owner and its group.
+    async fn space_for(self, target: &Target) -> FsResult<v1::FsStats> {
+        let ino = self.find(target).await?.map_or(target.dir, |old| InodeNo(old.ino));
+        self.client.statfs_as(self.cred, ino).await
     }
 
     /// `replaces`: the name exists, and the quotas leave this space.
@@ -173,7 +170,7 @@ impl History<'_> {
         let cred = self.cred;
         let dir = target.dir;
         if let Some(space) = &replaces {
-            let temporary = format!(".dfs-restore-{}-{ino}", client.session()).into_bytes();
+            let temporary = format!("{RESTORE_PREFIX}{}-{ino}", client.session()).into_bytes();
             match client.link(cred, ino, dir, &temporary).await {
                 Ok(_) => {
                     let renamed = client.rename(cred, dir, &temporary, dir, &target.name, false, false).await;
@@ -203,9 +200,9 @@ impl History<'_> {
         let new = self.client.getattr(ino).await?;
         // Another owner's file frees nothing in the quotas of this one's user and group.
         let has_same_owner = |old: &Attr| (old.uid, old.gid) == (new.uid, new.gid);
-        let old = self.find(target).await?.filter(has_same_owner).map_or(0, |old| old.size);
+        let Some(old) = self.find(target).await?.filter(has_same_owner) else { return Ok(false) };
         let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
-        Ok(is_within_quota && new.size <= space.free_bytes.saturating_add(old))
+        Ok(is_within_quota && new.size <= space.free_bytes.saturating_add(old.size))
     }
 
     /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the

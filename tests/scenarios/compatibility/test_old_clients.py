@@ -1,7 +1,7 @@
 """Scenarios of other features, with the clients of earlier releases."""
 
 from harness.basics import released
-from scenarios.quotas.test_accounting import check_a_restore
+from scenarios.quotas.test_accounting import check_a_refused_restore, check_a_restore
 from scenarios.replication.test_reused_addresses import check_a_write
 
 
@@ -15,3 +15,7 @@ def test_a_write_of_0_2_0_reaches_its_daemon_after_an_address_swap(sandbox):
 
 def test_a_restore_by_0_2_0_needs_no_quota_for_both_files(sandbox):
     check_a_restore(sandbox, released("0.2.0"), [])
+
+
+def test_a_restore_by_0_2_0_beyond_a_users_quota_keeps_the_present_file(sandbox):
+    check_a_refused_restore(sandbox, released("0.2.0"), "--user")

@@ -105,6 +105,27 @@ def check_a_restore(sandbox, programs, owner):
     assert (top / "file").read_bytes() == b"a" * 800
 
 
+def test_a_restore_that_does_not_fit_keeps_the_present_file(sandbox):
+    check_a_refused_restore(sandbox, PROGRAMS, "--group")
+
+
+def check_a_refused_restore(sandbox, programs, account):
+    cluster, top = start(sandbox)
+    top.chmod(0o2777)
+    write_synced(top / "file", b"a" * 800)
+    os.chown(top / "file", 7, 7)
+    cluster.dfs("snapshot", "create", "/top", "before")
+
+    write_synced(top / "file", b"b" * 100)
+    write_synced(top / "other", b"c" * 800)
+    os.chown(top / "other", 7, 7)
+    cluster.dfs("quota", "set", "/top", "--bytes", "1000", account, 7)
+
+    restore = [f"{programs}/dfs", "snapshot", "restore", "/top", "before", "file"]
+    assert "quota of 1000 bytes" in run(*restore, env=cluster.environment, check=False).stderr
+    assert (top / "file").read_bytes() == b"b" * 100
+
+
 def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
     cluster, top = start(sandbox, initial_level=6)
     for name, owner in (("mine", 1000), ("roots", 0)):

@@ -12,6 +12,7 @@ mod trash;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
+use super::quotas;
 use super::reply::{Answered, Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use super::write_grants::Effects;
 use crate::chunks::allocate::place;
@@ -224,6 +225,7 @@ async fn try_mutate(
 
     let opening = creating.is_some();
     let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
+    let restoring = quotas::directory_of_old_restore(&link, &mutation);
     let command = Box::new(Command {
         session: link.session.get(),
         seq,
@@ -248,6 +250,9 @@ async fn try_mutate(
 
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
+    }
+    if let Some(dir) = restoring {
+        quotas::stop_old_restore(&link, dir, &mut answer);
     }
     effects.applied(&link, &answer);
     settle(&link, &answer, creating, linking);
