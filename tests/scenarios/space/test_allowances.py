@@ -58,7 +58,7 @@ def test_trash_that_an_alert_protects_stays_beyond_the_allowance(start):
     cluster.wait_for("only the new file goes", lambda: sorted(cluster.trash()) == old)
 
 
-def test_a_restore_warns_if_the_allowance_cannot_keep_the_newer_files(start):
+def test_a_restore_needs_force_if_the_allowance_cannot_keep_the_newer_files(start):
     cluster = start()
     cluster.dfs("mkdir", "-p", "/tenant/work")
     cluster.dfs("quota", "set", "/tenant", "--bytes", "3MiB")
@@ -71,6 +71,14 @@ def test_a_restore_warns_if_the_allowance_cannot_keep_the_newer_files(start):
     assert "allowance" not in restore()
     cluster.wait_for("it is in the trash", lambda: cluster.json("df")["trash_bytes"])
     assert "allowance has room for 1.0M" in restore()
+
+    cluster.put("/tenant/work/new", 2)
+    cluster.put("/tenant/work/empty", 0)
+    for size, rows in (("1GiB", 1), ("1MiB", 1000)):
+        cluster.dfs("quota", "set", "/tenant", "--history", size, "--history-rows", rows)
+        cluster.refused(1, "newer files would be deleted", "snapshot", "restore", "/tenant/work", "empty")
+
+    cluster.dfs("rm", "/tenant/work/new")
     assert "allowance" not in restore("--force")
 
 

@@ -98,8 +98,8 @@ pub(in crate::state) fn reindex(tx: &mut Tx<'_>, account: HistoryAccount, row: &
 /// # Errors
 /// The store's.
 pub fn usage(tx: &Tx<'_>, account: HistoryAccount) -> io::Result<Option<AllowanceUsage>> {
-    let AllowanceRow { limits, bytes, rows, .. } = read(tx, account)?;
-    Ok(limits.is_some().then_some(AllowanceUsage { limits, bytes, rows }))
+    let AllowanceRow { limits, bytes, rows, pinned_bytes, pinned_rows, .. } = read(tx, account)?;
+    Ok(limits.is_some().then_some(AllowanceUsage { limits, bytes, rows, pinned_bytes, pinned_rows }))
 }
 
 /// A page of the accounts after `after`.
