@@ -74,7 +74,7 @@ async fn remove_path(
             .await
             .about(place.shown())?;
     } else if args.recursive {
-        remove_contents(remote, removal, InodeNo(attr.ino), path.to_vec(), removed).await?;
+        remove_contents(remote, removal.emptying(), InodeNo(attr.ino), path.to_vec(), removed).await?;
         remote
             .client
             .remove_in(removal, &remote.cred, place.parent, &place.name, true)

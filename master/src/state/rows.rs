@@ -196,6 +196,8 @@ pub struct Inode {
     pub prepared: Option<v1::Commit>,
     /// See `history/coverage.rs`.
     pub coverage: v1::Coverage,
+    /// Of the latest removals from a directory, oldest first.
+    pub tallies: Vec<v1::RemovalTally>,
     /// The entry through which its owner reaches it by number.
     pub trash_key: Option<v1::TrashKey>,
     pub trash_entries: u64,
@@ -214,6 +216,7 @@ impl Inode {
             preallocation: Preallocation::default(),
             prepared: None,
             coverage: v1::Coverage::default(),
+            tallies: Vec::new(),
             trash_key: None,
             trash_entries: 0,
             trashed: false,
@@ -232,6 +235,7 @@ impl Inode {
             preallocation,
             prepared: row.prepared,
             coverage: row.coverage.unwrap_or_default(),
+            tallies: row.tallies,
             trash_key: row.trash_key,
             trash_entries: row.trash_entries,
             trashed: row.trashed,
@@ -247,6 +251,7 @@ impl Inode {
             prepared: self.prepared.clone(),
             preallocation: self.preallocation.to_row(),
             coverage: Some(self.coverage).filter(|coverage| *coverage != v1::Coverage::default()),
+            tallies: self.tallies.clone(),
             trash_key: self.trash_key,
             trash_entries: self.trash_entries,
             trashed: self.trashed,

@@ -8,7 +8,7 @@ mod rights;
 
 pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
-pub use process::process_of;
+pub use process::{process_of, runs_rm};
 pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
 
 use parking_lot::Mutex;

@@ -30,8 +30,16 @@ impl Removal {
         Self::new(0, Cause::Committed)
     }
 
+    /// The same removal, for the names in a directory that it will remove too. If it is interrupted, a
+    /// restore joins it with the removal that finishes the work.
+    #[must_use]
+    pub fn emptying(self) -> Self {
+        Self(self.0.map(|mark| v1::Removal { is_counted: true, empties_directory: true, ..mark }))
+    }
+
     fn new(id: u64, cause: Cause) -> Self {
-        Self(Some(v1::Removal { id, cause: cause.into() }))
+        let is_counted = cause == Cause::Listed;
+        Self(Some(v1::Removal { id, cause: cause.into(), is_counted, empties_directory: false }))
     }
 }
 
@@ -63,6 +71,11 @@ impl RemovalTracker {
         self.0.lock().list(client, process, dir, Instant::now());
     }
 
+    /// A process means to remove a directory with all its contents.
+    pub fn begin_emptying(&self, process: Process, dir: InodeNo) {
+        self.0.lock().begin_emptying(process, dir);
+    }
+
     /// A process is about to remove a file or a `subdirectory` from `dir`.
     #[must_use]
     pub fn remove(
@@ -72,7 +85,9 @@ impl RemovalTracker {
         dir: InodeNo,
         subdirectory: Option<InodeNo>,
     ) -> Removal {
-        let (id, cause) = self.0.lock().remove(client, process, dir, subdirectory, Instant::now());
-        Removal::new(id, cause)
+        let mut tracker = self.0.lock();
+        let (id, cause) = tracker.remove(client, process, dir, subdirectory, Instant::now());
+        let removal = Removal::new(id, cause);
+        if tracker.is_emptying(process, dir) { removal.emptying() } else { removal }
     }
 }

@@ -69,6 +69,7 @@ pub(super) struct Tracker {
     listings: LruCache<InodeNo, Listing>,
     removers: LruCache<Process, Remover>,
     taken: LruCache<(u64, InodeNo), Taken>,
+    emptying: LruCache<(Process, InodeNo), ()>,
 }
 
 impl Default for Tracker {
@@ -77,6 +78,7 @@ impl Default for Tracker {
             listings: LruCache::unbounded(),
             removers: LruCache::unbounded(),
             taken: LruCache::unbounded(),
+            emptying: LruCache::unbounded(),
         }
     }
 }
@@ -92,6 +94,14 @@ fn put<K: Hash + Eq, V>(table: &mut LruCache<K, V>, key: K, value: V) {
 impl Tracker {
     pub fn has_removed_below(&self, process: Process, dir: InodeNo) -> bool {
         self.removers.peek(&process).is_some_and(|remover| self.taken.contains(&(remover.removal, dir)))
+    }
+
+    pub fn begin_emptying(&mut self, process: Process, dir: InodeNo) {
+        put(&mut self.emptying, (process, dir), ());
+    }
+
+    pub fn is_emptying(&mut self, process: Process, dir: InodeNo) -> bool {
+        self.emptying.get(&(process, dir)).is_some()
     }
 
     /// The directory's listing, if the process can join it.

@@ -23,16 +23,20 @@ impl MountState {
         let edition = self.client.edition(dir).filter(|_| !is_removing);
 
         let (reader, mode) = self.listings.open(dir, edition, self.inodes.now());
-        if let Some(process) = process.filter(|_| matches!(mode, DirCacheMode::Keep)) {
-            self.removals.list(&self.client, process, dir);
+        if matches!(mode, DirCacheMode::Keep) {
+            self.track_listing(thread, dir);
         }
         (reader, mode)
     }
 
     /// A thread reads a directory from its start.
     pub fn track_listing(&self, thread: u32, dir: InodeNo) {
-        if let Some(process) = self.tracked_process(thread) {
-            self.removals.list(&self.client, process, dir);
+        let Some(process) = self.tracked_process(thread) else { return };
+        self.removals.list(&self.client, process, dir);
+
+        // `rm` lists only what it removes whole. Other programs may pick some of the names.
+        if procfs::runs_rm(thread) {
+            self.removals.begin_emptying(process, dir);
         }
     }
 

@@ -38,7 +38,9 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
         _ => {}
     }
 
-    let deletion = trash::Deletion { by: by.cred, removal: op.removal, directory_mtime: parent.attr.mtime };
+    let tally = trash::count(s, &mut parent, &victim, op.removal);
+    let deletion =
+        trash::Deletion { by: by.cred, removal: op.removal, directory_mtime: parent.attr.mtime, tally };
     let key = s.dentry_key(parent.ino(), &op.name);
     s.tx.delete(key);
     parent.attr.loses_entry(victim.is_dir(), s.now);

@@ -23,10 +23,15 @@ use dfs_proto::InodeNo;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::removal::Cause;
-use dfs_proto::v1::{Cred, ErrorCode, Removal, Timestamp, TrashKey, TrashKeys, TrashRow, TreeReport};
+use dfs_proto::v1::{
+    Cred, ErrorCode, Removal, RemovalTally, Timestamp, TrashKey, TrashKeys, TrashRow, TreeReport,
+};
 use std::io;
 
 pub(in crate::state) use crate::state::history::trash::{path_below, read_row};
+
+/// The removals that a directory counts at a time.
+const TALLIES_MAX: usize = 3;
 
 /// How a name is removed.
 pub struct Deletion<'d> {
@@ -34,12 +39,14 @@ pub struct Deletion<'d> {
     pub removal: Option<Removal>,
     /// That of the name's directory before the removal.
     pub directory_mtime: Option<Timestamp>,
+    pub tally: Option<RemovalTally>,
 }
 
 impl<'d> Deletion<'d> {
     /// A rename replaces the name.
     pub(in crate::state) fn by_rename(by: &'d Cred) -> Self {
-        Self { by, removal: Some(Removal { id: 0, cause: Cause::Replaced.into() }), directory_mtime: None }
+        let removal = Removal { cause: Cause::Replaced.into(), ..Removal::default() };
+        Self { by, removal: Some(removal), directory_mtime: None, tally: None }
     }
 }
 
@@ -49,6 +56,34 @@ impl<'d> Deletion<'d> {
 /// The store's.
 pub fn entries(kv: &dyn Kv, from: TrashKey, limit: usize) -> io::Result<Vec<(TrashKey, TrashRow)>> {
     Tx::new(kv).collect(&(trash(from), keys::table(tag::TRASH).1), limit, read_row)
+}
+
+/// Counts a name in its directory's tally, from which a restore learns what the trash lacks. None: it does
+/// not count. The caller writes the directory.
+pub(in crate::state) fn count(
+    s: &ApplyContext<'_>,
+    dir: &mut Inode,
+    victim: &Inode,
+    removal: Option<Removal>,
+) -> Option<RemovalTally> {
+    let removal = removal.filter(|removal| removal.is_counted && s.contains_tenants())?;
+    let known = dir.tallies.iter().copied().find(|tally| tally.removal == removal.id);
+    let born_ms = victim.attr.btime.map_or(0, Timestamp::millis);
+    if known.is_some_and(|tally| born_ms > tally.began_ms) {
+        return None;
+    }
+
+    let new = RemovalTally { removal: removal.id, began_ms: s.now.millis(), ..RemovalTally::default() };
+    let mut tally = known.unwrap_or(new);
+    tally.names += 1;
+    tally.empties_directory |= removal.empties_directory;
+
+    dir.tallies.retain(|other| other.removal != removal.id);
+    dir.tallies.push(tally);
+    if dir.tallies.len() > TALLIES_MAX {
+        dir.tallies.remove(0);
+    }
+    Some(tally)
 }
 
 /// Adds an entry for a name that is being removed, if the trash is on there. The caller writes the inode.
@@ -87,6 +122,7 @@ pub(in crate::state) fn record(
 
     if s.contains_tenants() {
         row.removal = deletion.removal;
+        row.tally = deletion.tally;
         row.directory_mtime = deletion.directory_mtime;
         row.permissions = removed_paths::record(&s.tx, deletion.by, inode.attr.uid, &row.ancestors)?;
         if inode.is_dir() {

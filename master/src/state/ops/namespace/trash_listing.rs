@@ -13,6 +13,9 @@ use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{self, Cred, TrashItem, TrashKey, TrashPage, TrashRow, TreeState};
 use std::io;
 
+/// Entries without a mark count as removed together if they are this close.
+const TOGETHER_MS: u64 = 1000;
+
 pub struct Listing<'l> {
     /// It includes the views.
     pub tx: &'l Tx<'l>,
@@ -78,11 +81,21 @@ impl Listing<'_> {
         let folds_trees = self.query.trash.is_some_and(|options| options.trees);
         let mut viewer = Viewer::new(self.tx, self.cred, self.base);
 
-        let mut items = Vec::new();
+        let mut visible = Vec::new();
+        let mut hidden = Vec::new();
         for (key, row) in entries {
             let Some(path) = path_below(row, self.base).filter(is_wanted) else { continue };
+            if viewer.sees(row)? {
+                visible.push((key, row, path));
+            } else if path != top {
+                hidden.push(row);
+            }
+        }
+
+        let mut items = Vec::new();
+        for (key, row, path) in visible {
             let may_fold = folds_trees && path != top;
-            if !viewer.sees(row)? || (may_fold && self.is_inside_tree(row)?) {
+            if may_fold && self.is_inside_tree(row)? {
                 continue;
             }
 
@@ -91,7 +104,7 @@ impl Listing<'_> {
                 key: Some(*key),
                 path: Bytes::copy_from_slice(path),
                 deleted: row.deleted,
-                attr: shown.map(|shown| shown.attr),
+                attr: shown.as_ref().map(|shown| shown.attr),
             };
             items.push(TrashItem {
                 entry: Some(entry),
@@ -99,9 +112,20 @@ impl Listing<'_> {
                 directory_mtime: row.directory_mtime,
                 has_settings: row.settings.is_some(),
                 has_permissions: row.permissions.is_some(),
+                tally: self.latest_tally(row)?,
+                contents: shown.map(|shown| shown.tallies).unwrap_or_default(),
+                is_shared: hidden.iter().any(|other| were_removed_together(row, other)),
             });
         }
         Ok(items)
+    }
+
+    /// The directory's tally also counts the names after this entry, but later removals displace it.
+    fn latest_tally(&self, row: &TrashRow) -> io::Result<Option<v1::RemovalTally>> {
+        let Some((own, parent)) = row.tally.zip(row.ancestors.last()) else { return Ok(None) };
+        let tallies = self.tx.find_inode(InodeNo(*parent))?.map(|dir| dir.tallies).unwrap_or_default();
+        let later = tallies.into_iter().find(|tally| tally.removal == own.removal && tally.names > own.names);
+        Ok(later.or(row.tally))
     }
 
     /// Whether the entry of its directory stands for an entry too. It does not for a known earlier deletion.
@@ -116,5 +140,14 @@ impl Listing<'_> {
         let is_deletion = matches!(own.cause(), Cause::Named | Cause::Listed);
         let is_apart = tree.removal.is_some_and(|tree| tree.cause() == Cause::Listed && tree.id != own.id);
         Ok(row.path.starts_with(&tree.path) && !(is_deletion && is_apart))
+    }
+}
+
+fn were_removed_together(one: &TrashRow, other: &TrashRow) -> bool {
+    let time = |row: &TrashRow| row.deleted.map_or(0, v1::Timestamp::millis);
+    match (one.removal, other.removal) {
+        (Some(one), Some(other)) => one.id != 0 && one.id == other.id,
+        (None, None) => time(one).abs_diff(time(other)) <= TOGETHER_MS,
+        _ => false,
     }
 }

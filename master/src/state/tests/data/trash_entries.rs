@@ -226,6 +226,24 @@ fn a_directory_must_be_open_both_at_the_removal_and_now() {
 }
 
 #[test]
+fn a_directory_counts_its_latest_removals_if_the_unlinks_ask_for_it() {
+    let t = Trash::new();
+    let ids = [1, 2, 1, 1, 3, 4, 1, 2];
+    for at in 0..ids.len() {
+        t.0.make(&root(), ROOT, &at.to_string(), Kind::File, 0o644).unwrap();
+    }
+    for (at, id) in ids.into_iter().enumerate() {
+        let removal = Some(v1::Removal { id, is_counted: at != 3, ..Default::default() });
+        let unlink = v1::Unlink { parent: ROOT, name: at.to_string().into(), directory: false, removal };
+        t.0.mutate(&root(), mutation::Op::Unlink(unlink)).unwrap();
+    }
+
+    let counts: Vec<_> = t.entries().iter().map(|(_, row)| row.tally.unwrap_or_default().names).collect();
+    assert_eq!(counts, [1, 1, 2, 0, 1, 1, 3, 1]);
+    t.0.check();
+}
+
+#[test]
 fn settings_move_once_and_only_between_the_callers_directories() {
     let t = Trash::new();
     t.chmod(ROOT, 0o777);
