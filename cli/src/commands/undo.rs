@@ -39,7 +39,7 @@ pub fn report(context: &Context, outcome: Restored) -> Result {
     let notes = [
         (removed, "removed"),
         (failed as u64, "failed"),
-        (older, "removed earlier and left in the trash (see --all)"),
+        (older, "removed earlier and left in the trash (restore again, or see --all)"),
     ];
 
     let notes: Vec<_> = notes

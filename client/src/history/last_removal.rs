@@ -7,11 +7,11 @@ use super::is_dir;
 use bytes::Bytes;
 use dfs_proto::tree::is_within;
 use dfs_proto::v1::removal::Cause;
-use dfs_proto::v1::{Attr, Timestamp, TrashItem, TrashKey};
+use dfs_proto::v1::{Attr, RemovalTally, Timestamp, TrashItem, TrashKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A longer pause always ends a series.
-const GAP_MS: u64 = 60_000;
+pub(super) const GAP_MS: u64 = 60_000;
 /// A longer pause ends a series if there is further evidence.
 const PAUSE_MS: u64 = 1000;
 /// How long after its last write a commit usually removes a journal.
@@ -26,13 +26,19 @@ pub(super) struct Removed {
     pub directory_mtime: Option<Timestamp>,
     pub has_settings: bool,
     pub has_permissions: bool,
-    deleted_ms: u64,
+    pub deleted_ms: u64,
     /// 0: unknown.
-    removal: u64,
-    cause: Cause,
+    pub removal: u64,
+    pub cause: Cause,
+    pub empties_directory: bool,
+    pub tally: Option<RemovalTally>,
+    /// The tallies of a removed directory.
+    pub contents: Vec<RemovalTally>,
+    /// It was removed together with an entry that the user cannot list.
+    pub is_shared: bool,
 }
 
-fn millis(time: Option<Timestamp>) -> u64 {
+pub(super) fn millis(time: Option<Timestamp>) -> u64 {
     time.map_or(0, Timestamp::millis)
 }
 
@@ -50,6 +56,10 @@ impl From<TrashItem> for Removed {
             deleted_ms: millis(entry.deleted),
             removal: removal.id,
             cause: removal.cause(),
+            empties_directory: removal.empties_directory,
+            tally: item.tally,
+            contents: item.contents,
+            is_shared: item.is_shared,
         }
     }
 }
@@ -59,7 +69,7 @@ impl Removed {
         is_dir(&self.attr)
     }
 
-    fn born_ms(&self) -> u64 {
+    pub fn born_ms(&self) -> u64 {
         millis(self.attr.btime)
     }
 

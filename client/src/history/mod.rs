@@ -5,6 +5,7 @@
 //! interrupted restore can be repeated.
 
 mod clone;
+mod completeness;
 mod diff;
 mod last_removal;
 mod snapshot;
@@ -45,7 +46,8 @@ pub struct Restored {
     pub removed: u64,
     /// Trash entries that were left because they were removed earlier than the rest.
     pub older: u64,
-    /// The paths that could not be restored, each with the cause.
+    /// The paths that could not be restored, each with the cause. A directory stands for those of its
+    /// names that the trash lacks.
     pub failures: Vec<(Vec<u8>, FsError)>,
 }
 

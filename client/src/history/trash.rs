@@ -3,8 +3,8 @@
 
 use super::clone::if_permitted;
 use super::last_removal::{self, Removed};
-use super::trash_listing::{TrashListing, parent_path};
-use super::{History, PARALLEL, Restored, Target, is_dir};
+use super::trash_listing::{TrashListing, ancestors_of, parent_path};
+use super::{History, PARALLEL, Restored, Target, completeness, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, TrashEntry, TrashKey, TrashKeys, tree_change};
@@ -43,8 +43,15 @@ async fn read_all(mut listing: TrashListing) -> FsResult<Vec<Removed>> {
     Ok(listing.read_items(usize::MAX).await?.into_iter().map(Removed::from).collect())
 }
 
-fn ancestors_of(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::successors(Some(path), |&path| (!path.is_empty()).then(|| parent_path(path))).skip(1)
+/// Where an entry at or below `path` is restored.
+fn destination(entry: &[u8], path: &[u8], to: &[u8]) -> Vec<u8> {
+    [to, entry.get(path.len()..).unwrap_or_default()].concat()
+}
+
+/// The failure of a directory that comes back without some of its names.
+fn incomplete(dir: Vec<u8>, cause: &str) -> (Vec<u8>, FsError) {
+    let dir = if dir.is_empty() { b"/".to_vec() } else { dir };
+    (dir, FsError::new(ErrorCode::ErrorNotFound, format!("it is incomplete: {cause}")))
 }
 
 /// The directories at and below `top` that held a user's entries and are not among them. A substitute would
@@ -172,16 +179,20 @@ impl History<'_> {
     ///
     /// # Errors
     /// `ErrorNotFound` if no entry matches, and the session's. The outcome lists the paths that failed; their
-    /// entries stay.
+    /// entries stay. It also lists the directories of which the trash has only a part.
     pub async fn restore_trash(self, path: &[u8], to: &[u8], selection: Selection) -> FsResult<Restored> {
         self.await_removals(path).await;
         let entries = read_all(self.list_trash(path)).await?;
-        let selected = match selection {
-            Selection::Latest => last_removal::select(&entries, path),
-            Selection::All => entries.iter().collect(),
-            Selection::One(number) => entries.iter().filter(|entry| entry.key.number == number).collect(),
-        };
-        self.restore_entries(path, to, &entries, newest_by_path(selected)).await
+        match selection {
+            Selection::Latest => {
+                self.restore_tree(path, to, path, &entries, last_removal::select(&entries, path)).await
+            }
+            Selection::All => self.restore_tree(path, to, path, &entries, entries.iter().collect()).await,
+            Selection::One(number) => {
+                let selected = entries.iter().filter(|entry| entry.key.number == number).collect();
+                self.restore_entries(path, to, &entries, newest_by_path(selected)).await
+            }
+        }
     }
 
     /// As [`History::restore_trash`], for the removal that ended with the entry of this number.
@@ -193,20 +204,88 @@ impl History<'_> {
         let top = entries.last().filter(|top| top.key.number == number).cloned();
         entries.retain(|entry| top.as_ref().is_some_and(|top| top.contains(entry)));
 
-        let selected = last_removal::select(&entries, &top.unwrap_or_default().path);
-        self.restore_entries(path, to, &entries, newest_by_path(selected)).await
+        let top = top.unwrap_or_default().path;
+        self.restore_tree(path, to, &top, &entries, last_removal::select(&entries, &top)).await
     }
 
     /// Reads a path as far as it exists, which makes other clients send the removals that they buffer there.
     async fn await_removals(self, path: &[u8]) {
-        let mut dir = InodeNo::ROOT;
+        if let Ok(dir) = self.resolve(path).await {
+            let _unless_a_file = self.client.read_dir(self.cred, InodeNo(dir.ino), 0, 1, false).await;
+        }
+    }
+
+    async fn resolve(self, path: &[u8]) -> FsResult<Attr> {
+        let mut attr = self.client.getattr(InodeNo::ROOT).await?;
         for name in path.split(|byte| *byte == b'/') {
             if !name.is_empty() {
-                let Ok(attr) = self.client.lookup(self.cred, dir, name).await else { return };
-                dir = InodeNo(attr.ino);
+                attr = self.client.lookup(self.cred, InodeNo(attr.ino), name).await?;
             }
         }
-        let _unless_a_file = self.client.read_dir(self.cred, dir, 0, 1, false).await;
+        Ok(attr)
+    }
+
+    /// Restores a selection that stands for the tree at `top`, and reports what it lacks.
+    async fn restore_tree<'e>(
+        self,
+        path: &[u8],
+        to: &[u8],
+        top: &[u8],
+        entries: &'e [Removed],
+        mut selected: Vec<&'e Removed>,
+    ) -> FsResult<Restored> {
+        let lacks_first_run = completeness::add_interrupted(entries, &mut selected, top);
+        let shortfalls = completeness::shortfalls(entries, &selected, top);
+        let is_shared = selected.iter().any(|entry| entry.is_shared);
+        let selected = newest_by_path(selected);
+
+        let mut gaps = Vec::new();
+        for (dir, shortfall) in shortfalls {
+            let live = destination(dir, path, to);
+            // In doubt, they are missing.
+            let back = self.restored_earlier(dir, &live, shortfall, &selected).await.unwrap_or(0);
+            if back < shortfall.names {
+                let missing = shortfall.names - back;
+                let whose = if self.cred.is_root() { "" } else { ", or they are not yours" };
+                gaps.push(incomplete(live, &format!("the trash lacks {missing} of its names{whose}")));
+            }
+        }
+
+        if is_shared && gaps.is_empty() {
+            let cause = "some of its files are not yours: have their owners or root restore them";
+            gaps.push(incomplete(destination(top, path, to), cause));
+        }
+        if lacks_first_run {
+            let cause = "an earlier, unfinished removal took files too: restore again for those";
+            gaps.push(incomplete(destination(top, path, to), cause));
+        }
+
+        let mut outcome = self.restore_entries(path, to, entries, selected).await?;
+        // Otherwise every path has a failure of its own.
+        if outcome.restored > 0 {
+            outcome.failures.extend(gaps);
+        }
+        Ok(outcome)
+    }
+
+    /// How many of the names that the trash lacks for `dir` are back in the directory `live`.
+    async fn restored_earlier(
+        self,
+        dir: &[u8],
+        live: &[u8],
+        shortfall: completeness::Shortfall,
+        selected: &BTreeMap<Bytes, Removed>,
+    ) -> FsResult<u64> {
+        let mut count = 0;
+        for (name, attr) in self.entries(&self.resolve(live).await?).await? {
+            let path = [dir, b"/", &name[..]].concat();
+            let below = Bytes::from([&path[..], b"/"].concat());
+            let is_being_filled =
+                selected.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below));
+            count +=
+                u64::from(!selected.contains_key(&path[..]) && shortfall.may_include(&attr, is_being_filled));
+        }
+        Ok(count)
     }
 
     async fn restore_entries(
@@ -235,7 +314,7 @@ impl History<'_> {
         let mut done = BTreeSet::new();
 
         for entry in selected.into_values() {
-            let path = [to, entry.path.get(path.len()..).unwrap_or_default()].concat();
+            let path = destination(&entry.path, path, to);
             let name =
                 path.rsplit(|byte| *byte == b'/').next().filter(|_| !entry.is_dir()).unwrap_or_default();
             if entry.is_dir() {

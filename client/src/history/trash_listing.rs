@@ -146,3 +146,8 @@ fn fold_trees(items: &mut Vec<TrashItem>) {
 pub(super) fn parent_path(path: &[u8]) -> &[u8] {
     &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
 }
+
+/// The nearest first.
+pub(super) fn ancestors_of(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |&path| (!path.is_empty()).then(|| parent_path(path))).skip(1)
+}

@@ -104,6 +104,81 @@ def test_an_interrupted_removal_is_undone_although_others_watched_it(cluster, ap
     assert files(app) == {*FILES, "db"}
 
 
+def restore_in_part(cluster, cause, **user):
+    return cluster.refused(1, cause, "trash", "restore", "/app", may_print=True, **user)
+
+
+@pytest.mark.parametrize(
+    ("command", "purged", "directory"),
+    [
+        ("rm -r app", "sub/1/2/3/4/5/6/deep", "/app/sub/1/2/3/4/5/6"),
+        ("rm -r app/*", "sub", "/app"),
+        ("find app -type f -delete", "sub/d", "/app/sub"),
+    ],
+)
+def test_a_partly_purged_tree_is_reported(cluster, app, command, purged, directory):
+    create(app, FILES)
+    run("sh", "-ec", f"{command}; sync .", cwd=app.parent)
+    cluster.dfs("trash", "empty", f"/app/{purged}")
+
+    assert f" {directory}: " in restore_in_part(cluster, "the trash lacks 1 of its names")
+    assert files(app) == {name for name in FILES if not name.startswith(purged)}
+
+
+def test_a_partly_expired_tree_is_reported(cluster, app):
+    create(app, FILES)
+    cluster.dfs("set", "--trash", "1s", "/app/sub")
+    cluster.dfs("rm", "-r", "/app")
+    cluster.wait_for("a part has expired", lambda: not listed(cluster, "/app/sub"))
+    restore_in_part(cluster, "the trash lacks 1 of its names")
+
+
+def test_earlier_deletions_and_restored_parts_are_not_missed(cluster, app):
+    use(app)
+    run("rm", "-r", app)
+    for part in ("a", "sub/1"):
+        cluster.dfs("trash", "restore", f"/app/{part}")
+    cluster.dfs("trash", "empty", "/app/earlier")
+
+    cluster.dfs("trash", "restore", "/app")
+    assert files(app) == {*FILES, "db"}
+
+
+@pytest.mark.parametrize("arguments", [["-r", "/app"], ["/app/own", "/app/other"]])
+def test_a_user_learns_that_files_of_others_stay_in_the_trash(cluster, app, arguments):
+    create(app, ["own", "other"])
+    app.parent.chmod(0o777)
+    run("chown", "{user}:{group}".format(**UNPRIVILEGED), app, app / "own")
+    cluster.dfs("rm", *arguments)
+
+    restore_in_part(cluster, "not yours", **UNPRIVILEGED)
+    assert files(app) == {"own"}
+    cluster.dfs("trash", "restore", "/app")
+    assert files(app) == {"own", "other"}
+
+
+@pytest.mark.parametrize(("remover", "is_written"), [("rm", False), ("dfs", False), ("rm", True)])
+def test_a_removal_that_was_run_again_is_undone_whole(cluster, app, remover, is_written):
+    use(app)
+    create(app, ["finished/file"])
+    run("rm", "-r", app / "finished")
+    run("chown", "-R", "{user}:{group}".format(**UNPRIVILEGED), app)
+    os.chown(app / "sub", 0, 0)
+
+    command = ["rm", "-rf", app] if remover == "rm" else [f"{cluster.programs}/dfs", "rm", "-r", "/app"]
+    run(*command, env=cluster.environment, check=False, **UNPRIVILEGED)
+    cluster.dfs("ls", "/app")
+    assert files(app) == {"sub/d", "sub/e"}
+    if is_written:
+        (app / "sub/d").write_text("later")
+    run(*command, env=cluster.environment)
+
+    if is_written:
+        restore_in_part(cluster, "restore again")
+    cluster.dfs("trash", "restore", "/app")
+    assert files(app) == {*FILES, "db"}
+
+
 def test_a_tree_that_was_removed_twice_has_two_states(cluster, app):
     for name in ("first", "second", "third"):
         create(app, [name])
