@@ -5,6 +5,7 @@ use crate::leader::audit_settings::AuditSettings;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
+use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::loss::Cause;
 use dfs_proto::v1::{Actor, Alert, AuditRecord, Loss};
@@ -25,8 +26,6 @@ const FOLLOW_UP_DIVISOR: usize = 10;
 /// A deeper directory counts as its ancestor within these bounds.
 const DIRECTORY_BYTES_MAX: usize = 512;
 const DIRECTORY_DEPTH_MAX: usize = 24;
-/// The temporary name from which a restore replaces a file.
-const RESTORE_PREFIX: &[u8] = b".dfs-restore-";
 
 /// The directory of a path. That of the root is empty.
 pub fn directory_of(path: &[u8]) -> Bytes {
@@ -125,7 +124,7 @@ fn hash(value: impl std::hash::Hash) -> u64 {
 /// Any program can use such a name, but gains nothing over removing the file and creating it again.
 fn is_restore(record: &AuditRecord) -> bool {
     let name = record.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-    record.op == "rename" && name.starts_with(RESTORE_PREFIX)
+    record.op == "rename" && name.starts_with(RESTORE_PREFIX.as_bytes())
 }
 
 impl Detector {

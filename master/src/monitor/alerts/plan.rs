@@ -14,9 +14,9 @@
 //!
 //! `run.rs` carries out the decisions.
 
-use crate::state::audit::protection::is_within;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
+use dfs_proto::tree::is_within;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{Alert, AlertsRow, HistoryAccount, Protection, SnapshotRow};
 use std::collections::BTreeSet;

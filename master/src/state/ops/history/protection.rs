@@ -16,6 +16,7 @@ use crate::time::{Reading, TOLERANCE_MS};
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
+use dfs_proto::tree::is_within;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{
     Alert, AlertsRow, ChargeRow, ClusterRow, Protection, SnapshotRow, Timestamp, TrashKey, TrashRow,
@@ -39,12 +40,6 @@ pub fn lineage(tx: &Tx<'_>, ino: InodeNo) -> io::Result<BTreeSet<InodeNo>> {
         after = parent;
     }
     Ok(lineage)
-}
-
-/// Whether a path is that of `dir`, or below it. The root's path is empty.
-#[must_use]
-pub fn is_within(path: &[u8], dir: &[u8]) -> bool {
-    matches!(path.strip_prefix(dir), Some([] | [b'/', ..]))
 }
 
 fn millis(time: Option<Timestamp>) -> u64 {
@@ -215,11 +210,5 @@ mod tests {
         assert!(!protected.covers(&directory, 9001, 9500));
         assert!(protected.covers(&directory, 0, 7000));
         assert!(!protected.covers(&directory, 0, 6999));
-    }
-
-    #[test]
-    fn a_path_is_compared_by_whole_names() {
-        let dirs = ["", "/a", "/a/bc", "/a/b", "/a/bc/d"];
-        assert_eq!(dirs.map(|dir| is_within(b"/a/bc", dir.as_bytes())), [true, true, true, false, false]);
     }
 }
