@@ -57,18 +57,30 @@ def test_a_tenants_alert_snapshots_count_in_its_allowance(start):
 def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(start):
     cluster = start(more=ALERTS)
     tenant = add_tenant(cluster)
-    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
-    fill(cluster, "first", 0)
-    fill(cluster, "second", 0)
+    group = ("--group", 7)
+    cluster.dfs("quota", "set", "/tenant", *group, "--bytes", "1GiB")
+    for name in ("first", "second"):
+        fill(cluster, name, 0)
+        cluster.dfs("chown", "0:7", *(f"/tenant/{name}/{number}" for number in range(FILES)))
     cluster.dfs(*tenant, "rm", "-r", "/first")
     cluster.wait_for("the trash is protected", lambda: protected(cluster))
     kept = cluster.trash()
 
-    cluster.dfs("quota", "set", "/tenant", "--history-rows", 2)
+    cluster.dfs("quota", "set", "/tenant", *group, "--history-rows", 2)
     cluster.dfs(*tenant, "rm", "-r", "/second")
     cluster.wait_logged("master-1", "alerts protect no more")
-    cluster.wait_for("only the first removal is left", lambda: cluster.trash() == kept)
+    cluster.wait_for("the later files are gone", lambda: cluster.trash() == [*kept, "/tenant/second"])
     assert protected(cluster) == ["/tenant/first"]
+
+
+def test_the_first_protection_needs_no_room_in_the_allowance(start):
+    cluster = start(more=ALERTS)
+    tenant = add_tenant(cluster)
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB", "--history-rows", 1)
+    fill(cluster, "victim", 0)
+    cluster.dfs(*tenant, "snapshot", "create", "/", "own")
+    cluster.dfs(*tenant, "rm", "-r", "/victim")
+    cluster.wait_for("the directory is protected", lambda: protected(cluster))
 
 
 def test_a_full_cluster_keeps_what_a_tenants_alert_protects(start):

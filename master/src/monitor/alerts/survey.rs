@@ -76,7 +76,7 @@ impl<'k> Survey<'k> {
                 let place = self.place(path)?;
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
                 let tenancy = self.tenancy(&place.path)?;
-                let account = self.account(&place.path)?;
+                let account = self.account(&place.path, files)?;
                 found.push(Area {
                     place,
                     needs_snapshot,
@@ -89,12 +89,17 @@ impl<'k> Survey<'k> {
         self.within_allowances(found)
     }
 
-    fn account(&self, path: &Bytes) -> io::Result<Option<HistoryAccount>> {
+    /// The log lacks the author's groups, so that of a lost file stands for them.
+    fn account(&self, path: &Bytes, files: &[LostFile]) -> io::Result<Option<HistoryAccount>> {
         if self.is_operator() {
             return Ok(None);
         }
+
         let dir = self.nearest(path)?;
-        at_one_moment(self.kv, |kv| trim::account_of(&Tx::new(kv), dir, self.uid))
+        let lost = files.iter().rfind(|file| is_within(&file.dir, path)).map_or(dir, |file| file.ino);
+        let sample = state::attr(self.kv, lost)?.or(state::attr(self.kv, dir)?).unwrap_or_default();
+        let owner = Attr { uid: self.uid.unwrap_or(sample.uid), ..sample };
+        at_one_moment(self.kv, |kv| trim::account_of(&Tx::new(kv), dir, &owner))
     }
 
     /// Leaves out the areas whose allowance is overdrawn. Each protection could hold another quota.
@@ -194,7 +199,12 @@ impl<'k> Survey<'k> {
     }
 }
 
+/// Never before the first protection: an attack itself makes the tenant's own snapshots grow.
 fn is_overdrawn(kv: &dyn Kv, account: HistoryAccount) -> io::Result<bool> {
+    if state::audit::read::alerts(kv)?.protections.iter().all(|one| one.account != Some(account)) {
+        return Ok(false);
+    }
+
     let tx = Tx::new(kv);
     let protected = Protected::load(&tx, &state::cluster_row(kv)?.unwrap_or_default())?;
     trim::is_overdrawn(&tx, &protected, account)

@@ -81,17 +81,14 @@ pub fn search(kv: &dyn Kv, protected: &Protected, account: HistoryAccount, from:
     })
 }
 
-/// The account that pays for a user's history in a directory. None for `uid`: the directory's owner.
+/// The account that pays for the history of a file with this owner and group in a directory.
 ///
 /// # Errors
 /// The store's.
-pub fn account_of(tx: &Tx<'_>, dir: InodeNo, uid: Option<u32>) -> io::Result<Option<HistoryAccount>> {
-    let Some(inode) = tx.find_inode(dir)? else { return Ok(None) };
-    let owner = Attr { uid: uid.unwrap_or(inode.attr.uid), ..inode.attr };
-
+pub fn account_of(tx: &Tx<'_>, dir: InodeNo, owner: &Attr) -> io::Result<Option<HistoryAccount>> {
     let mut directories = Directories::default();
     let dirs: Vec<_> = directories.chain(tx, dir)?.iter().map(|(above, _)| *above).collect();
-    Ok(allowance::payer(tx, &mut directories, dirs, &owner)?.map(|(account, _)| account))
+    Ok(allowance::payer(tx, &mut directories, dirs, owner)?.map(|(account, _)| account))
 }
 
 /// Whether what cannot give way exceeds an allowance. A long queue is judged by its oldest items.
