@@ -10,7 +10,8 @@ use super::ops::data::prepared;
 use super::ops::data::slices::next_after;
 use super::ops::session::buckets_of;
 use super::rows::{corrupt, decode, number};
-use dfs_proto::v1::{self, Kind, LeaseKind, Timestamp};
+use dfs_proto::limits::PATH_MAX;
+use dfs_proto::v1::{self, LeaseKind, Timestamp};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo, NodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -312,45 +313,67 @@ pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSe
     Ok(files.into_iter().take(limit).collect())
 }
 
-/// One path for each of these inodes that has a name. Reads all entries, and keeps those of directories in
-/// memory.
+/// One path for each of these inodes that has one within `PATH_MAX`. All paths grow by one name at a time.
 pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<InodeNo, Vec<u8>>> {
+    let mut paths = BTreeMap::new();
+    // The inode that a path has reached, those that it has passed, and their names.
+    let mut unfinished: Vec<(InodeNo, Vec<InodeNo>, Vec<u8>)> =
+        inos.iter().map(|ino| (*ino, Vec::new(), Vec::new())).collect();
+
+    while !unfinished.is_empty() {
+        let entries = entries_of(kv, &unfinished.iter().map(|(top, ..)| *top).collect())?;
+        for (top, mut passed, below) in std::mem::take(&mut unfinished) {
+            let Some((dir, name)) = entries.get(&top) else { continue };
+            let path = [b"/".as_slice(), name.as_slice(), below.as_slice()].concat();
+            passed.push(top);
+
+            // A corrupt state may have a directory cycle.
+            if path.len() > PATH_MAX || passed.contains(dir) {
+                continue;
+            }
+            if *dir == InodeNo::ROOT {
+                paths.insert(passed[0], path);
+            } else {
+                unfinished.push((*dir, passed, path));
+            }
+        }
+    }
+    Ok(paths)
+}
+
+/// The directory and name of one entry for each inode. It scans the entries only for inodes that should have
+/// one and are not in the parent index.
+fn entries_of(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<InodeNo, (InodeNo, Vec<u8>)>> {
     let tx = Tx::new(kv);
+    let entry = |key: &[u8], dir_at| -> io::Result<(InodeNo, Vec<u8>)> {
+        Ok((InodeNo(number(key, dir_at)?), keys::tail(key, 2).unwrap_or_default().to_vec()))
+    };
+
     let mut entries = BTreeMap::new();
-    let (mut from, to) = keys::table(tag::DENTRY);
-    loop {
-        let range = (from, to.clone());
+    let mut unindexed = BTreeSet::new();
+    for ino in inos {
+        let links = keys::parents_after(*ino, keys::NO_PARENT);
+        if let Some(link) = tx.collect(&links, 1, |key, _| entry(key, 1))?.pop() {
+            entries.insert(*ino, link);
+        } else if attr(kv, *ino)?.is_none_or(|attr| attr.nlink > 0) {
+            unindexed.insert(*ino);
+        }
+    }
+
+    let mut range = keys::table(tag::DENTRY);
+    while !unindexed.is_empty() {
         let page =
             tx.collect(&range, PAGE, |key, value| Ok((key.to_vec(), decode::<v1::DentryRow>(key, value)?)))?;
         for (key, row) in &page {
-            if row.kind() == Kind::Dir || inos.contains(&InodeNo(row.ino)) {
-                let name = keys::tail(key, 2).unwrap_or_default().to_vec();
-                entries.insert(InodeNo(row.ino), (InodeNo(number(key, 0)?), name));
+            if unindexed.remove(&InodeNo(row.ino)) {
+                entries.insert(InodeNo(row.ino), entry(key, 0)?);
             }
         }
 
         let Some((last, _)) = page.last() else { break };
-        from = keys::successor(last);
+        range.0 = keys::successor(last);
     }
-
-    let path_of = |ino: InodeNo| {
-        let mut names = Vec::new();
-        let mut at = ino;
-        while at != InodeNo::ROOT {
-            let (parent, name) = entries.get(&at)?;
-            names.push(name.as_slice());
-            // A corrupt state may have a directory cycle.
-            if names.len() > entries.len() {
-                return None;
-            }
-            at = *parent;
-        }
-
-        names.push(b"");
-        names.reverse();
-        Some((ino, names.join(&b'/')))
-    };
-    Ok(inos.iter().copied().filter_map(path_of).collect())
+    Ok(entries)
 }
 
 /// Whether an extent of a chunk begins there.
