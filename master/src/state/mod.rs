@@ -29,6 +29,7 @@ mod repair;
 pub mod restored;
 pub mod retention;
 mod rows;
+mod sort;
 #[cfg(test)]
 mod tests;
 pub mod usage;
@@ -46,7 +47,7 @@ use ops::session;
 use rows::{OpResult, answered, corrupt, refused};
 use std::io;
 
-pub use check::{Check, Findings, check_invariants};
+pub use check::{Check, Findings, Report, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::automatic_backups;
@@ -59,6 +60,7 @@ pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots
 pub use ops::namespace::{storage_policy, trash};
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
+pub use sort::{BlockFile, Scratch};
 
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the
 /// replication factors of their files, and the first in which long operations run in steps. Entries of

@@ -12,7 +12,6 @@ use crate::state::rows::{OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::DEPTH_MAX;
 use dfs_proto::v1::{DirectoryRow, ErrorCode, Height, HeightCount, TreeState};
-use std::collections::BTreeMap;
 use std::io;
 
 /// Stands for all greater heights. That bounds a row, and the ancestors that a change reaches.
@@ -122,22 +121,22 @@ pub fn deepest(kv: &dyn Kv, dir: InodeNo) -> io::Result<u32> {
     Ok(of(kv, dir)? + height_of(&row(&Tx::new(kv), dir)?) - 1)
 }
 
-/// The directories whose heights disagree with the rows of their subdirectories.
-pub(in crate::state) fn miscounted(rows: &BTreeMap<u64, DirectoryRow>, tree: &TreeState) -> Vec<u64> {
-    let ledger = newest_ledger(tree);
-    let stored =
-        |row: &DirectoryRow| row.height.clone().filter(|height| height.ledger == ledger).unwrap_or_default();
-    let mut children = BTreeMap::<u64, Vec<HeightCount>>::new();
-    for row in rows.values() {
-        recount_child(children.entry(row.parent).or_default(), 0, stored(row).counted);
-    }
+/// A row's heights in the newest ledger.
+pub(in crate::state) fn stored(row: &DirectoryRow, tree: &TreeState) -> Height {
+    row.height.clone().filter(|height| height.ledger == newest_ledger(tree)).unwrap_or_default()
+}
 
-    let is_complete = ledger > 0 && tree.recount.is_none();
-    let is_wrong = |(dir, row): &(&u64, &DirectoryRow)| {
-        let height = stored(row);
-        let is_counted = height.counted > 0 || (is_complete && row.parent != 0);
-        height.children != children.remove(*dir).unwrap_or_default()
-            || (is_counted && height.counted != of_children(&height.children))
-    };
-    rows.iter().filter(is_wrong).map(|(dir, _)| *dir).collect()
+/// Whether a directory's heights disagree with those at which its subdirectories are counted.
+pub(in crate::state) fn is_miscounted(
+    row: &DirectoryRow,
+    tree: &TreeState,
+    subdirs: impl Iterator<Item = u32>,
+) -> bool {
+    let mut children = Vec::new();
+    subdirs.for_each(|counted| recount_child(&mut children, 0, counted));
+
+    let height = stored(row, tree);
+    let is_complete = tree.ledger > 0 && tree.recount.is_none();
+    let is_counted = height.counted > 0 || (is_complete && row.parent != 0);
+    height.children != children || (is_counted && height.counted != of_children(&height.children))
 }

@@ -2,6 +2,7 @@
 
 mod allowances;
 mod commits;
+mod damage;
 mod dead_bytes;
 mod encryption;
 mod history;
