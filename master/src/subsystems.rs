@@ -27,6 +27,7 @@ use crate::chunks::tiers::claims::TierClaims;
 use crate::chunks::tiers::scrub::TierScrub;
 use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::worker::QueueWorker;
+use crate::fsck::{CheckJob, Checks};
 use crate::leader::context::MasterContext;
 use crate::leader::job::JobSet;
 use crate::leader::membership::MembershipKeeper;
@@ -47,7 +48,7 @@ use dfs_proto::v1::{self, system};
 use dfs_proto::{ChunkId, SessionId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// Everything that the leader keeps in memory for one term.
 ///
@@ -66,8 +67,7 @@ pub struct Subsystems {
     pub compactions: Arc<Compactions>,
     /// The state of the tier upkeep job, for `dfs tier`, `dfs keys` and `dfs status`.
     pub tier_upkeep: Arc<UpkeepStates>,
-    /// Held while `dfs fsck` runs.
-    pub fsck: Arc<Semaphore>,
+    pub fsck: Arc<Checks>,
 }
 
 impl Term for Subsystems {
@@ -128,7 +128,7 @@ impl Term for Subsystems {
             doubts_time,
             compactions: Arc::default(),
             tier_upkeep: Arc::default(),
-            fsck: Arc::new(Semaphore::new(1)),
+            fsck: Arc::default(),
         }))
     }
 
@@ -181,6 +181,7 @@ impl Term for Subsystems {
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
         crate::backup::automatic::run::spawn_jobs(&self.backups, jobs);
+        jobs.spawn(CheckJob(Arc::clone(&self.fsck)));
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });

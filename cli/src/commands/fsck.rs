@@ -49,10 +49,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
             problems.push(problem);
         }
 
-        progress.set_message(format!(
-            "checked {} files, and {} replicas of {} chunks",
-            reply.files, reply.replicas, reply.chunks
-        ));
+        progress.set_message(if reply.activity.is_empty() {
+            format!(
+                "checked {} files, and {} replicas of {} chunks",
+                reply.files, reply.replicas, reply.chunks
+            )
+        } else {
+            reply.activity.clone()
+        });
         last = reply;
     }
 

@@ -2,7 +2,7 @@
 //! recorded by then.
 
 use super::lost_files::Lost;
-use super::{AT_ONCE, PAGE, Replies, report};
+use super::{AT_ONCE, Replies, read_chunks, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::tiers::health;
@@ -24,7 +24,7 @@ pub async fn check(
     let mut after = ChunkId(0);
     let mut dependence = host_loss::Dependence::default();
     while manager.uses_forms() {
-        let mut page = state::chunks(&*manager.kv(), after, PAGE).map_err(FsError::from)?;
+        let mut page = read_chunks(manager, after).await?;
         let Some(last) = page.last() else { break };
         after = ChunkId(last.chunk);
         page.retain(|chunk| chunk.form.is_some() && chunk.live > 0);
@@ -37,8 +37,9 @@ pub async fn check(
             .buffer_unordered(AT_ONCE);
         while let Some((problem, loss)) = checks.next().await {
             report(replies, reply, problem.as_slice()).await?;
-            lost.extend(loss);
+            lost.chunks.extend(loss);
         }
+        lost.limit(manager).await?;
     }
 
     // The leader has read the objects, but clients read them through the daemons.

@@ -2,33 +2,39 @@
 //! by asking the daemons for every listed replica. The cluster keeps serving. A corrupt or missing replica is
 //! recorded as if its daemon had reported it, so repair replaces it.
 //!
-//! With `--repair`, commands correct the faults in the state ([`crate::state::Findings`]); each verifies its
+//! With `--repair`, commands correct the faults in the state ([`crate::state::Report`]); each verifies its
 //! fault again. The check then repeats, because one correction may expose another fault, and rows that
 //! changed during a check are left to the next one. Finally the check waits until the faulty replicas are
 //! re-replicated. Where no replica is left, it names the affected files instead.
 
 mod forms;
 mod lost_files;
+mod metadata;
+mod progress;
 mod repair;
+mod scratch;
+
+pub use progress::{CheckJob, Checks};
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
 use crate::chunks::repair::plan::ReplicaFault;
 use crate::chunks::{self, replicas};
-use crate::leader::state::LeaderState;
 use crate::leader::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::namespace::state::Namespace;
-use crate::state::{self, Findings};
-use crate::storage::state_store::export::Piece;
+use crate::state;
 use dfs_proto::limits::{COPY_WAIT_MS, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
 use dfs_proto::{ByteLen, ChunkId, FsResult, NodeId};
 use futures::StreamExt;
 use lost_files::Lost;
+use progress::{Figures, Turn};
+use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -36,24 +42,18 @@ use tonic::Status;
 const PAGE: usize = 1024;
 const AT_ONCE: usize = 16;
 const PROGRESS: u64 = 256;
-/// The maximum number of invariant violations, and of files with lost data, that are reported individually.
-const PROBLEMS_MAX: usize = 1000;
+/// A repair waits for this many faulty replicas before it looks for more.
+const FAULTY_MAX: usize = 16 * PAGE;
 /// The maximum number of problems in one reply: a line may contain a whole path.
 const PROBLEMS_AT_ONCE: usize = 64;
 
 type Replies = mpsc::Sender<Result<FsckReply, Status>>;
 
-/// Runs the check and streams its findings, until it is done or the requester disconnects. `_exclusive`
-/// allows one check at a time, because a check holds about the whole state in memory.
-pub async fn run(
-    namespace: Arc<Namespace>,
-    options: Options,
-    replies: Replies,
-    _exclusive: OwnedSemaphorePermit,
-) {
+/// Runs the check and streams its findings, until it is done or the requester disconnects.
+pub async fn run(namespace: Arc<Namespace>, options: Options, replies: Replies, turn: Turn) {
     let mut ended = namespace.leader.ended();
     let result = tokio::select! {
-        result = check(&namespace, options, &replies) => result,
+        result = check(&namespace, options, &turn.figures, &replies) => result,
         _ = ended.wait_for(|ended| *ended) => Err(NotLeading::default().into()),
         () = replies.closed() => return,
     };
@@ -63,7 +63,10 @@ pub async fn run(
         Err(LeaderError::NotLeading(_)) => {
             Status::unavailable("this master lost leadership during the check: run it again")
         }
-        Err(error) => Status::internal(error.to_string()),
+        Err(error) => {
+            turn.record_failure(error.to_string());
+            Status::internal(error.to_string())
+        }
     };
 
     // The requester may have disconnected.
@@ -79,50 +82,61 @@ pub struct Options {
     pub repair: bool,
 }
 
-async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) -> LeaderResult {
+async fn check(
+    namespace: &Arc<Namespace>,
+    options: Options,
+    figures: &Arc<Figures>,
+    replies: &Replies,
+) -> LeaderResult {
     let Options { deep, repair } = options;
     namespace.leader.master.confirm().await?;
     let mut reply = FsckReply::default();
-    if repair {
-        repair::repair_state(namespace, replies, &mut reply).await?;
-    }
-
-    let findings = check_state(&namespace.leader, &mut reply).await?;
-    reply.problems = shortened(findings.problems);
+    let problems = if repair {
+        repair::repair_state(namespace, figures, replies, &mut reply).await?
+    } else {
+        metadata::check(&namespace.leader, figures, replies, &mut reply).await?.problems
+    };
+    reply.problems = problems;
     send(replies, &mut reply).await?;
 
+    figures.next_step("replicas");
+    let manager = &namespace.chunks;
     let mut faulty = Vec::new();
-    let mut lost = Lost::new();
+    let mut lost = Lost::default();
     let mut after = ChunkId(0);
     loop {
-        let page = state::chunks(&*namespace.kv(), after, PAGE)
-            .map_err(|error| store_failed("reading the chunks", &error))?;
+        let page = read_chunks(manager, after).await?;
         let Some(last) = page.last() else { break };
 
         after = ChunkId(last.chunk);
-        let found = check_chunks(&namespace.chunks, &page, deep, replies, &mut reply, &mut lost).await?;
+        let found = check_chunks(manager, &page, deep, figures, replies, &mut reply, &mut lost).await?;
         if repair {
             faulty.extend(found);
         } else {
             let problems: Vec<_> = found.into_iter().map(|faulty| faulty.problem).collect();
             report(replies, &mut reply, &problems).await?;
         }
+
+        if faulty.len() >= FAULTY_MAX {
+            repair::await_replicas(manager, replies, mem::take(&mut faulty), &mut reply, &mut lost).await?;
+        }
+        lost.limit(manager).await?;
     }
 
-    forms::check(&namespace.chunks, deep, replies, &mut reply, &mut lost).await?;
-    let left = repair::await_replicas(&namespace.chunks, replies, faulty, &mut reply, &mut lost).await?;
-    report(replies, &mut reply, &left).await?;
-
-    if !lost.is_empty() {
-        let kv = namespace.kv();
-        let files = namespace.leader.master.env.blocking(move || lost_files::report(&*kv, &lost)).await;
-        let files =
-            files.map_err(|error| store_failed("finding files with lost or unavailable data", &error))?;
-        report(replies, &mut reply, &files).await?;
-    }
+    forms::check(manager, deep, replies, &mut reply, &mut lost).await?;
+    repair::await_replicas(manager, replies, faulty, &mut reply, &mut lost).await?;
+    let files = lost.report(manager).await?;
+    report(replies, &mut reply, &files).await?;
 
     reply.done = true;
     send(replies, &mut reply).await
+}
+
+/// A page of the chunks above `after`.
+async fn read_chunks(manager: &ChunkManager, after: ChunkId) -> FsResult<Vec<ChunkState>> {
+    let kv = manager.kv();
+    let page = manager.leader.master.env.blocking(move || state::chunks(&*kv, after, PAGE)).await;
+    page.map_err(|error| store_failed("reading the chunks", &error))
 }
 
 /// Checks every replica of these chunks. Returns the missing or corrupt ones, and adds to `lost` the chunks
@@ -131,10 +145,12 @@ async fn check_chunks(
     manager: &ChunkManager,
     chunks: &[ChunkState],
     deep: bool,
+    figures: &Figures,
     replies: &Replies,
     reply: &mut FsckReply,
     lost: &mut Lost,
 ) -> LeaderResult<Vec<repair::FaultyReplica>> {
+    let lost = &mut lost.chunks;
     let mut replicas = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
@@ -161,6 +177,7 @@ async fn check_chunks(
     let mut faulty = Vec::new();
     while let Some((chunk, length, node, found)) = asked.next().await {
         reply.replicas += 1;
+        figures.replicas.store(reply.replicas, Ordering::Relaxed);
         let may_return = match &found {
             Replica::Away => Some(true),
             Replica::Faulty(fault, _) if fault.away || fault.missing => Some(fault.away),
@@ -206,55 +223,9 @@ async fn report(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -
 
 /// Sends the findings so far; each problem is reported once.
 async fn send(replies: &Replies, reply: &mut FsckReply) -> LeaderResult {
-    let next = FsckReply { problems: Vec::new(), mended: Vec::new(), ..reply.clone() };
-    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| NotLeading::default().into())
-}
-
-/// Checks a consistent view of the whole state, and counts its files and chunks.
-async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Findings> {
-    let export = Arc::new(leader.master.node.export());
-    let mut check = state::Check::default();
-    loop {
-        let from = Arc::clone(&export);
-        let mut so_far = check;
-        let (back, more) = leader
-            .master
-            .env
-            .blocking(move || {
-                let more = match from.next()? {
-                    Piece::Rows(rows) => {
-                        rows.iter().for_each(|(key, value)| so_far.row(key, value));
-                        true
-                    }
-                    Piece::End => false,
-                    Piece::Cancelled => {
-                        return Err(std::io::Error::other("the stream switched to another leader's state"));
-                    }
-                };
-                Ok((so_far, more))
-            })
-            .await
-            .map_err(|error| store_failed("reading the state", &error))?;
-        check = back;
-
-        if !more {
-            break;
-        }
-        tokio::task::yield_now().await;
-    }
-
-    (reply.files, reply.chunks) = check.seen();
-    Ok(leader.master.env.blocking(move || Ok(check.findings())).await?)
-}
-
-/// Truncates the list to the problems that are reported individually.
-fn shortened(mut problems: Vec<String>) -> Vec<String> {
-    if problems.len() > PROBLEMS_MAX {
-        let more = format!("and {} more", problems.len() - PROBLEMS_MAX);
-        problems.truncate(PROBLEMS_MAX);
-        problems.push(more);
-    }
-    problems
+    let next =
+        FsckReply { problems: Vec::new(), mended: Vec::new(), activity: String::new(), ..reply.clone() };
+    replies.send(Ok(mem::replace(reply, next))).await.map_err(|_| NotLeading::default().into())
 }
 
 enum Replica {

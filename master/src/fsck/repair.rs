@@ -2,7 +2,8 @@
 //! replaced.
 
 use super::lost_files::Lost;
-use super::{PROBLEMS_AT_ONCE, Replies, check_state, send};
+use super::progress::Figures;
+use super::{PROBLEMS_AT_ONCE, Replies, metadata, report, send};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair::{self, transfer_timeout};
 use crate::chunks::replicas;
@@ -10,11 +11,12 @@ use crate::chunks::stripe::Stripe;
 use crate::leader::LeaderResult;
 use crate::namespace::recall_guard::Claim;
 use crate::namespace::state::Namespace;
+use crate::state::Report;
 use crate::{leader, state};
 use dfs_proto::limits::{MEND_FAULTS_MAX, OPERATION_MS};
 use dfs_proto::v1::fault::What;
 use dfs_proto::v1::{self, ErrorCode, FsckReply, system, system_answer};
-use dfs_proto::{ByteLen, ChunkId, FsError, NodeId, SessionId};
+use dfs_proto::{ByteLen, ChunkId, FsError, FsResult, NodeId, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,21 +29,51 @@ const CLAIM_WAIT: Duration = Duration::from_millis(OPERATION_MS);
 /// The interval for polling whether replicas have been re-replicated.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Checks and repairs the state until no repairable fault remains.
+/// Checks and repairs the state until no repairable fault remains. Returns the problems that are left.
 pub async fn repair_state(
     namespace: &Arc<Namespace>,
+    figures: &Arc<Figures>,
     replies: &Replies,
     reply: &mut FsckReply,
-) -> LeaderResult {
+) -> LeaderResult<Vec<String>> {
     for _ in 0..ROUNDS {
-        let findings = check_state(&namespace.leader, reply).await?;
-        let mut seen = findings.mended;
-        let mut any = false;
+        let found = metadata::check(&namespace.leader, figures, replies, reply).await?;
+        if found.problems.is_empty() {
+            return Ok(Vec::new());
+        }
+        if !repair_round(namespace, found, replies, reply).await? {
+            break;
+        }
+    }
+
+    Ok(metadata::check(&namespace.leader, figures, replies, reply).await?.problems)
+}
+
+/// Reads the faults for one command from the scratch files.
+async fn next_faults(namespace: &Namespace, mut found: Report) -> FsResult<(Vec<v1::Fault>, Report)> {
+    let read = namespace.leader.master.env.blocking(move || Ok((found.next_faults(MEND_FAULTS_MAX)?, found)));
+    read.await.map_err(|error| leader::store_failed("reading the faults", &error))
+}
+
+/// Proposes the faults of one check. Returns whether any was repaired.
+async fn repair_round(
+    namespace: &Arc<Namespace>,
+    mut found: Report,
+    replies: &Replies,
+    reply: &mut FsckReply,
+) -> LeaderResult<bool> {
+    let mut seen = found.mended;
+    let mut any = false;
+    loop {
+        let (page, rest) = next_faults(namespace, found).await?;
+        found = rest;
+        if page.is_empty() {
+            return Ok(any);
+        }
 
         // New names get commands of their own, because snapshots must not see them.
         let adds_name = |fault: &v1::Fault| matches!(fault.what, Some(What::Nameless(_)));
-        let groups = findings.faults.chunk_by(|a, b| adds_name(a) == adds_name(b));
-        let commands: Vec<_> = groups.flat_map(|group| group.chunks(MEND_FAULTS_MAX)).collect();
+        let commands: Vec<_> = page.chunk_by(|a, b| adds_name(a) == adds_name(b)).collect();
         for faults in commands {
             // The requester may disconnect at any time. A separate task keeps the claim until the proposal
             // completes.
@@ -57,13 +89,7 @@ pub async fn repair_state(
             reply.mended = lines;
             send(replies, reply).await?;
         }
-
-        if !any {
-            break;
-        }
     }
-
-    Ok(())
 }
 
 fn unfinished(error: &tokio::task::JoinError) -> FsError {
@@ -146,14 +172,14 @@ impl FaultyReplica {
 }
 
 /// Waits until the faulty replicas are re-replicated, or until none has completed for as long as one copy may
-/// take. Returns the remaining problems, and adds chunks without a good replica to `lost`.
+/// take. Reports the remaining problems, and adds chunks without a good replica to `lost`.
 pub async fn await_replicas(
     manager: &ChunkManager,
     replies: &Replies,
     mut faulty: Vec<FaultyReplica>,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> LeaderResult<Vec<String>> {
+) -> LeaderResult {
     let longest = faulty.iter().map(|faulty| faulty.length.get()).max().unwrap_or(0);
     let patience = transfer_timeout(longest, manager.leader.master.settings.repair_bandwidth);
     let mut end = Instant::now() + patience;
@@ -176,6 +202,7 @@ pub async fn await_replicas(
 
     let (damaged, unrecoverable): (Vec<_>, Vec<_>) =
         faulty.into_iter().partition(|faulty| faulty.has_others(manager));
+    let lost = &mut lost.chunks;
     lost.extend(unrecoverable.into_iter().map(|faulty| (faulty.chunk, true)));
 
     let stripes =
@@ -187,5 +214,7 @@ pub async fn await_replicas(
             .filter(|(id, _)| !lost.contains_key(id))
             .collect::<Vec<_>>(),
     );
-    Ok(damaged.into_iter().map(|faulty| faulty.problem).collect())
+
+    let left: Vec<_> = damaged.into_iter().map(|faulty| faulty.problem).collect();
+    report(replies, reply, &left).await
 }

@@ -115,15 +115,10 @@ impl v1::admin_server::Admin for AdminService {
         let v1::FsckRequest { deep, now_ms, proof, repair } = request.into_inner();
         let purpose = if repair { "fsck repair" } else { "fsck" };
         let term = self.authorize_admin(purpose, 0, now_ms, proof).await?;
-        let exclusive = Arc::clone(&term.fsck).try_acquire_owned();
-        let exclusive = exclusive.map_err(|_| Status::resource_exhausted("another check is under way"))?;
+        let turn =
+            term.fsck.begin().ok_or_else(|| Status::resource_exhausted("another check is under way"))?;
         let (replies, outgoing) = mpsc::channel(1);
-        tokio::spawn(fsck::run(
-            Arc::clone(&term.namespace),
-            fsck::Options { deep, repair },
-            replies,
-            exclusive,
-        ));
+        tokio::spawn(fsck::run(Arc::clone(&term.namespace), fsck::Options { deep, repair }, replies, turn));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 

@@ -68,6 +68,22 @@ async fn damage_is_found_and_repaired_and_caching_clients_see_the_repair() {
     master.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn faults_beyond_those_that_are_listed_are_counted_and_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let address = master.address().to_owned();
+    client(&address).await.goodbye().await;
+
+    let strays = (5000..8000).map(|ino| (keys::xattr(InodeNo(ino), b"user.stray", 0), Some(vec![1])));
+    master.node().kv().apply(&write_set(strays)).unwrap();
+    assert_eq!(fsck(&address, false).await.problems[1000..], ["and 2000 more"]);
+
+    let reply = fsck(&address, true).await;
+    assert_eq!((reply.mended.len(), reply.problems.len()), (3000, 0));
+    master.shutdown().await;
+}
+
 /// The row of an inode that counts more names than it has.
 fn with_five_names(kv: &dyn Kv, ino: u64) -> (Vec<u8>, Option<Vec<u8>>) {
     let key = keys::inode(InodeNo(ino));
