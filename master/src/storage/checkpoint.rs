@@ -7,6 +7,9 @@
 //! end      u32 0  u64 number of rows  u32 CRC-32C of the twelve bytes before
 //! ```
 //!
+//! From feature level 7 the magic is "dfsSNAP2". Each payload is then one zstd frame, and the end also has the
+//! size of all uncompressed payloads, as a u64 after the number of rows.
+//!
 //! Numbers are little endian. A file is written under a temporary name, fsynced, read back from the medium
 //! and verified. Only then is it renamed into place and the directory fsynced.
 //!
@@ -20,16 +23,25 @@ use super::raft_meta::{self, AppliedRow, SnapshotMeta};
 #[cfg(any(test, feature = "sim"))]
 use super::sim::SimStorage;
 use super::state_store::export::Rows;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use dfs_env::defect::{self, Defect};
+use dfs_proto::FeatureLevel;
 use dfs_proto::checksum::{crc32c, crc32c_append};
 use prost::Message;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 const MAGIC: &[u8; 8] = b"dfsSNAP1";
+const COMPRESSED_MAGIC: &[u8; 8] = b"dfsSNAP2";
+const ZSTD_LEVEL: i32 = 1;
+/// A file is synced after this many bytes. One sync of gigabytes would hold up those of the Raft log.
+pub const SYNC_BYTES: u64 = 32 << 20;
+/// How often a long step logs its progress.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The target size of a block, and its maximum size (a row is never split).
 pub const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_MAX: u32 = 64 << 20;
@@ -37,7 +49,13 @@ const EXTENSION: &str = "snapshot";
 
 /// A checkpoint's bytes: in memory, or a file that stays readable after it is unlinked.
 #[derive(Clone, Debug)]
-pub struct CheckpointData(Source);
+pub struct CheckpointData(Source, ReadPosition);
+
+/// The offset that the latest reader of a checkpoint has reached.
+pub type ReadPosition = Arc<AtomicU64>;
+
+/// Takes a row's key and value.
+pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
 #[derive(Clone, Debug)]
 enum Source {
@@ -46,9 +64,18 @@ enum Source {
 }
 
 impl CheckpointData {
+    fn of(source: Source) -> Self {
+        Self(source, ReadPosition::default())
+    }
+
+    /// The same bytes, whose readers report to `position`.
+    pub fn watched(self, position: &ReadPosition) -> Self {
+        Self(self.0, Arc::clone(position))
+    }
+
     /// No bytes at all.
     pub fn empty() -> Self {
-        Self(Source::Memory(Bytes::new()))
+        Self::of(Source::Memory(Bytes::new()))
     }
 
     /// The bytes of a file.
@@ -56,12 +83,12 @@ impl CheckpointData {
     /// # Errors
     /// When it cannot be opened.
     pub fn file(path: &Path) -> io::Result<Self> {
-        Ok(Self(Source::File(Arc::new(fs::File::open(path)?), path.to_owned())))
+        Ok(Self::of(Source::File(Arc::new(fs::File::open(path)?), path.to_owned())))
     }
 
     #[cfg(fuzzing)]
     pub fn memory(bytes: Bytes) -> Self {
-        Self(Source::Memory(bytes))
+        Self::of(Source::Memory(bytes))
     }
 
     /// Up to `length` bytes from `offset`; empty at the end.
@@ -105,12 +132,38 @@ impl CheckpointData {
         }
     }
 
+    /// About the size without compression. It is the length if the file's end is damaged.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn row_bytes(&self) -> io::Result<u64> {
+        const END_BYTES: usize = 24;
+
+        let length = self.length()?;
+        let end = self.read_at(length.saturating_sub(END_BYTES as u64), END_BYTES)?;
+        if end.len() < END_BYTES || self.read_at(0, MAGIC.len())? != COMPRESSED_MAGIC.as_slice() {
+            return Ok(length);
+        }
+
+        let mut numbers = &end[4..];
+        let rows = numbers.get_u64_le();
+        let totals = Totals { is_compressed: true, rows, bytes: numbers.get_u64_le() };
+        Ok(if end == totals.end() { totals.bytes } else { length })
+    }
+
+    /// The length of the header and the blocks that precede the first damaged or missing byte.
+    pub fn intact_length(&self) -> u64 {
+        let Ok(mut reader) = self.open() else { return 0 };
+        while matches!(reader.stored_block(), Ok(Some(_))) {}
+        reader.checked_bytes
+    }
+
     /// Opens the checkpoint from its beginning.
     ///
     /// # Errors
     /// When the header is damaged.
     pub fn open(&self) -> io::Result<CheckpointReader> {
-        CheckpointReader::new(Box::new(Cursor(self.clone(), 0)))
+        CheckpointReader::new(Box::new(Cursor { data: self.clone(), offset: 0, logged: Instant::now() }))
     }
 
     /// Reads everything and checks every checksum.
@@ -126,16 +179,50 @@ impl CheckpointData {
 pub struct CheckpointReader {
     from: io::BufReader<Box<dyn Read + Send>>,
     pub header: AppliedRow,
-    rows: u64,
+    totals: Totals,
+    /// The length of the header and of the blocks read so far.
+    checked_bytes: u64,
 }
 
-struct Cursor(CheckpointData, u64);
+/// What a checkpoint's end records.
+struct Totals {
+    is_compressed: bool,
+    rows: u64,
+    bytes: u64,
+}
+
+impl Totals {
+    fn new(is_compressed: bool) -> Self {
+        Self { is_compressed, rows: 0, bytes: 0 }
+    }
+
+    fn end(&self) -> Vec<u8> {
+        let mut end = [0_u32.to_le_bytes().as_slice(), &self.rows.to_le_bytes()].concat();
+        if self.is_compressed {
+            end.extend(self.bytes.to_le_bytes());
+        }
+        end.extend(crc32c(&end).to_le_bytes());
+        end
+    }
+}
+
+struct Cursor {
+    data: CheckpointData,
+    offset: u64,
+    logged: Instant,
+}
 
 impl Read for Cursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.0.read_at(self.1, buffer.len())?;
+        let bytes = self.data.read_at(self.offset, buffer.len())?;
         buffer[..bytes.len()].copy_from_slice(&bytes);
-        self.1 += bytes.len() as u64;
+        self.offset += bytes.len() as u64;
+
+        self.data.1.store(self.offset, Ordering::Relaxed);
+        if self.logged.elapsed() >= PROGRESS_INTERVAL {
+            self.logged = Instant::now();
+            tracing::info!(offset = self.offset, bytes = self.data.length()?, "reading a checkpoint");
+        }
         Ok(bytes.len())
     }
 }
@@ -154,7 +241,8 @@ impl CheckpointReader {
         from.read_exact(&mut magic)?;
 
         let length = number(&mut from)?;
-        if &magic != MAGIC || length > 1 << 20 {
+        let is_compressed = &magic == COMPRESSED_MAGIC;
+        if !(is_compressed || &magic == MAGIC) || length > 1 << 20 {
             return Err(invalid("not a checkpoint file"));
         }
 
@@ -164,12 +252,13 @@ impl CheckpointReader {
         if number(&mut from)? != sum {
             return Err(invalid("the checkpoint's header is damaged"));
         }
-        Ok(Self { from, header: AppliedRow::read(&row)?, rows: 0 })
+        let header = AppliedRow::read(&row)?;
+        Ok(Self { from, header, totals: Totals::new(is_compressed), checked_bytes: 16 + u64::from(length) })
     }
 
     /// Reads the rest and checks every checksum.
     pub(crate) fn verify(mut self) -> io::Result<AppliedRow> {
-        while self.block()?.is_some() {}
+        while self.each_row(&mut |_, _| Ok(()))? {}
         Ok(self.header)
     }
 
@@ -178,17 +267,20 @@ impl CheckpointReader {
     /// # Errors
     /// When the block is damaged or the end is missing.
     pub fn block(&mut self) -> io::Result<Option<Rows>> {
+        let mut rows = Rows::new();
+        let has_block = self.each_row(&mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            Ok(())
+        })?;
+        Ok(has_block.then_some(rows))
+    }
+
+    /// The next block's payload as the file has it; None at the end.
+    fn stored_block(&mut self) -> io::Result<Option<Vec<u8>>> {
         let length = number(&mut self.from)?;
         if length == 0 {
-            let mut count = [0; 8];
-            self.from.read_exact(&mut count)?;
-            let sum = crc32c_append(crc32c(&length.to_le_bytes()), &count);
-            if number(&mut self.from)? != sum || u64::from_le_bytes(count) != self.rows {
-                return Err(invalid("the checkpoint's end is damaged"));
-            }
             return Ok(None);
         }
-
         if length > BLOCK_MAX {
             return Err(invalid("a block of the checkpoint is damaged"));
         }
@@ -199,20 +291,41 @@ impl CheckpointReader {
             return Err(invalid("a block of the checkpoint is damaged"));
         }
 
+        self.checked_bytes += 8 + u64::from(length);
+        Ok(Some(payload))
+    }
+
+    /// Passes the rows of the next block to `each`, without copying them. False after the last block.
+    ///
+    /// # Errors
+    /// When the block is damaged, the end is missing, or `each` fails.
+    pub fn each_row(&mut self, each: &mut EachRow<'_>) -> io::Result<bool> {
+        let Some(mut payload) = self.stored_block()? else {
+            let expected = self.totals.end();
+            let mut end = vec![0; expected.len()];
+            self.from.read_exact(&mut end[4..])?;
+            return if end == expected { Ok(false) } else { Err(invalid("the checkpoint's end is damaged")) };
+        };
+
+        if self.totals.is_compressed {
+            payload = zstd::bulk::decompress(&payload, BLOCK_MAX as usize)
+                .map_err(|error| invalid(format!("a block of the checkpoint is damaged: {error}")))?;
+        }
+        self.totals.bytes += payload.len() as u64;
+
         let mut rest = payload.as_slice();
-        let mut rows = Rows::new();
         while !rest.is_empty() {
             let key = number(&mut rest)? as usize;
             let value = number(&mut rest)? as usize;
             if key.checked_add(value).is_none_or(|both| both > rest.len()) {
                 return Err(invalid("a row of the checkpoint is damaged"));
             }
-            rows.push((rest[..key].to_vec(), rest[key..key + value].to_vec()));
+            each(&rest[..key], &rest[key..key + value])?;
+            self.totals.rows += 1;
             rest = &rest[key + value..];
         }
 
-        self.rows += rows.len() as u64;
-        Ok(Some(rows))
+        Ok(true)
     }
 }
 
@@ -294,21 +407,38 @@ impl Drop for Draft {
 /// Writes a checkpoint's header, blocks and end.
 pub struct CheckpointWriter {
     pub draft: Draft,
-    rows: u64,
+    totals: Totals,
+    unsynced_bytes: u64,
 }
 
 impl CheckpointWriter {
-    /// Begins with the header.
+    /// Begins an uncompressed checkpoint, which every release reads.
     ///
     /// # Errors
     /// When the draft cannot be written.
-    pub fn new(mut draft: Draft, header: &AppliedRow) -> io::Result<Self> {
+    pub fn new(draft: Draft, header: &AppliedRow) -> io::Result<Self> {
+        Self::at_level(draft, header, FeatureLevel::V1)
+    }
+
+    /// Begins a checkpoint in the newest format that `level` allows.
+    ///
+    /// # Errors
+    /// When the draft cannot be written.
+    pub fn at_level(mut draft: Draft, header: &AppliedRow, level: FeatureLevel) -> io::Result<Self> {
+        let totals = Totals::new(level >= FeatureLevel::V7);
+        let magic = if totals.is_compressed { COMPRESSED_MAGIC } else { MAGIC };
+
         let row = header.encode_to_vec();
         let length = u32::try_from(row.len()).map_err(invalid)?;
-        let mut bytes = [MAGIC.as_slice(), &length.to_le_bytes(), &row].concat();
+        let mut bytes = [magic.as_slice(), &length.to_le_bytes(), &row].concat();
         bytes.extend(crc32c(&bytes).to_le_bytes());
         draft.write_all(&bytes)?;
-        Ok(Self { draft, rows: 0 })
+        Ok(Self { draft, totals, unsynced_bytes: 0 })
+    }
+
+    /// How many rows were written.
+    pub fn rows(&self) -> u64 {
+        self.totals.rows
     }
 
     /// Adds rows; they follow those of earlier calls in key order.
@@ -329,11 +459,27 @@ impl CheckpointWriter {
             bytes.extend(value);
         }
 
+        self.totals.rows += rows.len() as u64;
+        self.totals.bytes += bytes.len() as u64 - 4;
+        if self.totals.is_compressed {
+            let frame = zstd::bulk::compress(&bytes[4..], ZSTD_LEVEL)?;
+            bytes.truncate(4);
+            bytes.extend(frame);
+        }
+
         let length = u32::try_from(bytes.len() - 4).map_err(invalid)?;
         bytes[..4].copy_from_slice(&length.to_le_bytes());
         bytes.extend(crc32c(&bytes).to_le_bytes());
-        self.rows += rows.len() as u64;
-        self.draft.write_all(&bytes)
+        self.draft.write_all(&bytes)?;
+
+        self.unsynced_bytes += bytes.len() as u64;
+        if let Draft::File(file, _) = &self.draft
+            && self.unsynced_bytes >= SYNC_BYTES
+        {
+            self.unsynced_bytes = 0;
+            file.sync_data()?;
+        }
+        Ok(())
     }
 
     /// What was written to memory since the last call.
@@ -346,9 +492,7 @@ impl CheckpointWriter {
     /// # Errors
     /// When the draft cannot be written.
     pub fn finish(mut self) -> io::Result<Draft> {
-        let mut bytes = [0_u32.to_le_bytes().as_slice(), &self.rows.to_le_bytes()].concat();
-        bytes.extend(crc32c(&bytes).to_le_bytes());
-        self.draft.write_all(&bytes)?;
+        self.draft.write_all(&self.totals.end())?;
         Ok(self.draft)
     }
 }
@@ -414,7 +558,9 @@ impl Checkpoints {
                 let kept = storage.snapshots.lock();
                 Ok(kept
                     .iter()
-                    .map(|(row, bytes)| (row.snapshot_meta(), CheckpointData(Source::Memory(bytes.clone()))))
+                    .map(|(row, bytes)| {
+                        (row.snapshot_meta(), CheckpointData::of(Source::Memory(bytes.clone())))
+                    })
                     .collect())
             }
             Self::Disk(dir) => {
@@ -508,7 +654,8 @@ impl Checkpoints {
                 file.sync_all()?;
                 drop_from_page_cache(file);
                 let file = Arc::new(file.try_clone()?);
-                let row = checked(&CheckpointData(Source::File(Arc::clone(&file), path.clone())), cluster)?;
+                let row =
+                    checked(&CheckpointData::of(Source::File(Arc::clone(&file), path.clone())), cluster)?;
                 let place = dir.join(format!("{}.{EXTENSION}", row.snapshot));
                 fs::rename(&*path, &place)?;
                 sync_dir(dir)?;
@@ -520,12 +667,12 @@ impl Checkpoints {
                         _ => {}
                     }
                 }
-                (row, CheckpointData(Source::File(file, place)))
+                (row, CheckpointData::of(Source::File(file, place)))
             }
             #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Draft::Memory(bytes)) => {
                 let bytes = Bytes::from(std::mem::take(bytes));
-                let data = CheckpointData(Source::Memory(bytes.clone()));
+                let data = CheckpointData::of(Source::Memory(bytes.clone()));
                 let row = checked(&data, cluster)?;
                 let mut kept = storage.snapshots.lock();
                 kept.retain(|(other, _)| other.snapshot != row.snapshot);
@@ -588,8 +735,17 @@ mod tests {
     }
 
     fn write(snapshots: &Checkpoints, index: u64, blocks: &[Rows]) -> (Kept, Option<u64>) {
+        write_at(snapshots, index, blocks, FeatureLevel::V1)
+    }
+
+    fn write_at(
+        snapshots: &Checkpoints,
+        index: u64,
+        blocks: &[Rows],
+        level: FeatureLevel,
+    ) -> (Kept, Option<u64>) {
         let header = AppliedRow::of_snapshot(&meta(index), "c");
-        let mut writer = CheckpointWriter::new(snapshots.draft("d").unwrap(), &header).unwrap();
+        let mut writer = CheckpointWriter::at_level(snapshots.draft("d").unwrap(), &header, level).unwrap();
         for block in blocks {
             writer.block(block).unwrap();
         }
@@ -623,6 +779,24 @@ mod tests {
         assert!(snapshots.keep(draft, "c").unwrap_err().to_string().contains("cluster other"));
     }
 
+    #[test]
+    fn only_level_7_compresses_and_the_size_of_the_rows_stays_known() {
+        let rows: Rows = (0..100).map(|key| (vec![key], vec![7; 991])).collect();
+        let written = |level| {
+            let ((_, data), _) =
+                write_at(&Checkpoints::Sim(SimStorage::new()), 1, std::slice::from_ref(&rows), level);
+            data
+        };
+
+        let plain = written(FeatureLevel::V6);
+        assert_eq!(plain.read_at(0, 8).unwrap(), MAGIC.as_slice());
+        assert!(plain.row_bytes().unwrap() > 100_000);
+
+        let compressed = written(FeatureLevel::V7);
+        assert!(compressed.length().unwrap() < 5_000);
+        assert_eq!(compressed.row_bytes().unwrap(), 100_000);
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
@@ -633,15 +807,16 @@ mod tests {
             ),
             flip: prop::sample::Index,
             bit in 0_u8..8,
+            level in 6_u32..=7,
         ) {
             let snapshots = Checkpoints::Sim(SimStorage::new());
-            let ((_, data), _) = write(&snapshots, 3, &blocks);
+            let ((_, data), _) = write_at(&snapshots, 3, &blocks, FeatureLevel::of(level));
             let rows: Vec<_> = RowIter::from(data.open().unwrap()).collect::<Result<_, _>>().unwrap();
             prop_assert_eq!(rows, blocks.concat());
             let mut bytes = data.read_at(0, usize::MAX >> 1).unwrap().to_vec();
             let at = flip.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            prop_assert!(CheckpointData(Source::Memory(bytes.into())).verify().is_err());
+            prop_assert!(CheckpointData::of(Source::Memory(bytes.into())).verify().is_err());
         }
     }
 }
