@@ -16,7 +16,7 @@
 //! The two newest checkpoints are kept. The log is purged at most up to the older one, so one unreadable file
 //! loses nothing. A master that has just received a checkpoint has no log before it. Until its next
 //! checkpoint it must not lose both that file and its state store; if it does, it gets everything from the
-//! other masters again.
+//! other masters again. A master that trusts its state store keeps a checkpoint only for a transfer.
 
 use super::files::{drop_from_page_cache, invalid, sync_dir};
 use super::raft_meta::{self, AppliedRow, SnapshotMeta};
@@ -46,6 +46,8 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_MAX: u32 = 64 << 20;
 const EXTENSION: &str = "snapshot";
+/// Ends the name of a partly received checkpoint. Earlier releases remove it like any `.tmp` file.
+pub const PARTIAL_SUFFIX: &str = ".partial.tmp";
 
 /// A checkpoint's bytes: in memory, or a file that stays readable after it is unlinked.
 #[derive(Clone, Debug)]
@@ -86,7 +88,6 @@ impl CheckpointData {
         Ok(Self::of(Source::File(Arc::new(fs::File::open(path)?), path.to_owned())))
     }
 
-    #[cfg(fuzzing)]
     pub fn memory(bytes: Bytes) -> Self {
         Self::of(Source::Memory(bytes))
     }
@@ -508,6 +509,11 @@ pub enum Checkpoints {
 /// A checkpoint that is in place.
 pub type Kept = (SnapshotMeta, CheckpointData);
 
+/// The index of a checkpoint's last entry.
+pub fn index_of((meta, _): &Kept) -> u64 {
+    meta.last_log_id.map_or(0, |id| id.index)
+}
+
 /// The name of the checkpoint of one log entry.
 pub fn snapshot_id(last: Option<&raft_meta::LogId>) -> String {
     last.map_or_else(
@@ -526,7 +532,8 @@ impl Checkpoints {
         sync_dir(dir.parent().unwrap_or(&dir))?;
         for entry in fs::read_dir(&dir)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "tmp") {
+            let is_resumable = path.to_string_lossy().ends_with(PARTIAL_SUFFIX);
+            if !is_resumable && path.extension().is_some_and(|extension| extension == "tmp") {
                 fs::remove_file(path)?;
             }
         }
@@ -626,6 +633,17 @@ impl Checkpoints {
         }
     }
 
+    /// Deletes a checkpoint.
+    ///
+    /// # Errors
+    /// When it cannot be deleted.
+    pub fn remove(&self, data: &CheckpointData) -> io::Result<()> {
+        match &data.0 {
+            Source::File(_, path) => fs::remove_file(path),
+            Source::Memory(_) => self.put_aside(data),
+        }
+    }
+
     /// Creates a draft to write a checkpoint to. `name` distinguishes concurrent drafts.
     ///
     /// # Errors
@@ -648,14 +666,27 @@ impl Checkpoints {
     ///
     /// # Errors
     /// When it cannot be written or does not read back as it was written.
-    pub fn keep(&self, mut draft: Draft, cluster: &str) -> io::Result<(Kept, Option<u64>)> {
+    pub fn keep(&self, draft: Draft, cluster: &str) -> io::Result<(Kept, Option<u64>)> {
+        self.keep_watched(draft, cluster, &ReadPosition::default())
+    }
+
+    /// [`Self::keep`] that reports the progress of the verification.
+    ///
+    /// # Errors
+    /// As that.
+    pub fn keep_watched(
+        &self,
+        mut draft: Draft,
+        cluster: &str,
+        position: &ReadPosition,
+    ) -> io::Result<(Kept, Option<u64>)> {
         let (row, data) = match (self, &mut draft) {
             (Self::Disk(dir), Draft::File(file, path)) => {
                 file.sync_all()?;
                 drop_from_page_cache(file);
                 let file = Arc::new(file.try_clone()?);
-                let row =
-                    checked(&CheckpointData::of(Source::File(Arc::clone(&file), path.clone())), cluster)?;
+                let written = CheckpointData::of(Source::File(Arc::clone(&file), path.clone()));
+                let row = checked(&written.watched(position), cluster)?;
                 let place = dir.join(format!("{}.{EXTENSION}", row.snapshot));
                 fs::rename(&*path, &place)?;
                 sync_dir(dir)?;

@@ -10,6 +10,7 @@ pub(crate) mod founding_marker;
 pub(crate) mod identity;
 pub(crate) mod join_marker;
 pub(crate) mod log_record;
+pub(crate) mod partial_checkpoint;
 pub(crate) mod raft_meta;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim;
