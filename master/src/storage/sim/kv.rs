@@ -60,7 +60,7 @@ impl SimKv {
         std::mem::take(&mut self.seen().digests)
     }
 
-    fn all(&self) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub fn all(&self) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let mut rows = BTreeMap::new();
         self.rows.scan(&[], &keys::everything().1, &mut |key, value| {
             rows.insert(key.to_vec(), value.to_vec());

@@ -28,6 +28,8 @@ pub struct SimStorage {
     /// How long a sync takes.
     sync: Mutex<Duration>,
     failing: std::sync::atomic::AtomicBool,
+    /// A crash keeps what the state store has synced, as with fjall.
+    durable: Mutex<bool>,
     owner: Mutex<Option<(String, u64)>>,
     /// The contents of the files `JOINING` and `PEERS`, if they exist.
     pub(crate) joining: Mutex<Option<Vec<u8>>>,
@@ -65,13 +67,22 @@ impl SimStorage {
         Arc::new(Self { kv: SimKv::new(rows), ..Self::default() })
     }
 
+    /// From now on a crash keeps what the state store has synced.
+    pub fn make_durable(&self) {
+        *self.durable.lock() = true;
+    }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        *self.durable.lock()
+    }
+
     /// From now on a sync takes this long.
     pub fn set_sync_time(&self, sync: Duration) {
         *self.sync.lock() = sync;
     }
 
     /// Simulates a machine crash. The log loses a random part of its unsynced entries. The state store loses
-    /// nothing, its unflushed rows, or everything. `draw` returns random numbers.
+    /// nothing, its unflushed rows, or everything unless it is durable. `draw` returns random numbers.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -85,12 +96,13 @@ impl SimStorage {
         }
         log.synced = log.entries.last_key_value().map_or(log.synced, |(last, _)| log.synced.max(last + 1));
         drop(log);
-        let left = [Left::All, Left::Flushed, Left::Nothing][usize::try_from(draw() % 3).unwrap_or(0)];
+        let worst = if self.is_durable() { Left::Flushed } else { Left::Nothing };
+        let left = [Left::All, Left::Flushed, worst][usize::try_from(draw() % 3).unwrap_or(0)];
         self.kv.crash(left)?;
         Ok(Crashed { entries_lost: unsynced - kept, state_lost: left != Left::All })
     }
 
-    /// Makes this storage a copy of `other`, without the state store, which the next start builds again. A
+    /// Makes this storage a copy of `other`. The next start rebuilds the state store, unless it is durable. A
     /// copy of empty storage is a new disk.
     ///
     /// # Errors
@@ -105,7 +117,14 @@ impl SimStorage {
         copy(&self.owner, &other.owner);
         copy(&self.joining, &other.joining);
         copy(&self.marks, &other.marks);
-        self.kv.crash(Left::Nothing)
+
+        self.kv.crash(Left::Nothing)?;
+        if other.is_durable() {
+            self.make_durable();
+            let rows = other.kv.all()?.into_iter().map(|(key, value)| (key, Some(value)));
+            self.kv().apply(&state::write_set(rows))?;
+        }
+        self.kv().flush()
     }
 
     /// Whether the master has voted for the cluster's founder and is not a member yet.
@@ -153,6 +172,10 @@ impl SimStorage {
     /// checkpoint.
     #[must_use]
     pub fn has_spare_snapshot(&self) -> bool {
+        if self.is_durable() {
+            return false;
+        }
+
         let kept = self.snapshots.lock();
         let older = kept.get(1).map(|(row, _)| row.last().map(|id| id.index));
         let purged = self.log().purged.as_ref().map(|id| id.2);
