@@ -6,6 +6,7 @@
 
 use super::types::{self, Entry, Payload};
 use crate::storage::files::invalid;
+use crate::storage::partial_checkpoint::TransferId;
 use crate::storage::raft_meta::{
     AppliedRow, LogId, LogIdRow, MembershipRow, Vote, membership, membership_row,
 };
@@ -45,7 +46,7 @@ pub struct Envelope {
     /// Equal in a request and its reply.
     #[prost(uint64, tag = "3")]
     pub call: u64,
-    #[prost(oneof = "Body", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "Body", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 310, 311, 312, 313")]
     pub body: Option<Body>,
     /// Which restore or recovery began the sender's group; 0: none.
     #[prost(uint64, tag = "20")]
@@ -113,6 +114,16 @@ pub enum Body {
     Expect(ExpectRow),
     #[prost(message, tag = "16")]
     Expecting(ExpectingRow),
+    /// How far has the receiver come with a checkpoint? Release 0.2.0 and earlier refuse this.
+    #[prost(message, tag = "310")]
+    AskInbox(AskInboxRow),
+    #[prost(message, tag = "311")]
+    Inbox(InboxRow),
+    /// A leader continues a transfer that the receiver began, and needs a part of its file.
+    #[prost(message, tag = "312")]
+    ReadPart(PartRow),
+    #[prost(bytes = "bytes", tag = "313")]
+    Part(Bytes),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -128,6 +139,19 @@ pub struct AppendRow {
     /// The sender's high-water mark of the receiver.
     #[prost(message, optional, tag = "5")]
     pub mark: Option<MarkRow>,
+    #[prost(message, optional, tag = "310")]
+    pub needs: Option<NeedsRow>,
+}
+
+/// The entries that the leader's followers still need (`retention.rs`).
+#[derive(Clone, PartialEq, Message)]
+pub struct NeedsRow {
+    /// The last index that every follower has.
+    #[prost(uint64, tag = "1")]
+    pub slowest: u64,
+    /// The same for each follower that is catching up from a checkpoint.
+    #[prost(btree_map = "uint64, uint64", tag = "2")]
+    pub receivers: BTreeMap<u64, u64>,
 }
 
 /// What a master is known to have acknowledged (`voter/high_water_marks.rs`). The first release neither sends
@@ -196,6 +220,37 @@ pub struct SnapshotRow {
     pub vote: Option<VoteRow>,
     #[prost(message, optional, tag = "2")]
     pub meta: Option<AppliedRow>,
+    /// Where the bytes begin. None from release 0.2.0 and earlier, which send the whole file.
+    #[prost(message, optional, tag = "310")]
+    pub start: Option<PartRow>,
+}
+
+/// A position in a checkpoint file.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct PartRow {
+    #[prost(message, required, tag = "1")]
+    pub file: TransferId,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct AskInboxRow {}
+
+/// A follower's progress with a checkpoint. At most one of the positions is set.
+#[derive(Clone, PartialEq, Message)]
+pub struct InboxRow {
+    #[prost(uint64, optional, tag = "1")]
+    pub applied: Option<u64>,
+    #[prost(message, optional, tag = "2")]
+    pub received: Option<PartRow>,
+    #[prost(message, optional, tag = "3")]
+    pub verifying: Option<PartRow>,
+    #[prost(message, optional, tag = "4")]
+    pub installing: Option<PartRow>,
+    /// The last file that it received has failed verification.
+    #[prost(bool, tag = "5")]
+    pub was_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,7 +4,8 @@
 //! watch leadership. Commands are opaque here; `commands.rs` in the crate's root interprets them.
 //!
 //! `log/` persists entries and votes. `state_machine.rs` applies entries to the local replica (`replica.rs`),
-//! and `checkpointer.rs` bounds the log. `transport/` sends messages and `service/` receives them.
+//! `checkpointer.rs` writes checkpoints, and `log_purger.rs` bounds the log as `retention.rs` allows.
+//! `transport/` sends messages and `service/` receives them.
 //! `startup.rs` and `replay.rs` reconcile the storage at a start. `voter/` and `membership/` change the group
 //! and keep a master that has lost data out of quorums.
 //!
@@ -17,12 +18,14 @@ pub mod fuzz;
 mod leader_lease;
 mod leadership;
 pub(crate) mod log;
+mod log_purger;
 mod membership;
 mod node;
 mod proposer;
 mod read_barrier;
 pub(crate) mod replay;
 pub(crate) mod replica;
+mod retention;
 mod service;
 pub(crate) mod startup;
 mod state_machine;

@@ -1,9 +1,10 @@
 //! The Raft node: starts and stops consensus on one master, and is the interface for proposals and
 //! linearizable reads.
 
-use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
+use super::checkpointer::{snapshot_what_the_log_lacks, write_checkpoints};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
+use super::log_purger::LogPurger;
 use super::membership::admission_after_disk_loss::Admission;
 use super::membership::relocation::Announcer;
 use super::membership::rollback::{self, Detector};
@@ -13,7 +14,7 @@ use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
 use super::replay::{any_unapplied, replay};
 use super::replica::{ReplicaState, StateExport};
-use super::service::RaftService;
+use super::service::{RaftService, checkpoint_receiver};
 use super::startup::{Opened, open};
 use super::state_machine::StateMachine;
 use super::transport::address_book::AddressBook;
@@ -124,6 +125,9 @@ impl Node {
         let committed = log.committed().map_err(|error| failed(&error))?;
         replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
         snapshot_what_the_log_lacks(&log, &shared).await.map_err(|error| failed(&error))?;
+        let purger =
+            LogPurger::new(config.id, log.clone(), Arc::clone(&shared)).map_err(|error| failed(&error))?;
+        shared.blocking(checkpoint_receiver::recover).await.map_err(|error| failed(&error))?;
         let marks = MarksFile::load(&env, &config, Arc::clone(&shared.marks));
         let vote = log.clone().read_vote().await.map_err(|error| failed(&error))?.unwrap_or_default();
         let start = Position { vote, last: last.max(shared.applied().0) };
@@ -208,12 +212,16 @@ impl Node {
             tokio::spawn(Arc::clone(&marks).keep()),
             spawn_vital(fails.clone(), watcher.run()),
             spawn_vital(fails.clone(), batcher.run()),
+            spawn_fallible(fails.clone(), "cannot purge the Raft log", purger.run(raft.clone())),
+            spawn_fallible(
+                fails.clone(),
+                "cannot write a checkpoint",
+                write_checkpoints(Arc::clone(&shared)),
+            ),
             spawn_vital(
                 fails,
                 read_barrier::run(raft.clone(), Arc::clone(&shared), leadership.clone(), reading),
             ),
-            tokio::spawn(purge(raft.clone(), shared.purges())),
-            tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
             tokio::spawn(watch_disk_space(Arc::clone(&shared))),
             tokio::spawn(bootstrap::run(raft.clone(), network.clone(), Arc::clone(&shared), config.clone())),
         ];
@@ -384,12 +392,12 @@ impl Node {
         }
     }
 
-    /// Makes a checkpoint now, whatever the log's length.
+    /// Makes a checkpoint now, whatever the log's length. A trusted state store is synced instead.
     ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn snapshot(&self) -> Result<(), NotLeader> {
-        self.raft.trigger().snapshot().await.map_err(|_| self.not_leader(false))
+        self.shared.due.send(self.shared.applied_index()).map_err(|_| self.not_leader(false))
     }
 
     /// Whether the log has a matching command that is not applied yet.
@@ -418,7 +426,7 @@ impl Node {
             leader: self.leadership.borrow().leader.clone(),
             last_log: metrics.last_log_index.unwrap_or(0),
             applied: index(metrics.last_applied),
-            snapshot: index(metrics.snapshot),
+            snapshot: self.shared.saved.load(Ordering::Acquire),
             purged: index(metrics.purged),
             members: members.collect(),
         }
@@ -439,6 +447,12 @@ impl Node {
     #[must_use]
     pub fn conflicts(&self) -> Vec<String> {
         self.auth.addresses.conflicts()
+    }
+
+    /// One line for each follower that is catching up from a checkpoint. Only the leader knows.
+    #[must_use]
+    pub fn transfers(&self) -> Vec<String> {
+        self.shared.retention.lock().describe()
     }
 
     /// The hit counts of this master's metadata cache.
@@ -504,7 +518,7 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
         election_timeout_max: election + 1,
         // The state machine decides when a checkpoint is due, because the interval depends on its size.
         snapshot_policy: SnapshotPolicy::Never,
-        // Only the `purge` task purges the log, never openraft's own rule.
+        // Only `LogPurger` purges the log, never openraft's own rule.
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     };
@@ -520,6 +534,19 @@ fn spawn_vital(
     tokio::spawn(async move {
         if AssertUnwindSafe(work).catch_unwind().await.is_err() {
             fails.send_replace(Some("a critical task panicked".to_owned()));
+        }
+    })
+}
+
+/// Spawns a task whose error stops this master, too.
+fn spawn_fallible(
+    fails: watch::Sender<Option<String>>,
+    context: &'static str,
+    work: impl Future<Output = std::io::Result<()>> + Send + 'static,
+) -> JoinHandle<()> {
+    spawn_vital(fails.clone(), async move {
+        if let Err(error) = work.await {
+            fails.send_replace(Some(format!("{context}: {error}").replace('\n', " ")));
         }
     })
 }

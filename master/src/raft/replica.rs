@@ -1,9 +1,10 @@
 //! The local replica: the state store, its applied index and its checkpoints, shared by all Raft tasks of one
 //! master.
 
-use super::checkpointer::{CheckpointBuilder, Next};
 use super::leader_lease::LeaderLease;
+use super::retention::Retention;
 use super::service::backpressure::Backlog;
+use super::service::checkpoint_receiver::Inbox;
 use super::transport::history::KnownHistory;
 use super::types::{Answers, Entry, Payload};
 use super::voter::candidacy::Elections;
@@ -11,15 +12,15 @@ use super::voter::high_water_marks::Marks;
 use super::voter::joining::Joining;
 use super::voter::rollback_check::RollbackCheck;
 use crate::commands::{self, Decoded};
-use crate::state::{WriteSet, keys};
-use crate::storage::checkpoint::{self, CheckpointData, CheckpointWriter, Checkpoints, Kept};
+use crate::state::WriteSet;
+use crate::storage::checkpoint::{self, CheckpointData, Checkpoints, Kept};
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::identity::KnownLevel;
 use crate::storage::raft_meta::{self, AppliedRow, LogId, SnapshotMeta, StoredMembership};
 use crate::storage::state_store::export::{Exports, Piece};
 use crate::storage::state_store::{StateStore, applied_key};
 use dfs_env::Env;
-use dfs_env::defect::{self, Defect};
+use dfs_proto::FeatureLevel;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use prost::Message;
@@ -27,7 +28,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// The local replica, and the state that the Raft tasks of one master share.
 ///
@@ -64,14 +65,24 @@ pub struct ReplicaState {
     pub(crate) exports: Exports,
     export_number: AtomicU64,
     pub(super) applied: Mutex<(Option<LogId>, StoredMembership)>,
-    /// Up to where the log may be purged.
+    /// Up to where this master itself no longer needs the log.
     pub(crate) purge: watch::Sender<Option<u64>>,
     /// Entries between two checkpoints, at least.
     snapshot_every: u64,
-    /// The index of the latest written or pending checkpoint, and the size of the last one in bytes.
+    /// The index of the latest written or pending checkpoint, and the uncompressed size of the last one.
     last_snapshot: Mutex<(u64, u64)>,
     /// Receives the last applied index whenever a checkpoint is due.
-    due: watch::Sender<u64>,
+    pub(super) due: watch::Sender<u64>,
+    /// The index of the latest checkpoint, or of the sync of a trusted store that took its place.
+    pub(super) saved: AtomicU64,
+    /// Wakes the checkpointer for a follower.
+    pub(super) checkpoint_wanted: Notify,
+    /// A leaf lock.
+    pub(super) retention: Mutex<Retention>,
+    /// Held across file I/O, and locked before `applied` and the disk reserve.
+    pub(super) inbox: Mutex<Inbox>,
+    /// Held while a leader's checkpoint replaces the state. Locked before all others.
+    pub(super) installing: Mutex<()>,
 }
 
 /// Limits checkpoint writes to about this many bytes per entry, so a large state is written less often.
@@ -97,9 +108,10 @@ impl ReplicaState {
         let purge = watch::Sender::new(None);
         let due = watch::Sender::new(0);
         let last_snapshot = match snapshots.list()?.first() {
-            Some((meta, data)) => (meta.last_log_id.map_or(0, |id| id.index), data.length()?),
+            Some((meta, data)) => (meta.last_log_id.map_or(0, |id| id.index), data.row_bytes()?),
             None => (0, 0),
         };
+        let saved = AtomicU64::new(last_snapshot.0);
         let last_snapshot = Mutex::new(last_snapshot);
         let history = Arc::new(KnownHistory::default());
         history.read_from(&*store)?;
@@ -129,6 +141,11 @@ impl ReplicaState {
             snapshot_every,
             last_snapshot,
             due,
+            saved,
+            checkpoint_wanted: Notify::new(),
+            retention: Mutex::default(),
+            inbox: Mutex::default(),
+            installing: Mutex::default(),
         })
     }
 
@@ -146,30 +163,50 @@ impl ReplicaState {
         self.applied.lock().clone()
     }
 
-    /// Watches the index up to which the log may be purged.
-    pub fn purges(&self) -> watch::Receiver<Option<u64>> {
-        self.purge.subscribe()
+    pub(super) fn applied_index(&self) -> u64 {
+        self.applied.lock().0.map_or(0, |id| id.index)
     }
 
-    /// Notifies the receiver whenever a checkpoint is due.
-    pub fn snapshots_due(&self) -> watch::Receiver<u64> {
-        self.due.subscribe()
+    /// The feature level of the data directory. Releases below it refuse the directory.
+    pub fn level(&self) -> FeatureLevel {
+        self.level.recorded()
+    }
+
+    /// Whether the synced state store takes the place of checkpoints. Below level 7 the directory must stay
+    /// usable by releases that have only sled.
+    pub fn trusts_store(&self) -> bool {
+        self.store.is_durable() && self.level() >= FeatureLevel::V7
+    }
+
+    /// Runs a call that blocks.
+    pub(super) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shared = Arc::clone(self);
+        self.env.blocking(move || call(&shared)).await
     }
 
     fn check_whether_a_snapshot_is_due(&self, applied: u64) {
+        let exports_rows = !self.trusts_store();
         let mut last = self.last_snapshot.lock();
-        let every = self.snapshot_every.max(last.1 / SNAPSHOT_BYTES_PER_ENTRY);
+        let every = self.snapshot_every.max(if exports_rows { last.1 / SNAPSHOT_BYTES_PER_ENTRY } else { 0 });
         if applied.saturating_sub(last.0) >= every {
             last.0 = applied;
             self.due.send_replace(applied);
         }
     }
 
-    pub(crate) fn note_snapshot(&self, (meta, data): &Kept) -> io::Result<()> {
-        let index = meta.last_log_id.map_or(0, |id| id.index);
+    /// Records that the state up to `index` survives a power loss without the log.
+    pub(super) fn note_saved(&self, index: u64, row_bytes: u64) {
         let mut last = self.last_snapshot.lock();
-        *last = (last.0.max(index), data.length()?);
-        Ok(())
+        *last = (last.0.max(index), row_bytes);
+        self.saved.fetch_max(index, Ordering::AcqRel);
+    }
+
+    /// About the size of the state: that of a trusted store, or of the rows in the last checkpoint.
+    pub(super) fn state_bytes(&self) -> u64 {
+        if self.trusts_store() { self.store.disk_bytes() } else { self.last_snapshot.lock().1 }
     }
 
     /// Applies one entry. `batch` holds its commands, if they are decoded already.
@@ -197,39 +234,10 @@ impl ReplicaState {
         Ok(Answers(answers))
     }
 
-    /// Whether the disk has space for another checkpoint of the last one's size.
+    /// Whether the disk is likely to have space for another checkpoint.
     pub fn has_space_for_checkpoint(&self) -> bool {
-        let length = self.last_snapshot.lock().1;
+        let length = if self.trusts_store() { self.state_bytes() / 2 } else { self.state_bytes() };
         self.disk_reserve.has(length + length / 4 + (1 << 20))
-    }
-
-    /// Begins a checkpoint of the state as it is now.
-    pub fn begin_snapshot(self: &Arc<Self>) -> CheckpointBuilder {
-        let (last_log_id, last_membership) = self.applied();
-        let number = self.export_number.fetch_add(1, Ordering::Relaxed);
-        self.exports.begin(number);
-        let snapshot_id = checkpoint::snapshot_id(last_log_id.as_ref());
-        CheckpointBuilder {
-            shared: Arc::clone(self),
-            number,
-            meta: SnapshotMeta { last_log_id, last_membership, snapshot_id },
-        }
-    }
-
-    /// Adds the next piece of an export to its checkpoint. Blocks.
-    pub(crate) fn write_piece(&self, number: u64, writer: &mut CheckpointWriter) -> io::Result<Next> {
-        let mut rows = match self.exports.next(&*self.store, number, checkpoint::BLOCK_BYTES)? {
-            Piece::Rows(rows) => rows,
-            Piece::End => return Ok(Next::Finish),
-            Piece::Cancelled => return Ok(Next::GiveUp),
-        };
-        if defect::has(Defect::AnswersLost) {
-            rows.retain(|(key, _)| key.first() != Some(&keys::tag::ANSWER));
-        }
-        writer.block(&rows)?;
-        // The log grows until the checkpoint is in place.
-        let pauses = self.exports.should_pause(number) && self.has_space_for_checkpoint();
-        Ok(if pauses { Next::Pause } else { Next::Continue })
     }
 
     /// The state as it is now, to be read piece by piece while entries go on being applied.
@@ -258,7 +266,13 @@ impl ReplicaState {
         Ok(self.snapshots.list()?.into_iter().next())
     }
 
+    /// The newest checkpoint, if the log has all entries after it.
+    pub(super) fn usable_checkpoint(&self) -> io::Result<Option<Kept>> {
+        Ok(self.newest()?.filter(|kept| self.retention.lock().reaches_log(checkpoint::index_of(kept))))
+    }
+
     pub(crate) fn install(&self, data: &CheckpointData) -> io::Result<()> {
+        let _installing = self.installing.lock();
         self.exports.cancel();
         if !self.snapshots.holds(data) {
             let mut draft = self.snapshots.draft("install")?;
@@ -277,7 +291,8 @@ impl ReplicaState {
         self.store.replace(Some(data))?;
         self.history.read_from(&*self.store)?;
         let applied = self.store.applied()?;
-        *self.last_snapshot.lock() = (applied.0.map_or(0, |id| id.index), data.length()?);
+        self.note_saved(applied.0.map_or(0, |id| id.index), data.row_bytes()?);
+        self.retention.lock().raise_floor(applied.0);
         *self.applied.lock() = applied;
         Ok(())
     }
@@ -296,6 +311,11 @@ impl Drop for StateExport {
 }
 
 impl StateExport {
+    /// Whether the reader should pause, so that entries are applied meanwhile.
+    pub fn should_pause(&self) -> bool {
+        self.shared.exports.should_pause(self.number)
+    }
+
     /// Reads the next rows. Blocks.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The state machine adapter: openraft's calls to apply entries and to install a leader's checkpoint.
 
-use super::checkpointer::{CheckpointBuilder, raft_snapshot};
+use super::log_purger::Floor;
 use super::replica::ReplicaState;
 use super::types::{Answers, Entry, Payload, StorageError, StorageIOError, TypeConfig};
 use crate::commands::Decoded;
@@ -31,7 +31,7 @@ fn estimate_cost(entry: &Entry) -> (Option<Decoded>, bool) {
 pub struct StateMachine(pub Arc<ReplicaState>);
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotBuilder = CheckpointBuilder;
+    type SnapshotBuilder = Floor;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         Ok(self.0.applied())
@@ -71,9 +71,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(answers)
     }
 
-    async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
-        // Here, not when it is polled: no entry is applied between this call and the export's beginning.
-        self.0.begin_snapshot()
+    async fn get_snapshot_builder(&mut self) -> Floor {
+        Floor(self.0.retention.lock().floor())
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<CheckpointData>, StorageError> {
@@ -94,17 +93,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        match self.0.newest() {
-            Ok(kept) => Ok(kept.map(raft_snapshot)),
-            Err(error) => Err(StorageIOError::read_snapshot(None, AnyError::new(&error)).into()),
-        }
+        let floor = self.0.retention.lock().floor();
+        Ok(floor.is_some().then(|| Floor(floor).snapshot()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::checkpointer::LONGEST_PAUSE;
+    use crate::raft::checkpointer::{CheckpointBuilder, LONGEST_PAUSE};
     use crate::raft::startup::open_sim;
     use crate::state;
     use crate::storage::sim::SimStorage;
@@ -156,7 +153,7 @@ mod tests {
         env.clock = Arc::new(Stepping { step: Duration::from_millis(piece_ms), steps: AtomicU32::new(0) });
         let shared = in_memory(env);
         shared.apply_entry(entry(0, EntryPayload::Blank), None).unwrap();
-        let mut builder = shared.begin_snapshot();
+        let builder = CheckpointBuilder::begin(&shared, false).unwrap().unwrap();
         if with_a_change {
             shared.apply_entry(entry(1, EntryPayload::Blank), None).unwrap();
         }

@@ -135,6 +135,8 @@ fn update(dir: &Path, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
 #[derive(Default)]
 pub struct KnownLevel {
     level: AtomicU32,
+    /// Lower than `level` if `IDENTITY` could not be written.
+    recorded: AtomicU32,
     /// None with simulated storage.
     dir: Option<PathBuf>,
 }
@@ -146,11 +148,20 @@ impl KnownLevel {
     /// When `IDENTITY` cannot be read.
     pub fn open(dir: Option<&Path>) -> io::Result<Self> {
         let level = dir.map(read).transpose()?.map_or(0, |identity| identity.format);
-        Ok(Self { level: AtomicU32::new(level), dir: dir.map(Path::to_owned) })
+        Ok(Self {
+            level: AtomicU32::new(level),
+            recorded: AtomicU32::new(level),
+            dir: dir.map(Path::to_owned),
+        })
     }
 
     pub fn get(&self) -> FeatureLevel {
         FeatureLevel::of(self.level.load(Ordering::Acquire))
+    }
+
+    /// The level that an older program would find.
+    pub fn recorded(&self) -> FeatureLevel {
+        FeatureLevel::of(self.recorded.load(Ordering::Acquire))
     }
 
     /// Records a committed level, before anything of that level is applied or installed. Blocks once for each
@@ -165,6 +176,8 @@ impl KnownLevel {
             // A full disk must not stop the master. An older program still stops at the first batch, and the
             // next start tries again.
             tracing::error!(%error, %level, "cannot record the feature level in IDENTITY");
+        } else {
+            self.recorded.fetch_max(level.get(), Ordering::AcqRel);
         }
         self.level.fetch_max(level.get(), Ordering::AcqRel);
     }
@@ -257,6 +270,18 @@ mod tests {
             Err(StartError::Usage(line)) if !line.contains('\n') => line,
             other => panic!("expected one line about wrong use, got {other:?}"),
         }
+    }
+
+    #[test]
+    fn a_level_that_cannot_be_written_is_known_but_not_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let _claimed = claim(dir.path(), "c", 1, false).unwrap();
+        let level = KnownLevel::open(Some(dir.path())).unwrap();
+        level.raise(FeatureLevel::V6);
+
+        fs::create_dir(dir.path().join("IDENTITY.tmp")).unwrap();
+        level.raise(FeatureLevel::V7);
+        assert_eq!((level.get(), level.recorded()), (FeatureLevel::V7, FeatureLevel::V6));
     }
 
     #[test]

@@ -206,6 +206,11 @@ impl DiskLog {
         })
     }
 
+    /// The offsets that the log's files span, in bytes since its creation.
+    pub fn span(&self) -> io::Result<std::ops::Range<u64>> {
+        self.with_open(|open| Ok(open.end.saturating_sub(open.log.on_disk_size())..open.end))
+    }
+
     pub fn vote(&self) -> io::Result<Option<Vote>> {
         self.with(|log| Ok(log.log_state().vote().map(|vote| vote.0)))
     }

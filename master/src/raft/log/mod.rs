@@ -42,6 +42,18 @@ impl LogStore {
         }
     }
 
+    /// The offsets that the log's files span, in bytes since its creation. A simulated log has no files.
+    ///
+    /// # Errors
+    /// When the log is closed.
+    pub fn span(&self) -> io::Result<std::ops::Range<u64>> {
+        match self {
+            Self::Disk(log) => log.span(),
+            #[cfg(any(test, feature = "sim"))]
+            Self::Sim(_) => Ok(0..0),
+        }
+    }
+
     /// The last entry that is known to be committed; later ones may be, too.
     ///
     /// # Errors

@@ -141,6 +141,7 @@ mod tests {
                 commit: raft_meta::log_id_row(Some(&entry.log_id)),
                 entries: vec![codec::entry_row(&entry)],
                 mark: None,
+                needs: None,
             };
             dispatch(&node.raft, &node.shared, &auth, 2, Some(Body::Append(row)))
         };

@@ -2,13 +2,14 @@
 
 use super::apply_batching::defers_commit;
 use super::backpressure::{self, Run};
+use super::checkpoint_receiver;
 use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
 use crate::raft::membership::admission_after_disk_loss::{self, Accepted};
 use crate::raft::membership::{bootstrap, leadership_transfer, reconfigure, rollback};
 use crate::raft::replica::ReplicaState;
 use crate::raft::transport::auth::Auth;
-use crate::raft::transport::log_position;
 use crate::raft::transport::network::unreachable;
+use crate::raft::transport::{checkpoint_sender, log_position};
 use crate::raft::types::{Raft, TypeConfig};
 use crate::raft::voter::candidacy::Bar;
 use crate::raft::voter::high_water_marks::Mark;
@@ -78,6 +79,10 @@ pub async fn dispatch(
         Some(Body::TakeOver(row)) => {
             leadership_transfer::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
             Ok(Body::TakingOver(codec::TakingOverRow {}))
+        }
+        Some(Body::AskInbox(_)) => Ok(Body::Inbox(shared.blocking(checkpoint_receiver::report).await?)),
+        Some(Body::ReadPart(at)) => {
+            Ok(Body::Part(shared.blocking(move |shared| checkpoint_sender::read_part(shared, at)).await?))
         }
         _ => Err(files::invalid("a message of an unknown kind")),
     }
@@ -151,6 +156,7 @@ async fn append(
     // A leader that sends appends has this master in its membership.
     shared.elections.lift(Bar::Removed);
     shared.elections.lift(Bar::Starting);
+    shared.retention.lock().follow(row.needs.unwrap_or_default());
 
     // A leader's log holds all that it has committed.
     shared.marks.raise(from, Mark { leader, committed: commit });

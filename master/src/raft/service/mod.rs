@@ -2,18 +2,19 @@
 
 mod apply_batching;
 pub(crate) mod backpressure;
+pub(crate) mod checkpoint_receiver;
 mod dispatch;
 
-use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
+use super::codec::{self, Body, Envelope, InstalledRow, PartRow, SnapshotRow};
 use super::membership::reconfigure::was_removed;
 use super::membership::relocation::check_sender;
 use super::replica::ReplicaState;
 use super::transport::auth::Auth;
 use super::types::{Raft, TypeConfig};
 use super::voter::candidacy::Elections;
-use crate::storage::checkpoint;
-use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::partial_checkpoint::TransferId;
 use crate::storage::raft_meta::{self, Vote};
+use checkpoint_receiver::next_part;
 use dfs_env::Seldom;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1;
@@ -33,8 +34,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Replies of one stream that may wait to be sent.
 const REPLIES_MAX: usize = 256;
-/// The timeout for the next part of a checkpoint.
-const PART_TIME: Duration = Duration::from_secs(30);
 /// How soon a live leader reaches this master again after a checkpoint is installed.
 const LEADER_CONTACT_TIME: Duration = Duration::from_secs(2);
 
@@ -178,17 +177,22 @@ impl v1::raft_server::Raft for RaftService {
         if let Some(refusal) = refusal_of_sender(&self.shared, &self.auth, &head).await {
             return Ok(Response::new(refusal));
         }
-        let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(_) })) = head.body else {
+        let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(meta), start })) = head.body else {
             return Err(Status::invalid_argument("a checkpoint without its header"));
         };
 
         let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
         // A leader of the first release sends no heartbeats meanwhile.
         let _receiving = (!defect::has(Defect::SilentTransfer)).then(|| self.shared.elections.installing());
-        let (meta, data) = self.receive(head.call, first, parts).await?;
-        let snapshot = Snapshot { meta, snapshot: Box::new(data) };
-        let body = match install(&self.raft, &self.shared.elections, vote, snapshot).await {
-            Ok(Ok(response)) => Body::Installed(InstalledRow { vote: Some((&response.vote).into()) }),
+        let whole_file = TransferId { index: meta.last().map_or(0, |id| id.index), ..TransferId::default() };
+        let start = start.unwrap_or(PartRow { file: whole_file, offset: 0 });
+        let stream = checkpoint_receiver::receive(self, head.call, start, first, parts).await?;
+
+        // A task of its own, which a cut connection does not end.
+        let finishing =
+            checkpoint_receiver::finish(self.raft.clone(), Arc::clone(&self.shared), stream, vote);
+        let body = match tokio::spawn(finishing).await {
+            Ok(Ok(vote)) => Body::Installed(InstalledRow { vote: Some((&vote).into()) }),
             Ok(Err(error)) => Body::Failed(error.to_string()),
             Err(_) => return Err(Status::unavailable("this master is stopping")),
         };
@@ -219,64 +223,6 @@ fn install(
 #[expect(clippy::needless_pass_by_value, reason = "used as a function for map_err")]
 fn refuse(error: std::io::Error) -> Status {
     Status::internal(error.to_string())
-}
-
-async fn next_part(parts: &mut Streaming<v1::SnapshotPart>) -> Result<v1::SnapshotPart, Status> {
-    match tokio::time::timeout(PART_TIME, parts.message()).await {
-        Ok(Ok(Some(part))) => Ok(part),
-        Ok(Ok(None)) => Err(Status::aborted("the checkpoint ended before its last part")),
-        Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded("timed out waiting for the next part of the checkpoint")),
-    }
-}
-
-impl RaftService {
-    /// Writes the parts to a local checkpoint file. The file is durable before Raft learns of it, because
-    /// Raft purges the log up to it at once and a restart after a crash must find it.
-    async fn receive(
-        &self,
-        call: u64,
-        first: v1::SnapshotPart,
-        mut parts: Streaming<v1::SnapshotPart>,
-    ) -> Result<checkpoint::Kept, Status> {
-        let env = &self.shared.env;
-        let short = || Status::resource_exhausted("this master's disk has no free space for a checkpoint");
-        if self.shared.disk_reserve.look() != SpaceLevel::Plenty {
-            return Err(short());
-        }
-
-        let shared = Arc::clone(&self.shared);
-        let name = format!("receive-{call:016x}");
-        let mut draft = env.blocking(move || shared.snapshots.draft(&name)).await.map_err(refuse)?;
-        let mut part = first;
-        let mut at = 0;
-
-        loop {
-            self.auth.open_part(call, at, &part)?;
-            if part.last {
-                break;
-            }
-
-            at += part.data.len() as u64;
-            let data = part.data;
-            draft = env
-                .blocking(move || std::io::Write::write_all(&mut draft, &data).map(|()| draft))
-                .await
-                .map_err(refuse)?;
-            part = next_part(&mut parts).await?;
-        }
-
-        // The master builds the new state store before it deletes the old one. A store takes about three
-        // times the size of its checkpoint.
-        if !self.shared.disk_reserve.has(4 * at) {
-            return Err(short());
-        }
-
-        let shared = Arc::clone(&self.shared);
-        let (kept, _) =
-            env.blocking(move || shared.snapshots.keep(draft, &shared.cluster)).await.map_err(refuse)?;
-        Ok(kept)
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 
 mod bit_flips;
 mod membership;
+mod suite_adapter;
+mod trusted_store;
 
 use super::log::LogStore;
 use super::replica::ReplicaState;
@@ -26,6 +28,7 @@ use parking_lot::Mutex;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use suite_adapter::WithCheckpoints;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const CACHE: u64 = 8 << 20;
@@ -40,8 +43,8 @@ fn storage_error(error: impl std::fmt::Display) -> StorageError {
     StorageIOError::read(AnyError::error(error)).into()
 }
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
-    async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, WithCheckpoints> for Builder {
+    async fn build(&self) -> Result<((), LogStore, WithCheckpoints), StorageError> {
         let opened = if self.sim {
             open_sim(&SimStorage::new(), "c", 0, false).map_err(storage_error)?
         } else {
@@ -62,7 +65,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             u64::MAX,
         )
         .map_err(storage_error)?;
-        Ok(((), opened.log, StateMachine(Arc::new(shared))))
+        Ok(((), opened.log, WithCheckpoints(StateMachine(Arc::new(shared)))))
     }
 }
 
@@ -70,7 +73,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 /// refuses both, and Raft does neither.
 #[test]
 fn openrafts_suite_passes_on_disk() {
-    type Disk = Suite<TypeConfig, LogStore, StateMachine, Builder, ()>;
+    type Disk = Suite<TypeConfig, LogStore, WithCheckpoints, Builder, ()>;
 
     let builder = Builder { sim: false, dirs: Mutex::default() };
     let runtime = tokio::runtime::Runtime::new().unwrap();

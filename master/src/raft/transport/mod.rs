@@ -2,6 +2,7 @@
 
 pub(crate) mod address_book;
 pub(crate) mod auth;
+pub(crate) mod checkpoint_sender;
 pub(crate) mod history;
 pub(crate) mod log_position;
 pub(crate) mod network;

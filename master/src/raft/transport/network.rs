@@ -2,8 +2,9 @@
 
 use super::address_book::IS_COPY;
 use super::auth::{Auth, reply_body};
-use super::replication::{Replication, higher_vote, send_heartbeat};
-use crate::raft::codec::{self, AppendRow, Body, SnapshotRow, VoteRequestRow};
+use super::checkpoint_sender;
+use super::replication::{Replication, send_heartbeat};
+use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
 use crate::raft::replica;
 use crate::raft::types::TypeConfig;
 use crate::raft::voter::candidacy::{Bar, Elections};
@@ -11,7 +12,7 @@ use crate::raft::voter::high_water_marks::Marks;
 use crate::raft::voter::joining::{Joining, LOG_MISSING, NOT_ADMITTED};
 use crate::raft::voter::rollback_check::RollbackCheck;
 use crate::storage::files;
-use crate::storage::raft_meta::{self, AppliedRow, Vote};
+use crate::storage::raft_meta::{self, Vote};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::raft_client::RaftClient;
@@ -25,11 +26,9 @@ use openraft::raft::{
 };
 use openraft::{BasicNode, OptionalSend, Snapshot};
 use parking_lot::Mutex;
-use prost::Message;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -47,23 +46,20 @@ pub const SILENCE: Duration = Duration::from_secs(3);
 const SLOWEST_LINK: u64 = 250_000;
 /// Between two attempts to connect.
 const RECONNECT: Duration = Duration::from_millis(50);
-/// A part of a checkpoint, in bytes, and how long one may take beyond the transfer of the parts before it.
-const PART_BYTES: usize = 512 << 10;
-const PART_TIME: Duration = Duration::from_secs(10);
-/// How long a follower may take to install a checkpoint that it has received.
-const INSTALL_TIME: Duration = Duration::from_secs(600);
 
 /// How long `bytes` take on the slowest link.
 pub fn transfer_time(bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1000) / SLOWEST_LINK)
 }
 
-/// Which of the two connections to a master a call uses.
+/// Which connection to a master a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionKind {
     Control,
     /// Large appends.
     Bulk,
+    /// Calls about checkpoints. They must not wait behind an append, which Raft holds during an install.
+    Checkpoint,
 }
 
 struct Call {
@@ -80,6 +76,7 @@ pub struct Network {
 struct Connections {
     env: Env,
     auth: Auth,
+    replica: Arc<replica::ReplicaState>,
     links: Mutex<BTreeMap<(u64, String, ConnectionKind), mpsc::Sender<Call>>>,
     /// When each master last responded, or was first called.
     last_contact: Mutex<BTreeMap<u64, Instant>>,
@@ -109,10 +106,11 @@ pub struct Peer {
 }
 
 impl Network {
-    pub fn new(auth: Auth, node: &replica::ReplicaState, heartbeat: Duration) -> Self {
+    pub fn new(auth: Auth, node: &Arc<replica::ReplicaState>, heartbeat: Duration) -> Self {
         let shared = Connections {
             env: node.env.clone(),
             auth,
+            replica: Arc::clone(node),
             links: Mutex::default(),
             last_contact: Mutex::default(),
             elections: Arc::clone(&node.elections),
@@ -220,12 +218,27 @@ impl Peer {
         self.id
     }
 
-    fn address(&self) -> String {
+    pub fn address(&self) -> String {
         if self.is_listed { self.network.address(self.id, &self.address) } else { self.address.clone() }
     }
 
     pub fn heartbeat(&self) -> Duration {
         self.network.shared.heartbeat
+    }
+
+    pub fn auth(&self) -> &Auth {
+        &self.network.shared.auth
+    }
+
+    /// This master's own replica.
+    pub fn replica(&self) -> &Arc<replica::ReplicaState> {
+        &self.network.shared.replica
+    }
+
+    /// The handle for another member of the group.
+    pub fn member(&self, id: u64) -> Option<Self> {
+        let (_, members) = self.replica().applied();
+        members.membership().get_node(&id).map(|node| self.network.peer(id, &node.addr))
     }
 
     pub fn marks(&self) -> &Marks {
@@ -290,78 +303,6 @@ impl Peer {
             send_heartbeat(&mut heartbeats, self, vote);
         }
     }
-
-    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<TypeConfig>) -> io::Result<Vote> {
-        self.check_may_send()?;
-        if let Some(higher) = higher_vote(self, vote).await {
-            return Ok(higher);
-        }
-
-        let Connections { env, auth, .. } = &*self.network.shared;
-        // Buffers on the way hold up to a flow control window, which delays pings and further parts.
-        let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
-        let channel = rpc::connect_queued(env, &self.address(), Tuning::default(), queued).await?;
-        let mut client = RaftClient::new(channel);
-        let call = env.random();
-        let meta = AppliedRow::of_snapshot(&snapshot.meta, &auth.cluster);
-        let head = auth.seal(
-            self.id,
-            call,
-            Body::Snapshot(SnapshotRow { vote: Some((&vote).into()), meta: Some(meta) }),
-        );
-
-        let (sender, receiver) = mpsc::channel(2);
-        let feed = async {
-            let mut head = bytes::Bytes::from(head.encode_to_vec());
-            let mut at = 0;
-            loop {
-                let data = snapshot.snapshot.as_ref().clone();
-                let part = env.blocking(move || data.read_at(at, PART_BYTES)).await?;
-                let length = part.len() as u64;
-                let last = part.is_empty();
-                let part = auth.seal_part(call, at, part, std::mem::take(&mut head), last);
-                match timeout(PART_TIME + queued, sender.send(part)).await {
-                    Ok(Ok(())) => {}
-                    // The follower has ended the transfer: its answer says why.
-                    Ok(Err(_)) => return Ok(()),
-                    Err(_) => {
-                        return Err(io::Error::new(
-                            io::ErrorKind::TimedOut,
-                            "the checkpoint transfer makes no progress",
-                        ));
-                    }
-                }
-
-                if last {
-                    drop(sender);
-                    return Ok(());
-                }
-                at += length;
-            }
-        };
-
-        let answer = transfer(feed, client.snapshot(ReceiverStream::new(receiver))).await?;
-        let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
-        match reply_body(auth.open(answer.into_inner()).map_err(io::Error::other)?)? {
-            Body::Installed(row) => codec::vote(row.vote.as_ref()),
-            _ => Err(files::invalid("an unexpected answer to a checkpoint")),
-        }
-    }
-}
-
-/// Waits for the follower's response to a checkpoint. The transfer may last as long as it makes progress:
-/// `feed` has its own timeouts, and the install timeout starts when `feed` ends.
-async fn transfer<T>(
-    feed: impl Future<Output = io::Result<()>>,
-    answer: impl Future<Output = T>,
-) -> io::Result<T> {
-    let mut answer = pin!(answer);
-    tokio::select! {
-        answered = &mut answer => return Ok(answered),
-        fed = feed => fed?,
-    }
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the checkpoint was not installed in time");
-    timeout(INSTALL_TIME, answer).await.map_err(late)
 }
 
 async fn open_stream(
@@ -371,7 +312,7 @@ async fn open_stream(
 ) -> io::Result<(mpsc::Sender<v1::RaftMessage>, Streaming<v1::RaftMessage>, Channel)> {
     let queued = match connection_kind {
         ConnectionKind::Control => Duration::ZERO,
-        ConnectionKind::Bulk => transfer_time(limits::MESSAGE_MAX as u64),
+        ConnectionKind::Bulk | ConnectionKind::Checkpoint => transfer_time(limits::MESSAGE_MAX as u64),
     };
     let channel = rpc::connect_queued(env, address, Tuning::default(), queued).await?;
     let mut client = RaftClient::new(channel.clone())
@@ -550,6 +491,7 @@ impl RaftNetwork<TypeConfig> for Client {
             commit: raft_meta::log_id_row(request.leader_commit.as_ref()),
             entries: request.entries.iter().map(codec::entry_row).collect(),
             mark: None,
+            needs: None,
         };
         self.replication.append(&self.peer, row).await.map_err(|error| rpc_error(&error))
     }
@@ -604,10 +546,11 @@ impl RaftNetwork<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+        let needed = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         tokio::select! {
             closed = cancel => Err(closed.into()),
             never = self.peer.send_heartbeats(vote) => match never {},
-            sent = self.peer.send_snapshot(vote, snapshot) => match sent {
+            sent = checkpoint_sender::bring_up_to(&self.peer, vote, needed) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
                     // openraft retries a failed transfer; delay the retry.
@@ -631,22 +574,5 @@ pub async fn probe(peer: &Peer, about: u64, bound: Duration) -> io::Result<codec
     match peer.call(Body::Probe(codec::ProbeRow { about }), bound).await? {
         Body::Probed(row) => Ok(row),
         _ => Err(files::invalid("an unexpected answer to a probe")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_snapshot_may_be_on_its_way_for_longer_than_it_may_take_to_install() {
-        let feed = async {
-            sleep(2 * INSTALL_TIME).await;
-            Ok(())
-        };
-        let answer = sleep(2 * INSTALL_TIME + INSTALL_TIME / 2);
-        transfer(feed, answer).await.unwrap();
-        let hangs = transfer(async { Ok(()) }, std::future::pending::<()>()).await;
-        assert_eq!(hangs.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

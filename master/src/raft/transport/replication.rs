@@ -243,6 +243,7 @@ fn skip(row: &mut AppendRow, count: usize) {
 async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     peer.check_may_send()?;
     row.mark = peer.marks().row(peer.id());
+    row.needs = Some(peer.replica().retention.lock().needs());
     let leader = codec::vote(row.vote.as_ref())?;
     let commit = raft_meta::log_id(row.commit.as_ref());
     let last = last_of(&row);
