@@ -9,6 +9,9 @@ use dfs_client::v1::change_master_request::Change;
 use dfs_client::v1::{ChangeMasterRequest, StatusRequest};
 use std::time::Duration;
 
+/// Without `--wait`, a new master may go this long without progress.
+const STALL_TIME: Duration = Duration::from_secs(600);
+
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
     /// List the masters
@@ -21,14 +24,10 @@ pub enum Command {
         address: String,
         #[command(flatten)]
         key: KeyFile,
-        /// How long to wait for it to become a voter, in seconds; 0: do not wait
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            default_value_t = 600,
-            value_parser = arguments::seconds::<0, 604_800>
-        )]
-        wait: u64,
+        /// How long to wait for it to become a voter, in seconds; 0: do not wait [default: until it has made
+        /// no progress for 600]
+        #[arg(long, value_name = "SECONDS", value_parser = arguments::seconds::<0, 604_800>)]
+        wait: Option<u64>,
     },
     /// Remove a master from the Raft group; it need not be running
     Remove {
@@ -56,7 +55,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
                 context.output.text(&master_table(&status.masters))
             }
         }
-        Command::Add { address, key, wait } => add(context, &address, &key, Duration::from_secs(wait)).await,
+        Command::Add { address, key, wait } => {
+            add(context, &address, &key, wait.map(Duration::from_secs)).await
+        }
         Command::Remove { id, key } => {
             let request = ChangeMasterRequest { change: Change::Remove.into(), id, ..Default::default() };
             let reply = context.signing_admin(&key)?.call(request).await?;
@@ -71,27 +72,50 @@ pub async fn run(context: &Context, command: Command) -> Result {
 }
 
 /// Has a master added, and waits until it votes.
-async fn add(context: &Context, address: &str, key: &KeyFile, wait: Duration) -> Result {
+async fn add(context: &Context, address: &str, key: &KeyFile, wait: Option<Duration>) -> Result {
     let request =
         ChangeMasterRequest { change: Change::Add.into(), address: address.to_owned(), ..Default::default() };
     let reply = context.signing_admin(key)?.call(request).await?;
 
     let id = reply.id;
-    let mut votes = reply.done;
-    if !votes && !wait.is_zero() {
-        votes = context
-            .wait_for_status(StatusRequest::default(), wait, |status| {
-                let master = status.masters.iter().find(|master| master.id == id);
+    let waits = !reply.done && wait != Some(Duration::ZERO);
+    if waits {
+        wait_until_voter(context, id, wait).await?;
+    }
+
+    let votes = reply.done || waits;
+    let line = if votes { "votes" } else { "is catching up" };
+    context.output.summary(&json::MasterAdded { master: id, voter: votes }, &format!("master {id} {line}"))
+}
+
+/// Waits for at most `wait`, or else as long as the master makes progress.
+async fn wait_until_voter(context: &Context, id: u64, wait: Option<Duration>) -> Result {
+    let spinner = context.output.activity("catching up");
+    let prefix = format!("master {id} is catching up");
+    let limit = wait.unwrap_or(STALL_TIME);
+
+    let mut votes = false;
+    let mut progress = (0, None);
+    while !votes {
+        let has_news = context
+            .wait_for_status(StatusRequest::default(), limit, |status| {
                 let removed = || CliError::Failed(format!("master {id} was removed meanwhile"));
-                master.map(|master| master.voter).ok_or_else(removed)
+                let master = status.masters.iter().find(|master| master.id == id).ok_or_else(removed)?;
+                votes = master.voter;
+
+                let step = status.warnings.iter().find(|line| line.starts_with(&prefix));
+                spinner.set_message(step.unwrap_or(&prefix).clone());
+                let before = std::mem::replace(&mut progress, (master.matched, step.cloned()));
+                Ok(votes || (wait.is_none() && !master.silent && progress != before))
             })
             .await?;
-        if !votes {
-            let text = format!("master {id} has not caught up within {wait:?}; it votes as soon as it has");
+
+        if !has_news {
+            let step = progress.1.map(|step| format!(" ({step})")).unwrap_or_default();
+            let text =
+                format!("master {id} has not caught up within {limit:?}; it votes as soon as it has{step}");
             return Err(CliError::Failed(text));
         }
     }
-
-    let line = if votes { "votes" } else { "is catching up" };
-    context.output.summary(&json::MasterAdded { master: id, voter: votes }, &format!("master {id} {line}"))
+    Ok(())
 }
