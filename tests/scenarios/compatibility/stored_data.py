@@ -1,5 +1,6 @@
 """Checks of a fixture in tests/fixtures/. The script that makes a fixture runs them too."""
 
+import ctypes
 import glob
 import json
 import os
@@ -76,23 +77,35 @@ def start_history(cluster, tree):
     cluster.dfs("snapshot", "create", "/", "upgraded")
 
 
+def decompress(frame):
+    zstd = ctypes.CDLL("libzstd.so.1")
+    length = ctypes.c_size_t(len(frame))
+    rows = ctypes.create_string_buffer(zstd.ZSTD_getFrameContentSize(frame, length))
+    assert zstd.ZSTD_decompress(rows, ctypes.c_size_t(len(rows)), frame, length) == len(rows)
+    return rows.raw
+
+
 def row_tags(path):
     """The tags of the rows in a checkpoint or a backup file (layout: docs/FORMATS.md)."""
     with open(path, "rb") as file:
         data = file.read()
-    assert data[:8] == b"dfsSNAP1", f"{path} is no checkpoint"
+    assert data[:8] in (b"dfsSNAP1", b"dfsSNAP2"), f"{path} is no checkpoint"
 
     at = 12 + struct.unpack_from("<I", data, 8)[0] + 4
     tags = set()
     rows = 0
     while length := struct.unpack_from("<I", data, at)[0]:
-        at, end = at + 4, at + 4 + length
-        while at < end:
-            key, value = struct.unpack_from("<II", data, at)
-            tags.add(f"{data[at + 8]:02x}")
-            at = at + 8 + key + value
-            rows = rows + 1
-        at += 4
+        block = data[at + 4 : at + 4 + length]
+        if data[:8] == b"dfsSNAP2":
+            block = decompress(block)
+        at += length + 8
+
+        row = 0
+        while row < len(block):
+            key, value = struct.unpack_from("<II", block, row)
+            tags.add(f"{block[row + 8]:02x}")
+            row += 8 + key + value
+            rows += 1
     assert rows == struct.unpack_from("<Q", data, at + 4)[0], f"{path}: the row count differs"
     return tags
 
