@@ -147,7 +147,16 @@ pub fn start_cluster_of(
     session_ttl: Duration,
     chunkds: u64,
 ) -> Cluster {
-    let masters = (1..=MASTERS).map(|id| start_master(sim, id, seed, session_ttl, &addresses())).collect();
+    let masters: Vec<_> =
+        (1..=MASTERS).map(|id| start_master(sim, id, seed, session_ttl, &addresses())).collect();
+    // In two of five worlds, some or all masters trust their state store, as with fjall.
+    let durable = match seed % 5 {
+        3 => 2,
+        4 => masters.len(),
+        _ => 0,
+    };
+    masters.iter().take(durable).for_each(|master| master.storage.make_durable());
+
     let known = [addresses(), vec![format!("{}:{MASTER_PORT}", ghost::HOST)]].concat();
     let machines = (1..=chunkds).map(|id| start_chunkd(sim, id, seed, &known)).collect();
     let greeted = Arc::new(AtomicU64::new(0));
