@@ -85,6 +85,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             term.leader.upgrades.key_warnings(),
             membership::warnings(&masters, |id| master.node.is_silent(id)),
             master.node.conflicts(),
+            master.node.transfers(),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
             super::storage::warnings(&storage),
             super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?,
