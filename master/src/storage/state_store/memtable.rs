@@ -6,8 +6,9 @@
 //! is replayed.
 
 use super::cache_stats::CacheHits;
+use super::layers::{self, Layers, MANY_ROWS, row_bytes, row_count};
 use super::sled_kv::SledKv;
-use crate::state::kv::{Each, Key, Over, Skip, Write};
+use crate::state::kv::{Each, Over, Skip};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, is_full};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
@@ -40,8 +41,8 @@ const LONGEST: Duration = Duration::from_secs(5);
 /// Between two parts of a batch the writer pauses for as long as the last one took, but no longer than this.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// Inserting this many rows one by one takes some milliseconds and blocks readers.
-const MANY_ROWS: usize = 10_000;
+/// How often a flush checks whether the earlier readers have ended.
+const READER_POLL: Duration = Duration::from_millis(1);
 
 /// How long to wait for sled to take a part before checking whether it has failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,26 +80,15 @@ fn backpressure_limit(full: u64, flush_progress: Option<u64>) -> u64 {
 
 #[derive(Default)]
 struct Tables {
-    /// The rows applied since the last flush began, and their size.
-    active: WriteSet,
+    layers: Arc<Layers>,
+    /// The sizes of the active and of the flushing rows.
     bytes: u64,
-    /// The rows being flushed to the store, and their size.
-    flushing: Arc<WriteSet>,
     flushing_bytes: u64,
 }
 
-fn size(value: &Write) -> u64 {
-    value.as_ref().map_or(0, Vec::len) as u64
-}
-
 impl Tables {
-    fn put(&mut self, key: Key, value: Write) {
-        let length = key.len() as u64;
-        self.bytes += size(&value);
-        match self.active.insert(key, value) {
-            Some(before) => self.bytes -= size(&before),
-            None => self.bytes += length,
-        }
+    fn layers_mut(&mut self) -> &mut Layers {
+        Arc::make_mut(&mut self.layers)
     }
 }
 
@@ -165,22 +155,15 @@ impl Memtable {
         Ok(())
     }
 
-    /// Applies a very large batch: flushes the active table, then makes the batch the active table.
-    fn apply_many(&self, rows: WriteSet) -> io::Result<()> {
-        let bytes: u64 = rows.iter().map(|(key, value)| key.len() as u64 + size(value)).sum();
-        self.inner.flush_if_space()?;
+    /// Adds rows once there is room for them. Returns the size of the active rows.
+    fn insert(&self, rows: WriteSet) -> io::Result<u64> {
+        let added: u64 = rows.iter().map(|(key, value)| row_bytes(key.len(), value)).sum();
         self.wait_for_capacity()?;
+
         let mut tables = self.inner.tables.write();
-        if tables.active.is_empty() {
-            tables.active = rows;
-            tables.bytes = bytes;
-        } else {
-            // The table still has rows, for example from a concurrent write.
-            for (key, value) in rows {
-                tables.put(key, value);
-            }
-        }
-        Ok(())
+        let dropped = tables.layers_mut().push(rows);
+        tables.bytes = tables.bytes + added - dropped;
+        Ok(tables.bytes)
     }
 
     /// Wakes the writer.
@@ -252,8 +235,8 @@ impl MemtableCore {
         let (rows, bytes) = {
             let tables = self.tables.read();
             let left = tables.flushing_bytes.saturating_sub(taken);
-            let rows_left = tables.flushing.len() as u64 * left / tables.flushing_bytes.max(1);
-            (tables.active.len() as u64 + rows_left, tables.bytes + left)
+            let rows_left = row_count(&tables.layers.flushing) * left / tables.flushing_bytes.max(1);
+            (row_count(&tables.layers.active) + rows_left, tables.bytes + left)
         };
 
         match self.store.hold(&self.disk_reserve, rows, bytes) {
@@ -291,16 +274,7 @@ impl MemtableCore {
         self.check()?;
         self.hold()?;
 
-        let (flushing, bytes) = {
-            let mut tables = self.tables.write();
-            if tables.active.is_empty() {
-                return Ok(());
-            }
-            tables.flushing = Arc::new(std::mem::take(&mut tables.active));
-            tables.flushing_bytes = std::mem::take(&mut tables.bytes);
-            (Arc::clone(&tables.flushing), tables.flushing_bytes)
-        };
-
+        let Some((flushing, bytes)) = self.begin_flush() else { return Ok(()) };
         let rows = flushing.len() as u64;
         self.publish_progress(Some(0));
         // sled may panic. Whatever goes wrong, `flushing` stays where readers see it.
@@ -327,11 +301,34 @@ impl MemtableCore {
         std::mem::forget(fails);
         {
             let mut tables = self.tables.write();
-            tables.flushing = Arc::default();
+            tables.layers_mut().flushing.clear();
             tables.flushing_bytes = 0;
         }
         self.publish_progress(None);
         Ok(())
+    }
+
+    /// Makes the active rows the flushing ones, and returns them with their size. None: there are none.
+    fn begin_flush(&self) -> Option<(Arc<WriteSet>, u64)> {
+        let mut tables = self.tables.write();
+        if tables.layers.active.is_empty() {
+            return None;
+        }
+
+        let bytes = std::mem::take(&mut tables.bytes);
+        let Layers { active, mut epoch, .. } = std::mem::take(tables.layers_mut());
+        tables.layers_mut().flushing.clone_from(&active);
+        tables.flushing_bytes = bytes;
+        drop(tables);
+
+        let flushing = layers::merged(&active);
+        self.tables.write().layers_mut().flushing = vec![Arc::clone(&flushing)];
+
+        // Earlier readers may lack some of these rows, and must not find them in the store.
+        while Arc::get_mut(&mut epoch).is_none() {
+            thread::sleep(READER_POLL);
+        }
+        Some((flushing, bytes))
     }
 
     fn flush_progress(&self) -> MutexGuard<'_, Option<u64>> {
@@ -362,23 +359,22 @@ impl MemtableCore {
     }
 
     fn with_frozen<T>(&self, read: impl FnOnce(&Frozen<'_>) -> T) -> T {
-        let tables = self.tables.read();
-        read(&Frozen { inner: self, tables: &tables })
+        let layers = Arc::clone(&self.tables.read().layers);
+        let newest_first = layers.newest_first();
+        read(&Frozen { inner: self, layers: &newest_first })
     }
 }
 
-/// A consistent view while the tables are locked: rows that are being flushed are equal in the tables and in
-/// the store. (Installing a checkpoint replaces all rows without waiting, but this master is not the leader
-/// then and serves no reads.)
+/// A consistent view: while it lasts, the store takes only rows that its layers have. (Installing a checkpoint
+/// replaces all rows without waiting, but this master is not the leader then and serves no reads.)
 struct Frozen<'a> {
     inner: &'a MemtableCore,
-    tables: &'a Tables,
+    layers: &'a [&'a WriteSet],
 }
 
 impl Frozen<'_> {
     fn read<T>(&self, read: impl FnOnce(Over<'_>) -> io::Result<T>) -> io::Result<T> {
-        let result =
-            read(Over { layers: &[&self.tables.active, &self.tables.flushing], base: &self.inner.store });
+        let result = read(Over { layers: self.layers, base: &self.inner.store });
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::InvalidData
             && !self.inner.failed.swap(true, Ordering::AcqRel)
@@ -446,20 +442,13 @@ impl Kv for Memtable {
     fn absorb(&self, writes: WriteSet) -> io::Result<()> {
         self.inner.check()?;
         if writes.len() >= MANY_ROWS {
-            self.apply_many(writes)?;
+            self.inner.flush_if_space()?;
+            self.insert(writes)?;
             self.wake_writer();
             return Ok(());
         }
 
-        self.wait_for_capacity()?;
-        let bytes = {
-            let mut tables = self.inner.tables.write();
-            for (key, value) in writes {
-                tables.put(key, value);
-            }
-            tables.bytes
-        };
-
+        let bytes = self.insert(writes)?;
         let waited = self.inner.disk_reserve.is_store_waiting();
         let hurries = match self.inner.hold() {
             Ok(()) => bytes >= self.inner.full(),
@@ -539,6 +528,24 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_reader_delays_only_the_flush_and_keeps_its_view() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        thread::scope(|scope| {
+            at_one_moment(&kv, |view| {
+                kv.absorb(write_set([(vec![1], Some(vec![1]))])).unwrap();
+                let flush = scope.spawn(|| kv.flush().unwrap());
+                thread::sleep(Duration::from_millis(200));
+
+                assert!(!flush.is_finished());
+                assert_eq!(kv.get(&[1]).unwrap(), Some(vec![1]));
+                assert_eq!(view.get(&[1]).unwrap(), None);
+            });
+        });
+        assert_eq!(kv.inner.store.get(&[1]).unwrap(), Some(vec![1]));
+    }
+
+    #[test]
     fn a_writer_that_outpaces_the_store_waits_for_it_part_by_part() {
         const BATCH: u64 = 100;
         const BATCHES: u64 = 4 * FULL_BYTES / (BATCH * 1000);
@@ -575,7 +582,9 @@ mod tests {
         kv.apply(&write_set([(key(1), Some(vec![1])), (key(MANY_ROWS), Some(vec![1]))])).unwrap();
         kv.apply(&write_set((0..MANY_ROWS).map(|row| (key(row), (row != 5).then(|| vec![2]))))).unwrap();
         // The batch was not inserted row by row: the earlier rows are no longer in the table.
-        assert!(!kv.inner.tables.read().active.contains_key(key(MANY_ROWS).as_slice()));
+        assert!(
+            !layers::merged(&kv.inner.tables.read().layers.active).contains_key(key(MANY_ROWS).as_slice())
+        );
         kv.apply(&write_set([(key(2), Some(vec![3]))])).unwrap();
         let seen = [1, 2, 3, 5, MANY_ROWS].map(|row| kv.get(&key(row)).unwrap());
         assert_eq!(seen, [Some(vec![2]), Some(vec![3]), Some(vec![2]), None, Some(vec![1])]);
@@ -685,16 +694,16 @@ mod tests {
                         // As while the writer is at work.
                         kv.inner.write_out().unwrap();
                         let mut tables = kv.inner.tables.write();
-                        tables.flushing = Arc::new(writes.clone());
+                        tables.layers_mut().flushing = vec![Arc::new(writes.clone())];
                         twin.apply(&writes).unwrap();
                         drop(tables);
                         for key in 0..24 {
                             prop_assert_eq!(kv.get(&[key]).unwrap(), twin.get(&[key]).unwrap());
                         }
                         prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
-                        let flushing = Arc::clone(&kv.inner.tables.read().flushing);
+                        let flushing = layers::merged(&kv.inner.tables.read().layers.flushing);
                         kv.inner.store.apply(&flushing).unwrap();
-                        kv.inner.tables.write().flushing = Arc::default();
+                        kv.inner.tables.write().layers_mut().flushing.clear();
                     }
                     _ => {}
                 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod cache_stats;
 pub(crate) mod export;
+mod layers;
 pub(crate) mod memtable;
 mod redo_journal;
 pub(crate) mod sled_kv;
