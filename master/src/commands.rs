@@ -283,6 +283,22 @@ impl Decoded {
     }
 }
 
+/// Reads the rows that these commands will need, by running them without keeping the result.
+pub fn prefetch(kv: &dyn Kv, clock: &dyn Clock, mut commands: Vec<Command>) -> io::Result<()> {
+    let mut estimator = Estimator::default();
+    for command in &mut commands {
+        estimator.estimate(kv, command)?;
+        command.now = Some(Timestamp::from_system(clock.system()));
+        if let Some(behind) = &mut command.behind {
+            // That commit may still be queued.
+            behind.needs = 0;
+        }
+    }
+
+    let batch = Batch { version: feature_level::batch_version(applied_level(kv)?), commands };
+    state::kv::at_one_moment(kv, |kv| state::apply(kv, &batch)).map(drop)
+}
+
 /// Runs an entry's commands against `kv`, which stays unchanged. Returns the writes, one outcome for each
 /// command, and the entry's feature level. `decoded` saves decoding `payload` again.
 pub fn apply(

@@ -26,6 +26,7 @@
 pub mod access;
 pub mod backup;
 pub mod chunks;
+mod cold_reads;
 mod commands;
 mod common_settings;
 pub mod config;

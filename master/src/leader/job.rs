@@ -2,6 +2,7 @@
 
 use super::job_status::JobStatus;
 use super::{LeaderError, LeaderResult, NotLeading, store_failed};
+use crate::cold_reads::off_workers;
 use dfs_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +87,7 @@ impl JobSet {
     pub fn spawn(&mut self, job: impl BackgroundJob) {
         let status = JobStatus::new(job.name(), job.progress(), Arc::clone(&self.clock));
         self.statuses.push(Arc::clone(&status));
-        self.tasks.spawn(status.scope(job.run()));
+        self.tasks.spawn(off_workers(status.scope(job.run())));
     }
 }
 

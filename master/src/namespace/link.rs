@@ -8,9 +8,13 @@ use crate::chunks::locations::Holder;
 use crate::chunks::write_quorum;
 use dfs_proto::v1::{Actor, Cred, ErrorCode, mutation};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+
+/// The most requests of one session that wait for the disk at a time.
+const PREFETCHES_MAX: usize = 32;
 
 /// What the session has opened an inode for.
 pub fn opened(link: &SessionLink, ino: u64) -> Result<Access, FsError> {
@@ -37,6 +41,7 @@ pub struct SessionLink {
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub async_order: Arc<tokio::sync::Mutex<()>>,
     pub(super) query_slice: QuerySlice,
+    prefetches: Semaphore,
     pub quorum_retries: write_quorum::Retries,
     /// Spares most asynchronous operations and commits the search for their quotas.
     pub quota_sampler: AtomicU64,
@@ -65,6 +70,7 @@ impl SessionLink {
             replaced,
             async_order: Arc::default(),
             query_slice: QuerySlice::default(),
+            prefetches: Semaphore::new(PREFETCHES_MAX),
             quorum_retries: Default::default(),
             quota_sampler: Default::default(),
             has_window,
@@ -79,6 +85,15 @@ impl SessionLink {
             *known = self.namespace.leader.master.level()?;
         }
         Ok(*known >= level)
+    }
+
+    /// Brings the rows of a request into the caches, on another thread.
+    pub async fn prefetch(self: &Arc<Self>, reads: impl FnOnce(&Self) -> io::Result<()> + Send + 'static) {
+        let _turn = self.prefetches.acquire().await;
+        let link = Arc::clone(self);
+        let namespace = &self.namespace;
+        namespace.cold_reads.count(1);
+        namespace.cold_reads.prefetch(&namespace.leader.master.env, move || reads(&link)).await;
     }
 
     pub fn confinement(&self) -> Confinement<'_> {

@@ -5,7 +5,7 @@ use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, opened};
 use super::locks::table::{Owner, Range};
 use super::opens::Access;
-use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
+use super::reply::{Answered, Done, Running, Shown, answer, empty, failed, leased, reply};
 use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
@@ -18,6 +18,7 @@ use dfs_proto::v1::{self, Answer, Attr, Cred, ErrorCode, Query, hold, query};
 use dfs_proto::{ChunkId, FsError, InodeNo, NodeId};
 use dfs_telemetry::trace::Span;
 use futures::FutureExt;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,9 +52,17 @@ pub struct Read {
 }
 
 /// See [`Read`].
+#[derive(Clone)]
 pub enum ReadOp {
     Query(Query),
     Hold(hold::Op),
+}
+
+impl ReadOp {
+    /// The others never wait for a turn: a release of locks must not fall behind a later request.
+    const fn reads_store(&self) -> bool {
+        matches!(self, Self::Query(_) | Self::Hold(hold::Op::Open(_)))
+    }
 }
 
 /// Answers the queries of one frame after a single leadership confirmation. From then on the applied state
@@ -72,31 +81,82 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
             tokio::task::yield_now().await;
         }
 
-        let attempt = || try_answer(&link, &read, opening.as_ref(), WaitPolicy::ForHints);
-        let result = match &read.op {
-            ReadOp::Query(_) | ReadOp::Hold(hold::Op::Open(_)) => {
-                link.query_slice.run(|| link.namespace.now(), attempt).await
-            }
-            // A release of locks must not fall behind a later request.
-            ReadOp::Hold(_) => attempt(),
-        };
-        match result {
-            Ok(shown) => replies.push(leased(read.seq, shown)),
-            Err(Unready::Hidden(ino)) => {
-                waiting.push(
-                    read.span
-                        .clone()
-                        .instrument(read_after_flush(Arc::clone(&link), read, opening, ino))
-                        .boxed(),
-                );
-            }
-            Err(Unready::Unhinted(hint_updates)) => {
-                waiting.push(read_when_hinted(Arc::clone(&link), read, hint_updates).boxed());
-            }
+        if read.op.reads_store() && link.namespace.cold_reads.are_likely() {
+            waiting.push(read_cold(Arc::clone(&link), read, opening).boxed());
+            continue;
+        }
+        match answer_or_defer(&link, read, opening).await {
+            Ok(answered) => replies.push(answered),
+            Err(deferred) => waiting.push(deferred),
         }
     }
 
     Ok(Done::Replies(replies, waiting))
+}
+
+/// Returns the response, or the future that waits for it.
+async fn answer_or_defer(
+    link: &Arc<SessionLink>,
+    read: Read,
+    opening: Option<Opening>,
+) -> Result<Answered, Running> {
+    let namespace = &link.namespace;
+    let attempt =
+        || namespace.cold_reads.watch(|| try_answer(link, &read, opening.as_ref(), WaitPolicy::ForHints));
+    let result = if read.op.reads_store() {
+        link.query_slice.run(|| namespace.now(), attempt).await
+    } else {
+        attempt()
+    };
+
+    match result {
+        Ok(shown) => Ok(leased(read.seq, shown)),
+        Err(Unready::Hidden(ino)) => {
+            Err(read.span.clone().instrument(read_after_flush(Arc::clone(link), read, opening, ino)).boxed())
+        }
+        Err(Unready::Unhinted(hint_updates)) => {
+            Err(read_when_hinted(Arc::clone(link), read, hint_updates).boxed())
+        }
+    }
+}
+
+/// Answers a query once another thread has brought its rows into the caches.
+async fn read_cold(link: Arc<SessionLink>, read: Read, opening: Option<Opening>) -> Result<Done, NotLeading> {
+    let cred = read.cred.clone();
+    let op = read.op.clone();
+    link.prefetch(move |link| read_rows(link, &cred, &op)).await;
+
+    match answer_or_defer(&link, read, opening).await {
+        Ok(answered) => Ok(Done::Reply(answered)),
+        Err(deferred) => deferred.await,
+    }
+}
+
+/// Makes the reads of [`try_answer`], without its effects.
+fn read_rows(link: &SessionLink, cred: &Cred, op: &ReadOp) -> io::Result<()> {
+    let kv = link.namespace.kv();
+    match op {
+        ReadOp::Query(query) if link.confinement().check_query(query).is_ok() => {
+            state::query_below(&*kv, link.rule.root(), cred, query)?;
+        }
+        ReadOp::Hold(hold::Op::Open(open))
+            if link.confinement().check_reachable(InodeNo(open.ino)).is_ok() =>
+        {
+            let ino = InodeNo(open.ino);
+            let Ok(attr) = state::check_open(&*kv, cred, open)? else { return Ok(()) };
+            if open.write {
+                state::usage::quotas_above(&*kv, ino)?;
+            }
+            if open.read {
+                drop(state::layout(&*kv, ino, 0, attr.size, OPEN_SLICES)?);
+            }
+            if open.read && open.beside {
+                state::prefetched_layouts(&*kv, cred, ino, |_| true)?;
+            }
+        }
+        ReadOp::Query(_) | ReadOp::Hold(_) => {}
+    }
+    Ok(())
 }
 
 /// Whether a query reports on a whole tree, and should include what clients have just done there.

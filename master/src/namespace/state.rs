@@ -9,6 +9,7 @@ use super::tables::SessionTables;
 use super::write_barrier::Barriers;
 use crate::chunks::defragment::FragmentedFiles;
 use crate::chunks::manager::{ChunkManager, SessionView};
+use crate::cold_reads::ColdReads;
 use crate::leader::job::{Total, record_error};
 use crate::leader::state::LeaderState;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
@@ -101,6 +102,8 @@ pub struct Namespace {
     pub barriers: Barriers,
     pub quotas: Quotas,
     pub orphan_looks: super::charges::Looks,
+    /// Those of queries, and of the names that mutations resolve.
+    pub(super) cold_reads: Arc<ColdReads>,
     /// Held while a row of contested locks is computed and logged. It is taken before the session tables.
     pub(super) contest_turn: tokio::sync::Mutex<()>,
     sessions: Arc<SessionState>,
@@ -115,6 +118,7 @@ impl Namespace {
             barriers: Barriers::default(),
             quotas: Quotas::default(),
             orphan_looks: super::charges::Looks::default(),
+            cold_reads: Arc::default(),
             contest_turn: tokio::sync::Mutex::default(),
             sessions,
         }

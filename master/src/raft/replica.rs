@@ -11,6 +11,7 @@ use super::voter::candidacy::Elections;
 use super::voter::high_water_marks::Marks;
 use super::voter::joining::Joining;
 use super::voter::rollback_check::RollbackCheck;
+use crate::cold_reads::ColdReads;
 use crate::commands::{self, Decoded};
 use crate::state::WriteSet;
 use crate::storage::checkpoint::{self, CheckpointData, Checkpoints, Kept};
@@ -54,6 +55,8 @@ pub struct ReplicaState {
     pub owed: AtomicU64,
     /// How long the state machine has worked in total.
     pub apply_time: Mutex<Duration>,
+    /// Those of commands.
+    pub(super) cold_reads: Arc<ColdReads>,
     /// Whether this master may stand for election.
     pub elections: Arc<Elections>,
     /// The entries that this master has yet to apply as a follower.
@@ -129,6 +132,7 @@ impl ReplicaState {
             crowded: AtomicBool::new(false),
             owed: AtomicU64::new(0),
             apply_time: Mutex::default(),
+            cold_reads: Arc::default(),
             elections: Arc::default(),
             backlog: Backlog::default(),
             appending: tokio::sync::Mutex::default(),
@@ -219,7 +223,9 @@ impl ReplicaState {
                 (WriteSet::new(), Vec::new())
             }
             EntryPayload::Normal(Payload(bytes)) => {
-                let (writes, outcomes, level) = commands::apply(&*self.store, bytes, batch)?;
+                let (writes, outcomes, level) =
+                    self.cold_reads.watch(|| commands::apply(&*self.store, bytes, batch))?;
+                self.cold_reads.count(outcomes.len());
                 self.level.raise(level);
                 (writes, outcomes)
             }

@@ -48,7 +48,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let began = self.0.env.clock.boot();
             // Queries should not have to wait for an expensive entry.
             let (batch, is_long) = estimate_cost(&entry);
-            let applied = if is_long || self.0.store.needs_backpressure() {
+            let applied = if is_long || self.0.cold_reads.are_likely() || self.0.store.needs_backpressure() {
                 let shared = Arc::clone(&self.0);
                 self.0.env.blocking(move || shared.apply_entry(entry, batch)).await
             } else {

@@ -122,6 +122,12 @@ impl Change {
             drop(see(link, source).await?);
         }
 
+        let cold_reads = &link.namespace.cold_reads;
+        if behind.is_none() && !change.parents.is_empty() && cold_reads.are_likely() {
+            let op = op.clone();
+            Box::pin(link.prefetch(move |link| state::touched(&*link.namespace.kv(), &op).map(drop))).await;
+        }
+
         let mut claimed = BTreeSet::new();
         loop {
             // A session with a write lease on a parent may change these names until it returns the lease.
@@ -131,7 +137,7 @@ impl Change {
                 // The operations that bind these names may not be applied yet. If a name then has another
                 // inode, the change is refused.
                 Some(behind) => Ok(op.describe().changed_inodes(behind)),
-                None => state::touched(&*link.namespace.kv(), op),
+                None => cold_reads.watch(|| state::touched(&*link.namespace.kv(), op)),
             };
 
             let inos =

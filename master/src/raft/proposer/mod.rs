@@ -9,11 +9,12 @@
 
 mod entry_budget;
 pub mod fair_queue;
+mod prefetch_queue;
 
 use super::replica::ReplicaState;
 use super::types::{Payload, Raft, TypeConfig};
 use super::{Leadership, NotLeader};
-use crate::commands::{Added, Command, ENTRY_WORK, Outcome, Packer, full_disk_refusal};
+use crate::commands::{self, Added, Command, ENTRY_WORK, Outcome, Packer, full_disk_refusal};
 use crate::state::Kv;
 use crate::storage::disk_reserve::SpaceLevel;
 use dfs_env::Env;
@@ -25,6 +26,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
+use prefetch_queue::PrefetchQueue;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,11 +84,17 @@ impl Proposer {
     /// Runs until all proposal senders are dropped.
     pub async fn run(mut self) {
         let mut waiting: FairQueue<Proposal> = FairQueue::new();
+        let mut cold: PrefetchQueue<Proposal> = PrefetchQueue::new();
+        let mut prefetches: FuturesUnordered<BoxFuture<'static, (Flow, usize)>> = FuturesUnordered::new();
         let mut arrived = Vec::new();
         let mut under_way: FuturesUnordered<BoxFuture<'static, Flight>> = FuturesUnordered::new();
         let mut packer = Packer::new();
         let mut budget = EntryBudget::new();
         loop {
+            while let Some((flow, proposals)) = cold.start() {
+                prefetches.push(self.prefetch(flow, &proposals));
+            }
+
             tokio::select! {
                 biased;
                 changed = self.leadership.changed() => {
@@ -97,6 +105,8 @@ impl Proposer {
                     if !now.leading || now.term != packer.term() {
                         // Dropping them tells their callers that the outcome is unknown.
                         under_way.clear();
+                        prefetches.clear();
+                        cold = PrefetchQueue::new();
                         waiting = FairQueue::new();
                         budget = EntryBudget::new();
                     }
@@ -107,12 +117,17 @@ impl Proposer {
                         budget.resume(session, latency, self.apply_time().saturating_sub(flight.apply_time));
                     }
                 }
+                Some((flow, count)) = prefetches.next(), if !prefetches.is_empty() => {
+                    for proposal in cold.finish(flow, count, self.shared.cold_reads.are_likely()) {
+                        waiting.push(flow, proposal);
+                    }
+                }
                 count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX) => {
                     if count == 0 {
                         return;
                     }
                     for proposal in arrived.drain(..) {
-                        waiting.push(proposal.flow, proposal);
+                        self.admit(proposal, &mut cold, &mut waiting);
                     }
                 }
             }
@@ -127,7 +142,7 @@ impl Proposer {
                     // Commands that arrived meanwhile go into the same entry.
                     for _ in 0..self.proposals.len() {
                         let Ok(proposal) = self.proposals.try_recv() else { break };
-                        waiting.push(proposal.flow, proposal);
+                        self.admit(proposal, &mut cold, &mut waiting);
                     }
                 } else if under_way.is_empty() {
                     self.refuse_for_disk_space(refuses, &mut waiting);
@@ -142,7 +157,9 @@ impl Proposer {
 
                 let proposed_at = self.env.clock.boot();
                 budget.begin_entry(proposed_at);
-                match self.pack(&mut waiting, &mut packer, &mut budget) {
+                let packed =
+                    self.shared.cold_reads.watch(|| self.pack(&mut waiting, &mut packer, &mut budget));
+                match packed {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
                         Ok(result) => {
@@ -173,6 +190,32 @@ impl Proposer {
                 }
             }
         }
+    }
+
+    fn admit(
+        &self,
+        proposal: Proposal,
+        cold: &mut PrefetchQueue<Proposal>,
+        waiting: &mut FairQueue<Proposal>,
+    ) {
+        if let Some(warm) = cold.push(proposal.flow, proposal, self.shared.cold_reads.are_likely()) {
+            waiting.push(warm.flow, warm);
+        }
+    }
+
+    /// Reads the rows of a flow's next commands. Returns the flow and their number.
+    fn prefetch(&self, flow: Flow, proposals: &[&Proposal]) -> BoxFuture<'static, (Flow, usize)> {
+        let batch: Vec<_> = proposals.iter().map(|proposal| Command::clone(&proposal.command)).collect();
+        let cold_reads = Arc::clone(&self.shared.cold_reads);
+        let kv = Arc::clone(&self.kv);
+        let env = self.env.clone();
+
+        Box::pin(async move {
+            let count = batch.len();
+            let clock = Arc::clone(&env.clock);
+            cold_reads.prefetch(&env, move || commands::prefetch(&*kv, &*clock, batch)).await;
+            (flow, count)
+        })
     }
 
     fn apply_time(&self) -> Duration {

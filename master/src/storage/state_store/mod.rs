@@ -12,6 +12,7 @@ use super::checkpoint::{CheckpointData, RowIter};
 use super::raft_meta::{self, AppliedRow, LogId, StoredMembership};
 #[cfg(any(test, feature = "sim"))]
 use super::sim::SimStorage;
+use crate::cold_reads::Watched;
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, WriteSet, keys};
 use cache_stats::CacheHits;
@@ -139,13 +140,13 @@ impl StateStore {
 
 impl Kv for StateStore {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.inner().get(key)
+        Watched(self.inner()).get(key)
     }
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        self.inner().scan(from, to, each)
+        Watched(self.inner()).scan(from, to, each)
     }
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        self.inner().last(from, to, skip)
+        Watched(self.inner()).last(from, to, skip)
     }
     fn apply(&self, writes: &WriteSet) -> io::Result<()> {
         self.inner().apply(writes)
@@ -157,6 +158,6 @@ impl Kv for StateStore {
         self.inner().flush()
     }
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
-        self.inner().freeze(look);
+        Watched(self.inner()).freeze(look);
     }
 }
