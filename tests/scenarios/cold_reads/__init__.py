@@ -1,0 +1,1 @@
+"""Masters whose state store does not fit into memory."""
