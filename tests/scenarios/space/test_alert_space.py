@@ -5,6 +5,7 @@ import os
 import pytest
 
 from harness.basics import MIB
+from harness.calls import write_synced
 from harness.clocks import FakeClockCluster
 
 FILES = 4
@@ -19,9 +20,12 @@ def add_tenant(cluster):
 
 
 def fill(cluster, name, mebibytes):
-    cluster.dfs("mkdir", f"/tenant/{name}")
+    """Not with `dfs put`, whose renames would raise an alert."""
+    top = cluster.mount() / "tenant" / name
+    top.mkdir()
     for number in range(FILES):
-        cluster.put(f"/tenant/{name}/{number}", mebibytes)
+        write_synced(top / str(number), os.urandom(mebibytes * MIB))
+    cluster.stop("mount")
 
 
 def protected(cluster):
