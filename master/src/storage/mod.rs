@@ -16,6 +16,8 @@ pub(crate) mod raft_meta;
 pub(crate) mod sim;
 pub(crate) mod state_store;
 
+#[doc(hidden)]
+pub use checkpoint::{CheckpointData, CheckpointWriter, Checkpoints};
 #[cfg(any(test, feature = "sim"))]
 pub use sim::{Crashed, SimStorage};
 #[cfg(any(test, feature = "sim"))]
