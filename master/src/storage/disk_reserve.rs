@@ -224,6 +224,14 @@ impl DiskReserve {
         place.hold(file, bytes, remains)
     }
 
+    /// Checks that writing `bytes` would leave enough free space for the level `remains`.
+    ///
+    /// # Errors
+    /// `StorageFull` when it would not.
+    pub fn require(&self, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        self.place.as_ref().map_or(Ok(()), |place| place.require(bytes, remains))
+    }
+
     /// Whether `bytes` can be written without using the reserve.
     pub fn has(&self, bytes: u64) -> bool {
         let Some(place) = &self.place else { return true };
@@ -259,6 +267,18 @@ impl Place {
         }
     }
 
+    fn require(&self, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        let kept = match remains {
+            SpaceLevel::None => 0,
+            SpaceLevel::Short => self.reserve / 8,
+            SpaceLevel::Plenty => self.reserve / 2,
+        };
+        if (self.free)()? < bytes + kept {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
     /// [`DiskReserve::hold`] without releasing the ballast.
     fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let there = file.metadata()?;
@@ -267,16 +287,8 @@ impl Place {
             return Ok(());
         }
 
-        let kept = match remains {
-            SpaceLevel::None => 0,
-            SpaceLevel::Short => self.reserve / 8,
-            SpaceLevel::Plenty => self.reserve / 2,
-        };
-
         // Some file systems would allocate all remaining space to the file, and then fail.
-        if (self.free)()? < lacks + kept {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.require(lacks, remains)?;
 
         allocate(file, there.len(), bytes)?;
         if missing(&file.metadata()?, bytes) > 0 {
