@@ -6,6 +6,7 @@ use crate::leader::audit_settings::AuditSettings;
 use crate::leader::confined_settings::ConfinedSettings;
 use crate::raft::RaftConfig;
 use crate::storage::Storage;
+use crate::storage::state_store::StateEngine;
 use dfs_env::Env;
 use dfs_env::settings::Overrides;
 use dfs_proto::access::{Authentication, CERTIFICATE_LIFETIME_S};
@@ -62,6 +63,8 @@ pub struct Config {
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
+    /// A data directory with the other engine is converted at the start.
+    pub state_engine: StateEngine,
     /// Log entries between two checkpoints.
     pub snapshot_every_entries: u64,
     /// How long a session outlives its last sign of life.
@@ -145,6 +148,8 @@ struct File {
     reserve: ByteSize,
     #[serde(default = "state_cache")]
     state_cache: ByteSize,
+    #[serde(default)]
+    state_engine: StateEngine,
     #[serde(default = "snapshot_every")]
     snapshot_every: u64,
     #[serde(default = "session_ttl_s")]
@@ -278,6 +283,7 @@ impl Config {
             initial_level: FeatureLevel::NEWEST,
             reserve_bytes: reserve().get(),
             state_cache_bytes: state_cache().get(),
+            state_engine: StateEngine::default(),
             snapshot_every_entries: snapshot_every(),
             session_ttl_ms: session_ttl_s() * 1000,
             dormant: Duration::from_secs(dormant_s()),
@@ -496,6 +502,7 @@ impl File {
             initial_level,
             reserve_bytes: self.reserve.get(),
             state_cache_bytes: self.state_cache.get(),
+            state_engine: self.state_engine,
             snapshot_every_entries: self.snapshot_every,
             session_ttl_ms: ttl.ok_or_else(|| ConfigError("session_ttl_s is too large".to_owned()))?,
             root_squash: self.root_squash.into_iter().map(canonical).collect(),

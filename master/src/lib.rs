@@ -62,6 +62,7 @@ pub use config::{Config, ConfigError};
 pub use leader::audit_settings::AuditSettings;
 pub use leader::confined_settings::ConfinedSettings;
 pub use start_error::StartError;
+pub use storage::state_store::StateEngine;
 
 /// How long a stop waits for streams to end, and for everything together.
 const STREAMS_END: Duration = Duration::from_secs(2);
@@ -218,6 +219,7 @@ fn raft_config(config: &Config, address: &str) -> RaftConfig {
         key: config.key.clone(),
         reserve_bytes: config.reserve_bytes,
         state_cache_bytes: config.state_cache_bytes,
+        state_engine: config.state_engine,
         snapshot_every_entries: config.snapshot_every_entries,
         heartbeat: Duration::from_millis(config.raft_heartbeat_ms),
         election: (election, election * 2),

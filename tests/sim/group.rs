@@ -120,6 +120,7 @@ impl Group<'_> {
                 key,
                 reserve_bytes: 0,
                 state_cache_bytes: 0,
+                state_engine: dfs_master::StateEngine::default(),
                 snapshot_every_entries: snapshot_every,
                 heartbeat: RaftConfig::HEARTBEAT,
                 election: (Duration::from_millis(500), Duration::from_millis(1_000)),

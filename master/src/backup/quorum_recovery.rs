@@ -21,6 +21,7 @@ use crate::raft::startup;
 use crate::start_error::StartError;
 use crate::storage::files::sync_dir;
 use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
+use crate::storage::state_store::opening::StoreOptions;
 use crate::{Config, state};
 use dfs_env::Env;
 use std::fs;
@@ -85,13 +86,13 @@ async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result
     let dir = restore.dir.clone();
     let cluster = restore.cluster.clone();
     let id = restore.id;
-    let cache_bytes = config.state_cache_bytes;
+    let options = StoreOptions { engine: None, cache_bytes: config.state_cache_bytes };
     let failed = |error: &dyn std::fmt::Display| {
         StartError::Failed(format!("data directory {}: {error}", restore.dir.display()).replace('\n', " "))
     };
     let disk = env.clone();
     let opened =
-        env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, cache_bytes, 0))).await;
+        env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, options, 0))).await;
     let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
 
     if opened.joining.active() {

@@ -41,6 +41,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use crate::storage::Storage;
+pub use crate::storage::state_store::StateEngine;
 pub use membership::reconfigure::ChangeError;
 pub use node::Node;
 
@@ -66,6 +67,8 @@ pub struct RaftConfig {
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
+    /// Not used with simulated storage.
+    pub state_engine: StateEngine,
     /// The number of applied entries between two checkpoints. A large state is written less often.
     pub snapshot_every_entries: u64,
     /// The leader's heartbeat interval.

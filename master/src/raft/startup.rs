@@ -1,7 +1,7 @@
 //! Crash recovery at startup: opens the log, the checkpoints and the state store, and reconciles them.
 //!
-//! The log and the checkpoints are authoritative. The state store is reused only if it is trusted, reaches
-//! the start of the log, and is not older than the newest checkpoint. Otherwise it is rebuilt.
+//! The state store is reused only if it is trusted, reaches the start of the log, and is not older than the
+//! newest checkpoint. Otherwise it is rebuilt from a checkpoint and the log.
 //!
 //! If the log starts after everything that is readable, a master with peers is treated as having lost its
 //! disk. Its log is moved aside, and it gets everything from the others.
@@ -20,9 +20,9 @@ use crate::storage::files::{invalid, sync_dir};
 use crate::storage::raft_meta::Vote;
 #[cfg(any(test, feature = "sim"))]
 use crate::storage::sim::SimStorage;
-use crate::storage::state_store::memtable::Memtable;
-use crate::storage::state_store::sled_kv::{RebuildReason, SledKv};
-use crate::storage::state_store::{StateStore, applied_in};
+use crate::storage::state_store::StateStore;
+use crate::storage::state_store::opening::{self, StoreOptions};
+use crate::storage::state_store::sled_kv::RebuildReason;
 use crate::storage::{Storage, identity, join_marker};
 use dfs_env::Env;
 use std::path::Path;
@@ -39,9 +39,10 @@ pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, Start
             let dir = config.dir.clone();
             let cluster = config.cluster_id.clone();
             let id = config.id;
-            let cache = config.state_cache_bytes;
+            let options =
+                StoreOptions { engine: Some(config.state_engine), cache_bytes: config.state_cache_bytes };
             let reserve = config.reserve_bytes;
-            env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, cache, reserve)))
+            env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, options, reserve)))
                 .await
                 .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
         }
@@ -99,7 +100,7 @@ pub fn open_disk(
     cluster: &str,
     node: u64,
     others: bool,
-    cache_bytes: u64,
+    options: StoreOptions,
     reserve_bytes: u64,
 ) -> Result<Opened, StartError> {
     let identity::Claimed { lock, group } = identity::claim(dir, cluster, node, others)?;
@@ -111,10 +112,7 @@ pub fn open_disk(
     let mut joining = Joining::of_dir(dir).map_err(&failed)?;
     let mut log = open_log(dir, &disk_reserve).map_err(&failed)?;
     let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
-    let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
-    // Read before the memtable is added, which would refuse all writes after such an error.
-    let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(RebuildReason::Unreadable));
-    let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&disk_reserve)).map_err(&failed)?));
+    let (store, usable) = opening::open(dir, options, &disk_reserve).map_err(&failed)?;
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
     let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
 
@@ -128,6 +126,8 @@ pub fn open_disk(
         store.replace(None).map_err(&failed)?;
     }
 
+    let store = opening::finish_change(store, dir, options, &disk_reserve, &snapshots, cluster);
+    let store = Arc::new(store.map_err(&failed)?);
     let log = LogStore::Disk(log);
     Ok(Opened { log, store, snapshots, joining, group, disk_reserve, lock: Some(lock) })
 }

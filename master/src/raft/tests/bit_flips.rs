@@ -1,7 +1,7 @@
 //! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact
 //! ones. It never opens data that differs from what was written.
 
-use super::{CACHE, init, key, leads, register, single_master};
+use super::{STORE, init, key, leads, register, single_master};
 use crate::raft::log::disk::DiskLog;
 use crate::raft::startup::{Opened, open_disk};
 use crate::raft::{Node, codec, log, tests};
@@ -118,7 +118,7 @@ fn open(dir: &Path) -> Result<(Detected, Rows), String> {
         assert!(!line.is_empty() && !line.contains('\n'), "{line:?}");
         line
     };
-    let opened = match open_disk(&Env::real(), dir, &key().cluster_id(), 1, false, CACHE, 0) {
+    let opened = match open_disk(&Env::real(), dir, &key().cluster_id(), 1, false, STORE, 0) {
         Ok(opened) => opened,
         Err(StartError::Usage(line) | StartError::Failed(line)) => return Err(refused(line)),
     };

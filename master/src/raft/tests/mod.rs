@@ -17,6 +17,7 @@ use crate::start_error::StartError;
 use crate::state::{Applied, Kv, keys, nodes};
 use crate::storage::SimStorage;
 use crate::storage::checkpoint::Checkpoints;
+use crate::storage::state_store::opening::StoreOptions;
 use dfs_env::Env;
 use dfs_env::net::loopback_address;
 use dfs_env::rpc::{self, Tuning};
@@ -32,6 +33,7 @@ use suite_adapter::WithCheckpoints;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const CACHE: u64 = 8 << 20;
+pub const STORE: StoreOptions = StoreOptions { engine: None, cache_bytes: CACHE };
 
 struct Builder {
     sim: bool,
@@ -50,7 +52,7 @@ impl StoreBuilder<TypeConfig, LogStore, WithCheckpoints> for Builder {
         } else {
             let dir = tempfile::tempdir().map_err(storage_error)?;
             let opened =
-                open_disk(&Env::real(), dir.path(), "c", 0, false, CACHE, 0).map_err(storage_error)?;
+                open_disk(&Env::real(), dir.path(), "c", 0, false, STORE, 0).map_err(storage_error)?;
             self.dirs.lock().push(dir);
             opened
         };
@@ -121,6 +123,7 @@ fn config(id: u64, peers: BTreeMap<u64, String>, storage: Storage, dir: &Path) -
         key: key(),
         reserve_bytes: 0,
         state_cache_bytes: CACHE,
+        state_engine: StateEngine::Sled,
         snapshot_every_entries: 1_000_000,
         heartbeat: RaftConfig::HEARTBEAT,
         election: RaftConfig::ELECTION,

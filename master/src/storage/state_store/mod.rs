@@ -1,10 +1,12 @@
 //! The state store: the key-value store that holds the applied state. On disk it is a memtable in front of
-//! sled.
+//! sled, or the fjall engine.
 
 pub(crate) mod cache_stats;
 pub(crate) mod export;
+mod fjall;
 mod layers;
 pub(crate) mod memtable;
+pub(crate) mod opening;
 mod redo_journal;
 pub(crate) mod sled_kv;
 
@@ -16,17 +18,40 @@ use crate::cold_reads::Watched;
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, WriteSet, keys};
 use cache_stats::CacheHits;
+use fjall::FjallKv;
 use memtable::Memtable;
 use prost::Message;
+use serde::Deserialize;
 use std::io;
 #[cfg(any(test, feature = "sim"))]
 use std::ops::ControlFlow;
-#[cfg(any(test, feature = "sim"))]
 use std::sync::Arc;
+
+/// The storage engine of a master's state store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StateEngine {
+    #[default]
+    Sled,
+    /// A log-structured merge tree, for large namespaces.
+    Fjall,
+}
+
+impl StateEngine {
+    /// As in the settings.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sled => "sled",
+            Self::Fjall => "fjall",
+        }
+    }
+}
 
 /// The state store, on disk or simulated.
 pub enum StateStore {
     Disk(Memtable),
+    Fjall(FjallKv),
     #[cfg(any(test, feature = "sim"))]
     Sim(Arc<SimStorage>),
 }
@@ -51,9 +76,36 @@ impl StateStore {
     fn inner(&self) -> &dyn Kv {
         match self {
             Self::Disk(store) => store,
+            Self::Fjall(store) => store,
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(storage) => &storage.kv,
         }
+    }
+
+    /// A simulated store stands for the engine whose durability it has.
+    pub fn engine(&self) -> StateEngine {
+        if self.is_durable() { StateEngine::Fjall } else { StateEngine::Sled }
+    }
+
+    /// Whether what [`Kv::flush`] has written survives a power loss.
+    pub fn is_durable(&self) -> bool {
+        match self {
+            Self::Disk(_) => false,
+            Self::Fjall(_) => true,
+            #[cfg(any(test, feature = "sim"))]
+            Self::Sim(storage) => storage.is_durable(),
+        }
+    }
+
+    /// A consistent view that delays no writer, however long it lives. Only an open fjall store has one.
+    pub fn view(&self) -> Option<Arc<dyn Kv>> {
+        let Self::Fjall(store) = self else { return None };
+        Some(Arc::new(store.view().ok()?))
+    }
+
+    /// The size of a fjall store's tables; zero for any other store.
+    pub fn disk_bytes(&self) -> u64 {
+        if let Self::Fjall(store) = self { store.disk_bytes() } else { 0 }
     }
 
     /// The last entry applied, and the membership as of it.
@@ -83,6 +135,7 @@ impl StateStore {
 
         match self {
             Self::Disk(store) => store.replace(&mut rows),
+            Self::Fjall(store) => store.replace(&mut rows),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(storage) => {
                 let mut writes = WriteSet::new();
@@ -106,6 +159,7 @@ impl StateStore {
     pub fn close(&self) -> io::Result<()> {
         match self {
             Self::Disk(store) => store.close(),
+            Self::Fjall(store) => store.close(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => Ok(()),
         }
@@ -115,6 +169,7 @@ impl StateStore {
     pub(crate) fn needs_backpressure(&self) -> bool {
         match self {
             Self::Disk(store) => store.needs_backpressure(),
+            Self::Fjall(store) => store.needs_backpressure(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => false,
         }
@@ -124,16 +179,16 @@ impl StateStore {
     pub fn cache_hits(&self) -> CacheHits {
         match self {
             Self::Disk(store) => store.cache_hits(),
+            Self::Fjall(store) => store.cache_hits(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => CacheHits::default(),
         }
     }
 
     pub(crate) fn mark_for_rebuild(&self) {
-        match self {
-            Self::Disk(store) => store.mark_for_rebuild(),
-            #[cfg(any(test, feature = "sim"))]
-            Self::Sim(_) => {}
+        // A fjall store may be the only copy. It records damage to its files by itself.
+        if let Self::Disk(store) = self {
+            store.mark_for_rebuild();
         }
     }
 }
