@@ -5,7 +5,7 @@ use crate::error::CliError;
 use crate::json::Finding;
 use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
-use dfs_client::v1::{OverviewRequest, Role, StatusReply, StatusRequest};
+use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRequest};
 use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
@@ -19,6 +19,8 @@ use std::time::Duration;
 const OLDEST_KERNEL: [u32; 2] = [5, 15];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL_CONNECTS: usize = 64;
+/// From this many files, sled takes minutes to rebuild after a power loss.
+const MANY_FILES: u64 = 5_000_000;
 const FAILED: &str = "failed";
 const NEW_CREDENTIAL: &str =
     "get a new credential with `dfs access create` or `dfs cluster join`, and name it in DFS_CREDENTIAL";
@@ -320,9 +322,41 @@ impl Report {
         }
     }
 
+    fn check_engines(&mut self, overview: &OverviewReply) {
+        let Some(status) = &overview.status else { return };
+        // A leader of release 0.2.0 or earlier reports none.
+        let is_reported = !overview.master_engines.is_empty();
+        let mut known = Vec::new();
+
+        for (index, master) in status.masters.iter().enumerate() {
+            let engine = match overview.master_engines.get(index) {
+                Some(engine) if !engine.is_empty() => engine.as_str(),
+                None if master.leader => "sled",
+                _ => "unknown",
+            };
+            known.push(format!("master {}: {engine}", master.id));
+
+            if engine == "sled" && status.files >= MANY_FILES {
+                let detail = format!(
+                    "master {} stores {} files in sled, and must rebuild them all after a power loss",
+                    master.id, status.files
+                );
+                let upgrade = if is_reported { "" } else { "upgrade dfs-master, " };
+                let fix = format!(
+                    "{upgrade}set state_engine = \"fjall\" and restart it: see docs/operations/engine.md"
+                );
+                self.warn("engines", &detail, &fix);
+            }
+        }
+        self.otherwise_ok("engines", &known.join(", "));
+    }
+
     async fn check_health(&mut self, context: &Context) {
         let problems = match context.overview(OverviewRequest::default()).await {
-            Ok(overview) => health::overview_problems(&overview),
+            Ok(overview) => {
+                self.check_engines(&overview);
+                health::overview_problems(&overview)
+            }
             Err(_) => vec![(health::Health::Unavailable, "the leader no longer answers".to_owned())],
         };
 
@@ -334,5 +368,34 @@ impl Report {
             );
         }
         self.otherwise_ok("cluster", "healthy");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_client::v1::MasterStatus;
+
+    fn engine_findings(files: u64, engines: &[&str]) -> Vec<Finding> {
+        let masters = (1..=3).map(|id| MasterStatus { id, leader: id == 1, ..Default::default() }).collect();
+        let mut overview = OverviewReply::from(StatusReply { files, masters, ..Default::default() });
+        overview.master_engines = engines.iter().map(|engine| (*engine).to_owned()).collect();
+
+        let mut report = Report::default();
+        report.check_engines(&overview);
+        report.0
+    }
+
+    #[test]
+    fn only_a_master_with_many_files_in_sled_is_advised_to_change() {
+        assert_eq!(engine_findings(MANY_FILES - 1, &["sled"; 3])[0].status, "ok");
+        assert_eq!(engine_findings(MANY_FILES, &["fjall"; 3])[0].status, "ok");
+
+        let mixed = engine_findings(MANY_FILES, &["fjall", "sled", ""]);
+        assert_eq!((mixed.len(), mixed[0].status), (1, "warning"));
+        assert!(mixed[0].detail.starts_with("master 2 "));
+
+        let old_leader = engine_findings(MANY_FILES, &[]);
+        assert!(old_leader[0].fix.as_ref().unwrap().starts_with("upgrade"));
     }
 }

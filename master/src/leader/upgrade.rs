@@ -6,6 +6,7 @@ use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
 use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
+use crate::storage::state_store::StateEngine;
 use crate::time::vote::Server;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
@@ -37,6 +38,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 struct Description {
     /// Empty if unknown.
     host: String,
+    /// Empty from a release that has only sled.
+    state_engine: String,
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
     cluster_time_ms: Option<u64>,
@@ -94,6 +97,15 @@ impl Upgrades {
         self.survey().get(&id).and_then(|answer| Some(answer.as_ref().ok()?.host.clone())).unwrap_or_default()
     }
 
+    /// A master's state engine in the last survey; empty if it did not answer.
+    pub fn engine_of(&self, id: u64) -> String {
+        match self.survey().get(&id) {
+            Some(Ok(master)) if master.state_engine.is_empty() => StateEngine::Sled.name().to_owned(),
+            Some(Ok(master)) => master.state_engine.clone(),
+            Some(Err(_)) | None => String::new(),
+        }
+    }
+
     /// Adds the supported level and the clock offset from the last survey.
     pub fn annotate(&self, master: &mut MasterStatus) {
         if let Some(Ok(description)) = self.survey().get(&master.id) {
@@ -109,6 +121,7 @@ pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
         |(key, value): (&&str, &String)| v1::CommonSetting { key: (*key).to_owned(), value: value.clone() };
     let mut response = Response::new(DescribeReply {
         host: master.settings.host.clone(),
+        state_engine: master.node.state_engine().name().to_owned(),
         max_level: FeatureLevel::NEWEST.get(),
         common_settings: master.settings.common.iter().map(setting).collect(),
         now_ms: master.clock.machine_ms(),
@@ -147,13 +160,14 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { host, max_level, now_ms, cluster_time_ms, common_settings } =
+                let DescribeReply { host, state_engine, max_level, now_ms, cluster_time_ms, common_settings } =
                     reply.into_inner();
                 let differing_settings = differing_settings(master, &common_settings);
                 master.clock.record(&Server::master(address), now_ms);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
                 Ok(Description {
                     host,
+                    state_engine,
                     max_level: FeatureLevel::of(max_level),
                     clock_offset_ms,
                     cluster_time_ms,
@@ -163,6 +177,7 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
             }
             Err(status) if status.code() == Code::Unimplemented => Ok(Description {
                 host: String::new(),
+                state_engine: String::new(),
                 max_level: FeatureLevel::V1,
                 clock_offset_ms: None,
                 cluster_time_ms: None,
@@ -180,6 +195,7 @@ async fn survey(master: &MasterContext) -> Survey {
     let status = master.node.status();
     let own = || Description {
         host: master.settings.host.clone(),
+        state_engine: master.node.state_engine().name().to_owned(),
         max_level: FeatureLevel::NEWEST,
         clock_offset_ms: Some(0),
         cluster_time_ms: None,

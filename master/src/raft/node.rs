@@ -461,6 +461,12 @@ impl Node {
         self.shared.store.cache_hits()
     }
 
+    /// The engine of this master's state store.
+    #[must_use]
+    pub fn state_engine(&self) -> super::StateEngine {
+        self.shared.store.engine()
+    }
+
     /// Stops serving, syncs everything and releases the data directory, in bounded time.
     pub async fn shutdown(&self) {
         self.network.close();

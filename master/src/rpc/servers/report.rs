@@ -23,6 +23,8 @@ pub fn add_to(
     status.warnings.extend(term.leader.upgrades.settings_warnings());
     overview.master_hosts =
         status.masters.iter().map(|master| term.leader.upgrades.host_of(master.id)).collect();
+    overview.master_engines =
+        status.masters.iter().map(|master| term.leader.upgrades.engine_of(master.id)).collect();
 
     let dependence = term.chunks.scanner.summary().dependence.clone();
     overview.host_dependent_chunks = dependence.chunks();
