@@ -25,11 +25,13 @@ FAULT_SUITES = {
 RELEASES = {"0.1.0": ("9fe006f", "DFS_OLD_BIN_DIR"), "0.2.0": ("e8adc1a", "DFS_OLD_MOUNT_BIN_DIR")}
 # These build dfs or its packages, or boot a kernel. The gate also leaves out what runs an earlier release.
 FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
+# It repeats long scenarios with the other state engine.
+FULL_ONLY |= {"engines/scripts"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
 FULL_TIMEOUTS = {
     "callers/renames": 3600,
-    "masters/power_cuts": 3600,
+    "masters/power_cuts": 7200,
     "install": 3600,
     "erasure": 3600,
     "reclaiming": 3600,

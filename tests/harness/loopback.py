@@ -15,6 +15,11 @@ from .settings import write_key, write_settings
 def simulate_reboot(data):
     """Changes a master's recorded boot id. After a kill within one boot it would trust its state store."""
     state = Path(data, "STATE")
+    if not state.exists():
+        # Only sled tells a power loss from a kill.
+        assert Path(data, "IDENTITY").exists(), f"{data} is no data directory"
+        return
+
     text, count = re.subn(r'(?m)^boot = ".*"$', 'boot = "an earlier boot"', state.read_text())
     assert count == 1, f"{state} has no boot id: {text!r}"
     write_synced(state, text.encode())

@@ -7,12 +7,13 @@ cache of the file system above it. The master runs on for a moment, so that an a
 wait for the disk reaches the client. Then master and mount are killed, and disk.img is copied to the other
 carrier. The master restarts on the copy with another boot id.
 
-The master is a group of one and the mount dies with it: no other process can supply what the disk lost.
+All masters share the disk and the mount dies with them: no other process can supply what the disk lost.
 Not modelled: a disk that loses or reorders completed writes in its own volatile cache.
 DFS_SEED repeats the random choices of a failed run, though not its timing.
 """
 
 import fcntl
+import glob
 import itertools
 import os
 import random
@@ -21,13 +22,14 @@ import time
 
 import pytest
 
-from harness.basics import need, run, size
+from harness.basics import need, poll, run, size
 from harness.calls import sync
 from harness.loopback import Cluster, simulate_reboot
 
 FIFREEZE = 0xC0045877
 FITHAW = 0xC0045878
-MASTER = "master-1"
+# The state engine of each master. The events below are those of the first.
+GROUPS = ["sled", "fjall", *size(["fjall-sled-fjall"], [])]
 WRITERS = 4
 NAMES = 12
 # After each cut the new mount waits until the session of the dead one has expired.
@@ -50,16 +52,16 @@ class Disk:
     def __init__(self, work, place):
         self.place = place
         self.carriers = [f"{work}/carrier-{n}" for n in (0, 1)]
-        self.data = f"{place}/data"
+        self.data = f"{place}/master-1"
 
     def image(self, carrier=0):
         return f"{self.carriers[carrier]}/disk.img"
 
     def create(self):
         for carrier in self.carriers:
-            self.format(f"{carrier}.img", "640M", "-O", "^has_journal")
+            self.format(f"{carrier}.img", "1700M", "-O", "^has_journal")
             self.mount(f"{carrier}.img", carrier)
-        self.format(self.image(), "512M", "-J", "size=4")
+        self.format(self.image(), "1536M", "-J", "size=4")
         self.mount(self.image(), self.place)
 
     @staticmethod
@@ -110,7 +112,8 @@ class Disk:
         os.unlink(self.image())
         self.carriers.reverse()
         self.mount(self.image(), self.place)
-        simulate_reboot(self.data)
+        for data in glob.glob(f"{self.place}/master-*"):
+            simulate_reboot(data)
         with open(f"{self.place}/unsynced", "a+") as file:
             lost = file.tell() == 0
 
@@ -119,6 +122,10 @@ class Disk:
 
     def listing(self, directory):
         return set(os.listdir(f"{self.data}/{directory}"))
+
+    def saved_files(self):
+        """The checkpoints, and the tables that take their place with fjall."""
+        return self.listing("snapshots") | set(glob.glob(f"{self.data}/state-fjall-*/tables/*"))
 
     def log_files(self):
         return {name for name in self.listing("log") if name.endswith(".wal")}
@@ -225,10 +232,10 @@ def load_until(moment, disk, writers, rng):
 
     enough = changes() + rng.randrange(10, 300)
     logs = disk.log_files()
-    checkpoints = disk.listing("snapshots")
+    checkpoints = disk.saved_files()
     reached = {
         "random": lambda: changes() >= enough,
-        "checkpoint": lambda: disk.listing("snapshots") != checkpoints,
+        "checkpoint": lambda: disk.saved_files() != checkpoints,
         "new log file": lambda: disk.log_files() - logs,
         "log purge": lambda: logs - disk.log_files(),
     }[moment]
@@ -248,7 +255,8 @@ def cut_power(cluster, disk, writers):
     def kill():
         # Threads of the master that wait for the disk exit only after the thaw, but none of them acknowledges
         # anything more.
-        cluster.processes[MASTER].kill()
+        for name in cluster.masters:
+            cluster.processes[name].kill()
         if "mount" in cluster.processes:
             cluster.processes["mount"].kill()
             for writer in writers:
@@ -257,12 +265,12 @@ def cut_power(cluster, disk, writers):
             cluster.kill("mount")
 
     disk.cut(kill)
-    cluster.kill(MASTER)
+    cluster.kill(*cluster.masters)
     return disk.reboot()
 
 
 def recover(cluster, writers):
-    cluster.start(MASTER)
+    cluster.start(*cluster.masters)
     cluster.wait_ready()
     cluster.mount("mount")
     for writer in writers:
@@ -281,12 +289,17 @@ def disk(sandbox):
     return disk
 
 
-def test_acknowledged_changes_survive_power_cuts(sandbox, disk):
-    cuts = size(100, 5)
+@pytest.mark.parametrize("group", GROUPS)
+def test_acknowledged_changes_survive_power_cuts(sandbox, disk, group):
+    engines = group.split("-")
+    cuts = size(100 // len(engines), 5)
     seed = int(os.environ.get("DFS_SEED") or random.randrange(1 << 32))
     rng = random.Random(seed)
 
-    cluster = Cluster(sandbox, 1, 1, SETTINGS | {"data": disk.data}).up()
+    cluster = Cluster(sandbox, len(engines), 1, SETTINGS)
+    for name, engine in zip(cluster.masters, engines, strict=True):
+        cluster.configure(name, {"data": f"{disk.place}/{name}", "state_engine": engine})
+    cluster.up()
     top = cluster.mount("mount")
     writers = [Writer(f"{top}/{number}", rng.random()) for number in range(WRITERS)]
     for writer in writers:
@@ -297,7 +310,7 @@ def test_acknowledged_changes_survive_power_cuts(sandbox, disk):
     for number, (moment, following) in enumerate(zip(moments, [*moments[1:], None], strict=True), 1):
         try:
             if moment == "start":
-                cluster.start(MASTER)
+                cluster.start(*cluster.masters)
                 time.sleep(rng.uniform(0, 0.15))
             else:
                 load_until(moment, disk, writers, rng)
@@ -315,3 +328,28 @@ def test_acknowledged_changes_survive_power_cuts(sandbox, disk):
     assert cluster.status()["snapshot"], "no checkpoint was written, or no log file purged"
     # The kernel may write it back by itself just before a cut.
     assert lost > cuts // 2, "the cuts do not lose the page cache"
+
+
+def test_a_change_of_engine_survives_power_cuts(sandbox, disk):
+    rng = random.Random(os.environ.get("DFS_SEED"))
+    cluster = Cluster(sandbox, 1, 1, SETTINGS | {"data": disk.data}).up()
+    writers = [Writer(f"{cluster.mount('mount')}/0", rng.random())]
+    writers[0].create()
+
+    engines = ["sled", "fjall"]
+    for _ in range(size(20, 1)):
+        load_until("checkpoint", disk, writers, rng)
+        cluster.kill("mount", "master-1")
+        writers[0].thread.join(30)
+
+        # Each start finds the previous change at some stage, and reverses it.
+        for _ in range(3):
+            engines.reverse()
+            cluster.configure("master-1", {"state_engine": engines[0]})
+            before = disk.listing(".")
+            cluster.start("master-1")
+            poll(lambda before=before: disk.listing(".") != before, seconds=1, interval=0.001)
+            time.sleep(rng.choice([0.01, 0.1, 0.5]) * rng.random())
+            cut_power(cluster, disk, writers)
+        recover(cluster, writers)
+        assert ("STATE" in disk.listing(".")) == (engines[0] == "sled")

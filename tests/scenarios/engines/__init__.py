@@ -1,0 +1,1 @@
+"""The state engines: changes between them, mixed groups, damage and full disks."""
