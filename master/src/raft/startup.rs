@@ -121,6 +121,10 @@ pub fn open_disk(
         let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
         let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
         tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
+        if let StateStore::Fjall(store) = &store {
+            // The others may be gone, or damaged too.
+            store.put_aside().map_err(&failed)?;
+        }
         log = reset_log(dir, &log, &snapshots, &vote, &disk_reserve).map_err(&failed)?;
         joining = Joining::of_dir(dir).map_err(&failed)?;
         store.replace(None).map_err(&failed)?;

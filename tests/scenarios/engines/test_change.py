@@ -72,6 +72,7 @@ def test_a_group_changes_one_master_at_a_time_and_repairs_damage(sandbox):
     cluster.start("master-1")
     cluster.wait_logged("master-1", "its files are damaged.*gets everything from the others")
     cluster.wait_replicated()
+    assert (cluster.data("master-1") / "state.old/current").exists()
     tree.verify()
 
 

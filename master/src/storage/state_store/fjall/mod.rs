@@ -39,6 +39,8 @@ use view::View;
 /// It begins as the names of sled's directories do. So a release without this engine deletes the directory
 /// when it rebuilds its store, and leaves nothing stale for a later upgrade.
 pub const PREFIX: &str = "state-fjall-";
+/// Where a store is kept that nothing local can replace.
+const OLD: &str = "state.old";
 
 /// A [`Kv`] in a data directory.
 pub struct FjallKv {
@@ -100,6 +102,27 @@ impl FjallKv {
             .inspect_err(|_| drop(fs::remove_dir_all(&draft)))?;
         fs::rename(&draft, &place)?;
         self.switch_to(place, threads)
+    }
+
+    /// Moves the files aside. The store refuses all calls until it is replaced.
+    ///
+    /// # Errors
+    /// When they cannot be moved.
+    pub fn put_aside(&self) -> io::Result<()> {
+        self.shut_down();
+        *self.threads.lock() = Some(Vec::new());
+        let Some(number) = newest_generation(&self.dir)? else { return Ok(()) };
+
+        let old = self.dir.join(OLD);
+        if old.try_exists()? {
+            fs::remove_dir_all(&old)?;
+        }
+        fs::rename(self.path(number), old)?;
+        tracing::warn!(
+            "the state store is moved to {OLD}: delete that if another master has the state, and otherwise \
+             restore a backup"
+        );
+        sync_dir(&self.dir)
     }
 
     fn path(&self, number: u64) -> PathBuf {
