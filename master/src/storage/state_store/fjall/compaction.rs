@@ -4,6 +4,7 @@
 //! space is abandoned and repeated later.
 
 use super::generation::Generation;
+use super::scrub::Scrubber;
 use super::tables::Tables;
 use super::tree::{self, SPACE_CHECK_BYTES, io_error};
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, is_full};
@@ -102,10 +103,12 @@ impl CompactionFilter for BrakeFilter {
     }
 }
 
-/// The compaction thread.
+/// The compaction thread, which also scrubs.
 pub fn run(generation: &Arc<Generation>) {
     let mut compactor = Compactor { generation, leveled_at: Instant::now(), full_at: Instant::now() };
+    let mut scrubber = Scrubber::new();
     while generation.check_running().is_ok() {
+        scrubber.run_if_due(generation);
         match tree::catch_panic(|| compactor.step()) {
             Ok(pause) => generation.compaction_wanted.wait(pause),
             Err(error) => generation.fail(&error),
@@ -139,7 +142,7 @@ impl Compactor<'_> {
         }
 
         match compacted {
-            Ok(false) => return Ok(IDLE_INTERVAL),
+            Ok(false) => return Ok(IDLE_INTERVAL.min(generation.shared.limits.scrub_interval)),
             Ok(true) => generation.publish(None)?,
             Err(error) if tree::is_transient(&error) => {
                 let retry_at = if was_optional { &mut self.full_at } else { &mut self.leveled_at };

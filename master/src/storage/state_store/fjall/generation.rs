@@ -20,18 +20,20 @@ use std::{fs, io, thread};
 /// How often a caller checks whether the flush or compaction that it waits for is done.
 pub const WAIT_STEP: Duration = Duration::from_millis(2);
 
-/// Sizes that tests scale down.
+/// What tests scale down.
 #[derive(Clone, Copy)]
 pub struct Limits {
     /// A write buffer is flushed when it takes this much memory.
     pub buffer_bytes: u64,
     /// The size of a compacted table in a small store.
     pub table_bytes: u64,
+    /// How often one table is verified.
+    pub scrub_interval: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { buffer_bytes: 64 << 20, table_bytes: 8 << 20 }
+        Self { buffer_bytes: 64 << 20, table_bytes: 8 << 20, scrub_interval: Duration::from_secs(600) }
     }
 }
 

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-const SMALL: Limits = Limits { buffer_bytes: 256 << 10, table_bytes: 4 << 10 };
+const SMALL: Limits =
+    Limits { buffer_bytes: 256 << 10, table_bytes: 4 << 10, scrub_interval: Duration::from_millis(50) };
 const RESERVE: u64 = 4 << 20;
 
 fn open_with(dir: &Path, disk_reserve: DiskReserve, limits: Limits) -> io::Result<FjallKv> {
@@ -328,4 +329,13 @@ fn damage_in_use_stops_writes_and_the_next_start_verifies_the_files() {
     // A passing fault of the disk must not cost the only copy.
     fs::write(&table, intact).unwrap();
     assert_eq!(all(&open(dir.path()).unwrap()).unwrap().len(), 4000);
+}
+
+#[test]
+fn damage_is_found_although_nobody_reads_the_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), DiskReserve::unlimited(), SMALL).unwrap();
+    store.replace(&mut (0..100).map(|number| Ok((key(number), vec![1])))).unwrap();
+    fs::write(&table_files(&store)[0], "rotten").unwrap();
+    wait_until(|| store.apply(&WriteSet::new()).is_err());
 }

@@ -15,6 +15,7 @@ use lsm_tree::config::{CompressionPolicy, PartitioningPolicy};
 use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, SeqNo, SequenceNumberCounter,
+    Table,
 };
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -23,6 +24,8 @@ use std::{fs, io};
 
 const SUSPECT: &str = "SUSPECT";
 const OPEN_FILES_MAX: usize = 1024;
+/// A verification logs its progress after this many tables.
+const PROGRESS_TABLES: usize = 50;
 /// A bulk load or a compaction checks the free space after this many bytes of rows.
 pub const SPACE_CHECK_BYTES: u64 = 256 << 10;
 
@@ -103,9 +106,11 @@ pub fn open(
 
     if dir.join(SUSPECT).try_exists()? {
         tracing::warn!("a read of the state store has failed before: verifying all its files");
-        for table in tree.current_version().iter_tables() {
-            drop_from_page_cache(&fs::File::open(&*table.path)?);
-            verify(&table.path, table.checksum().into_u128())?;
+        for (done, table) in (1_usize..).zip(tree.current_version().iter_tables()) {
+            verify_table(table)?;
+            if done.is_multiple_of(PROGRESS_TABLES) {
+                tracing::info!(done, tables = tree.table_count(), "verifying the state store");
+            }
         }
         fs::remove_file(dir.join(SUSPECT))?;
     }
@@ -122,6 +127,12 @@ pub fn verify_manifest(dir: &Path) -> io::Result<u64> {
     let number = u64::from_le_bytes(*number);
     verify(&dir.join(format!("v{number}")), u128::from_le_bytes(*checksum))?;
     Ok(number)
+}
+
+/// Reads a table from the medium.
+pub fn verify_table(table: &Table) -> io::Result<()> {
+    drop_from_page_cache(&fs::File::open(&*table.path).map_err(io_error)?);
+    verify(&table.path, table.checksum().into_u128())
 }
 
 fn verify(path: &Path, checksum: u128) -> io::Result<()> {
