@@ -26,9 +26,13 @@ const UNCOMPACTED_URGENT: usize = 16;
 /// A full compaction is due with this many tombstones, if they are at least one in this many entries.
 const TOMBSTONES_MIN: u64 = 10_000;
 const ENTRIES_PER_TOMBSTONE: u64 = 8;
+/// What a compaction leaves free beyond the reserve. A table's index and filter are written at once.
+const MARGIN_BYTES: u64 = 4 << 20;
 /// An abandoned compaction waits for this multiple of the time that it took, and at least for the interval.
 const RETRY_FACTOR: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Mutations may be refused until a leveled compaction succeeds.
+const LEVELED_RETRY_MAX: Duration = Duration::from_secs(15);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides when a running compaction must give up.
@@ -67,7 +71,7 @@ impl Brake {
         if must_yield || self.is_stopped() {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        self.disk_reserve.require(2 * SPACE_CHECK_BYTES, SpaceLevel::Plenty)
+        self.disk_reserve.require(MARGIN_BYTES, SpaceLevel::Plenty)
     }
 }
 
@@ -145,8 +149,12 @@ impl Compactor<'_> {
             Ok(false) => return Ok(IDLE_INTERVAL.min(generation.shared.limits.scrub_interval)),
             Ok(true) => generation.publish(None)?,
             Err(error) if tree::is_transient(&error) => {
-                let retry_at = if was_optional { &mut self.full_at } else { &mut self.leveled_at };
-                *retry_at = Instant::now() + RETRY_INTERVAL.max(begun.elapsed() * RETRY_FACTOR);
+                let pause = RETRY_INTERVAL.max(begun.elapsed() * RETRY_FACTOR);
+                if was_optional {
+                    self.full_at = Instant::now() + pause;
+                } else {
+                    self.leveled_at = Instant::now() + pause.min(LEVELED_RETRY_MAX);
+                }
             }
             Err(error) => return Err(error),
         }
