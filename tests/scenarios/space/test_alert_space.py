@@ -1,6 +1,7 @@
 """The space that a tenant's alerts and schedules hold."""
 
 import os
+import time
 
 import pytest
 
@@ -114,7 +115,11 @@ def test_a_cleanup_by_root_brings_space_back_despite_its_alert(start):
 
 @pytest.mark.needs("faketime")
 def test_a_schedule_deletes_old_snapshots_when_the_allowance_refuses_a_new_one(sandbox):
-    cluster = FakeClockCluster(sandbox, ["master-1", "chunkd-1"], authentication="optional").up()
+    cluster = FakeClockCluster(sandbox, ["master-1", "chunkd-1"], authentication="optional")
+    # Shortly before a full hour: a step of the clock would not count as elapsed time.
+    to_next_hour = 3600 - time.time() % 3600
+    cluster.set_clock((to_next_hour + 3600 - 40) / 86400)
+    cluster.up()
     tenant = add_tenant(cluster)
     cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB", "--history-rows", 1)
     cluster.dfs(*tenant, "snapshot", "create", "/", "own")
@@ -124,6 +129,5 @@ def test_a_schedule_deletes_old_snapshots_when_the_allowance_refuses_a_new_one(s
         return [one["name"] for one in cluster.json("snapshot", "ls", "/tenant")]
 
     cluster.wait_for("the schedule has run", lambda: len(names()) == 2)
-    cluster.reboot(days=0.1)
     cluster.wait_logged("master-1", "schedule failed.*allowance")
     cluster.wait_for("the old snapshot is deleted", lambda: names() == ["own"])
