@@ -106,7 +106,12 @@ impl ReplicaState {
         snapshot_every: u64,
     ) -> io::Result<Self> {
         let applied = Mutex::new(store.applied()?);
-        let exports = Exports::default();
+        let scratch_dir = match &snapshots {
+            Checkpoints::Disk(dir) => Some(dir.clone()),
+            #[cfg(any(test, feature = "sim"))]
+            Checkpoints::Sim(_) => None,
+        };
+        let exports = Exports::new(scratch_dir, Arc::clone(&disk_reserve));
         let export_number = AtomicU64::new(1);
         let purge = watch::Sender::new(None);
         let due = watch::Sender::new(0);
@@ -249,7 +254,7 @@ impl ReplicaState {
     /// The state as it is now, to be read piece by piece while entries go on being applied.
     pub fn export(self: &Arc<Self>) -> StateExport {
         let number = self.export_number.fetch_add(1, Ordering::Relaxed);
-        self.exports.begin(number);
+        self.exports.begin(number, self.store.view());
         StateExport { shared: Arc::clone(self), number }
     }
 
@@ -259,7 +264,7 @@ impl ReplicaState {
     /// When the store cannot be read.
     pub fn export_with_header(self: &Arc<Self>) -> io::Result<(StateExport, AppliedRow)> {
         let number = self.export_number.fetch_add(1, Ordering::Relaxed);
-        let row = self.exports.begin_with(&*self.store, number, &applied_key())?;
+        let row = self.exports.begin_with(&*self.store, number, self.store.view(), &applied_key())?;
         let export = StateExport { shared: Arc::clone(self), number };
         let row = row.map_or_else(|| Ok(AppliedRow::default()), |bytes| AppliedRow::read(&bytes))?;
         let last_log_id = row.last();
