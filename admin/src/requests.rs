@@ -2,6 +2,7 @@
 
 use crate::signer::Signer;
 use dfs_proto::limits::MESSAGE_MAX;
+use dfs_proto::storage::backups::COMPRESSION_HEADER;
 use dfs_proto::v1;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::backups_client::BackupsClient;
@@ -13,6 +14,9 @@ use dfs_proto::v1::maintenance_client::MaintenanceClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::overview_client::OverviewClient;
 use futures::future::BoxFuture;
+use tonic::metadata::MetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -37,6 +41,19 @@ pub trait Request: Clone + Send + Sync {
 
 pub fn admin(channel: Channel) -> AdminClient<Channel> {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}
+
+struct AcceptCompression;
+
+impl Interceptor for AcceptCompression {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        request.metadata_mut().insert(COMPRESSION_HEADER, MetadataValue::from_static("zstd"));
+        Ok(request)
+    }
+}
+
+fn exports(channel: Channel) -> AdminClient<InterceptedService<Channel, AcceptCompression>> {
+    AdminClient::with_interceptor(channel, AcceptCompression).max_decoding_message_size(MESSAGE_MAX)
 }
 
 fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
@@ -155,8 +172,8 @@ request!(ChangeTierRequest => v1::ChangeTierReply, admin.change_tier,
 
 // Backups.
 
-request!(BackupRequest => Streaming<v1::BackupPart>, admin.backup, signed |_| ("backup", 0));
-request!(BackupAndKeepRequest => Streaming<v1::BackupPart>, admin.backup_and_keep,
+request!(BackupRequest => Streaming<v1::BackupPart>, exports.backup, signed |_| ("backup", 0));
+request!(BackupAndKeepRequest => Streaming<v1::BackupPart>, exports.backup_and_keep,
     signed |request| ("backup and keep", request.keep_s),
     too_old "this master is too old for --keep: upgrade it");
 request!(TakeBackupRequest => Streaming<v1::AutomaticBackupStatus>, backups.take,

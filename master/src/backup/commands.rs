@@ -6,10 +6,11 @@
 //! needs the wrapping key, to verify the file.
 
 use super::in_bucket::BackupStore;
+use super::quorum_recovery;
 use super::restore::original::Original;
 use super::restore::{self, Restore, Restored};
+use super::source::{Source, write_at};
 use super::stream::{PART, part_bytes};
-use super::{file, inventory, quorum_recovery, restore_check};
 use crate::encryption::WrappingKey;
 use crate::storage::identity;
 use crate::{Config, StartError};
@@ -195,8 +196,9 @@ impl Draft {
         let (out, dir) = (out.to_owned(), directory(out));
         let finish = move || {
             file.sync_all()?;
-            let (found, index) = file::check(&path, &keys)?;
-            if found != cluster {
+            let summary = Source { keys, ..Source::at(&path) }.check()?;
+            let found = &summary.header.cluster;
+            if *found != cluster {
                 return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
             }
 
@@ -209,7 +211,7 @@ impl Draft {
             // A failed backup loses its hold, so its file must not stay.
             let synced = fs::remove_file(&path).and_then(|()| fs::File::open(dir)?.sync_all());
             synced.inspect_err(|_| drop(fs::remove_file(&out)))?;
-            Ok(index)
+            Ok(summary.index())
         };
         env.blocking(finish).await.map_err(wrong)
     }
@@ -236,41 +238,37 @@ fn directory(path: &Path) -> PathBuf {
 /// Restores a backup into this master's empty data directory. Returns a summary line.
 ///
 /// # Errors
-/// See `Restore::run`; `Failed` also when the cluster still serves with a master at this one's address.
+/// See `Restore::prepare`; `Failed` also when the cluster still serves with a master at this one's address.
 pub async fn restore(
     env: &Env,
     config: &Config,
     file: &Path,
     discard_newer: bool,
 ) -> Result<String, StartError> {
-    restore_with_daemons(env, config, file, discard_newer, &BTreeSet::new()).await
+    restore_with_daemons(env, config, Source::at(file), discard_newer, &BTreeSet::new()).await
 }
 
 /// As [`restore`]. It also looks for chunks at `daemons`, which may have moved or joined since the backup.
 pub(super) async fn restore_with_daemons(
     env: &Env,
     config: &Config,
-    file: &Path,
+    mut source: Source,
     discard_newer: bool,
     daemons: &BTreeSet<String>,
 ) -> Result<String, StartError> {
-    let mut keys = config.encryption.source.load(env).await?;
-    keys.push(WrappingKey::of_cluster(&config.key));
-    let restore = Restore { wrapping_keys: keys.clone(), ..restore_of(env, config, file, discard_newer) };
+    source.keys = config.encryption.source.load(env).await?;
+    source.keys.push(WrappingKey::of_cluster(&config.key));
+    let restore = restore_of(env, config, source.clone(), discard_newer);
     let done = restore_unless_serving(env, config, restore).await;
     restore::directory::hand_over(&config.data);
-    let done = done?;
+    let (done, mut known) = done?;
 
-    let path = file.to_owned();
-    let checked = match env.blocking(move || inventory::Inventory::read(&path, &keys)).await {
-        Ok(mut inventory) => {
-            let listed = inventory.daemons.iter().map(|daemon| daemon.address.clone()).collect();
-            let unlisted = daemons.difference(&listed).cloned();
-            inventory.daemons.extend(unlisted.map(|address| NodeRow { address, ..NodeRow::default() }));
-            restore_check::run(env, &config.key, &inventory).await
-        }
-        Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
-    };
+    let listed = known.iter().map(|daemon| daemon.address.clone()).collect();
+    let unlisted = daemons.difference(&listed).cloned();
+    known.extend(unlisted.map(|address| NodeRow { address, ..NodeRow::default() }));
+    let checked = restore::chunks::run(env, &config.key, source, known)
+        .await
+        .unwrap_or_else(|error| format!("its chunks were not checked ({error}): run `dfs fsck`"));
 
     let identities = if config.authentication == Authentication::Off {
         ""
@@ -286,8 +284,7 @@ pub(super) async fn restore_with_daemons(
     ))
 }
 
-/// As [`restore`], from a tier's bucket: its newest backup, or the one with this id. The download goes to the
-/// temporary directory.
+/// As [`restore`], from a tier's bucket: its newest backup, or the one with this id.
 ///
 /// # Errors
 /// As [`restore`]; `Failed` also when the bucket cannot be read or has no such backup.
@@ -304,36 +301,41 @@ pub async fn restore_from_bucket(
     let backup = store.newest(id, history, env.clock.system_ms()).await.map_err(unusable)?;
     let description = store.describe(&backup, env.clock.system_ms()).await;
     let unreadable = |error: dfs_proto::FsError| unusable(error.during(&description));
-    let download = Draft::new(env, &std::env::temp_dir().join("dfs-backup"))?;
+    let (source, file) = Source::for_download(&config.data).map_err(failed)?;
 
-    for number in 0..store.parts(&backup).await.map_err(unreadable)? {
-        download.add(env, &store.part(&backup, number).await.map_err(unreadable)?).await?;
+    let parts = store.parts(&backup).await.map_err(unreadable)?;
+    let mut offset = 0;
+    for number in 0..parts {
+        let part = store.part(&backup, number).await.map_err(unreadable)?;
+        let length = part.len() as u64;
+        write_at(env, &file, part, offset).await.map_err(failed)?;
+        offset += length;
     }
 
-    let summary = restore(env, config, &download.path, discard_newer).await?;
+    let summary = restore_with_daemons(env, config, source, discard_newer, &BTreeSet::new()).await?;
     Ok(format!("{description}; {summary}"))
 }
 
+/// Also returns the chunk daemons that the backup knows.
 async fn restore_unless_serving(
     env: &Env,
     config: &Config,
     restore: Restore,
-) -> Result<Restored, StartError> {
+) -> Result<(Restored, Vec<NodeRow>), StartError> {
     let prepared = restore.prepare(env).await?;
-    let Restore { file, wrapping_keys, .. } = restore.clone();
-    let original = env.blocking(move || Original::of_backup(&file, &wrapping_keys)).await.map_err(failed)?;
+    let summary = prepared.summary.clone();
+    let original = Original::new(&summary.header.membership(), summary.cluster);
     original.check(env, config).await?;
-    restore.finish(env, prepared, config.trust_clock).await
+    Ok((restore.finish(env, prepared, config.trust_clock).await?, summary.daemons))
 }
 
-fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> Restore {
+fn restore_of(env: &Env, config: &Config, source: Source, discard_newer: bool) -> Restore {
     Restore {
         dir: config.data.clone(),
         id: config.id,
         address: config.advertised().to_owned(),
         cluster: config.key.cluster_id(),
-        file: file.to_owned(),
-        wrapping_keys: Vec::new(),
+        source,
         discard_newer,
         now_ms: env.clock.system_ms(),
     }
@@ -351,7 +353,7 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
         return Err(StartError::Usage(text.to_owned()));
     }
 
-    let restore = restore_of(env, config, Path::new(""), false);
+    let restore = restore_of(env, config, Source::default(), false);
     let done = quorum_recovery::recover(env, restore, config).await;
     restore::directory::hand_over(&config.data);
     let done = done?;

@@ -1,21 +1,31 @@
 //! The backup file: the state as of one log entry, in the checkpoint format. Entries continue to be applied
 //! during the export.
 
-use crate::encryption::{self, WrappingKey};
 use crate::raft::replica::{ReplicaState, StateExport};
-use crate::storage::checkpoint::{CheckpointReader, CheckpointWriter, Draft};
-use crate::storage::files;
+use crate::state;
+use crate::storage::checkpoint::{CheckpointWriter, Draft, PROGRESS_INTERVAL};
 use crate::storage::state_store::export::Piece;
 use bytes::Bytes;
+use dfs_proto::FeatureLevel;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
+
+/// The formats that the reader of a backup knows.
+#[derive(Clone, Copy)]
+pub enum Formats {
+    /// As releases up to 0.2.0.
+    Uncompressed,
+    All,
+}
 
 /// A backup that is being taken, piece by piece.
 pub struct Backup {
+    shared: Arc<ReplicaState>,
     export: StateExport,
     /// None after the end.
     writer: Option<CheckpointWriter>,
+    logged: Instant,
 }
 
 impl Backup {
@@ -23,10 +33,20 @@ impl Backup {
     ///
     /// # Errors
     /// When the state store cannot be read.
-    pub fn begin(shared: &Arc<ReplicaState>) -> io::Result<Self> {
+    pub fn begin(shared: &Arc<ReplicaState>, formats: Formats) -> io::Result<Self> {
+        let level = match formats {
+            Formats::Uncompressed => FeatureLevel::V1,
+            Formats::All => FeatureLevel::of(state::cluster_row(&*shared.store)?.unwrap_or_default().format),
+        };
+
         let (export, header) = shared.export_with_header()?;
-        let writer = CheckpointWriter::new(Draft::Memory(Vec::new()), &header)?;
-        Ok(Self { export, writer: Some(writer) })
+        let writer = CheckpointWriter::at_level(Draft::Memory(Vec::new()), &header, level)?;
+        Ok(Self { shared: Arc::clone(shared), export, writer: Some(writer), logged: Instant::now() })
+    }
+
+    /// Whether clients are making changes, and the backup can wait for them.
+    pub fn should_pause(&self) -> bool {
+        self.export.should_pause()
     }
 
     /// Returns the next bytes, possibly empty, or None after the last. Blocks.
@@ -35,9 +55,18 @@ impl Backup {
     /// When the state store cannot be read, or another leader's state took its place.
     pub fn piece(&mut self) -> io::Result<Option<Bytes>> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
+        if self.shared.exports.hold_needed_space() {
+            return Err(io::Error::other("the leader's disk has no room for the rows that change meanwhile"));
+        }
+
         let bytes = match self.export.next()? {
             Piece::Rows(rows) => {
                 writer.block(&rows)?;
+                if self.logged.elapsed() >= PROGRESS_INTERVAL {
+                    self.logged = Instant::now();
+                    tracing::info!(rows = writer.rows(), "writing a backup");
+                }
+
                 let bytes = writer.take();
                 self.writer = Some(writer);
                 bytes
@@ -49,22 +78,4 @@ impl Backup {
         };
         Ok(Some(bytes.into()))
     }
-}
-
-/// Opens a backup file, which may be encrypted with one of these keys.
-pub fn open(path: &Path, keys: &[WrappingKey]) -> io::Result<CheckpointReader> {
-    CheckpointReader::new(encryption::backup::decode(std::fs::File::open(path)?, keys)?)
-}
-
-/// Verifies a whole backup file. Returns its cluster id and the index of the last log entry that it covers.
-///
-/// # Errors
-/// When it cannot be read, or is damaged, cut off or of another format: one line, without the file's name.
-pub fn check(path: &Path, keys: &[WrappingKey]) -> io::Result<(String, u64)> {
-    let row = open(path, keys).and_then(CheckpointReader::verify).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => files::invalid("it is truncated, or not a backup"),
-        _ => error,
-    })?;
-    let index = row.last().map_or(0, |last| last.index);
-    Ok((row.cluster, index))
 }

@@ -14,7 +14,7 @@ mod in_bucket;
 mod inventory;
 mod quorum_recovery;
 mod restore;
-mod restore_check;
+mod source;
 pub(crate) mod state;
 pub(crate) mod stream;
 pub(crate) mod tier_upkeep;

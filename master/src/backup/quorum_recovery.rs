@@ -12,9 +12,10 @@
 //! daemons and other masters a later group. A crash at any point leaves a directory that no master uses and
 //! that a repeated recovery resumes.
 
-use super::file::{self, Backup};
+use super::file::{Backup, Formats};
 use super::restore::original::Original;
 use super::restore::{Restore, Restored};
+use super::source::Source;
 use crate::raft::replay::replay;
 use crate::raft::replica::ReplicaState;
 use crate::raft::startup;
@@ -30,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Turns a stopped master's data directory into that of a group of one. `restore` identifies the master; its
-/// file is unused.
+/// source is unused.
 ///
 /// # Errors
 /// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the
@@ -74,7 +75,7 @@ pub async fn recover(env: &Env, restore: Restore, config: &Config) -> Result<Res
     }
 
     let file = dir.join(RECOVERY);
-    let restore = Restore { file: file.clone(), ..restore };
+    let restore = Restore { source: Source::at(&file), ..restore };
     let prepared = restore.prepare(env).await?;
     let restored = restore.finish(env, prepared, config.trust_clock).await?;
     fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
@@ -150,12 +151,12 @@ async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result
 fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
     let draft = path.with_extension("tmp");
     let mut file = fs::File::create(&draft)?;
-    let mut backup = Backup::begin(shared)?;
+    let mut backup = Backup::begin(shared, Formats::All)?;
     while let Some(bytes) = backup.piece()? {
         file.write_all(&bytes)?;
     }
     file.sync_all()?;
-    file::check(&draft, &[])?;
+    Source::at(&draft).check()?;
     fs::rename(&draft, path)?;
     sync_dir(path.parent().unwrap_or(path))
 }

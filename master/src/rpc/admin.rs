@@ -128,7 +128,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let v1::BackupRequest { now_ms, proof } = request.into_inner();
+        let (headers, _, v1::BackupRequest { now_ms, proof }) = request.into_parts();
         let term = self.authorize_admin("backup", 0, now_ms, proof).await?;
         // A cluster at level 1 cannot hold chunks. Its backups still work, and the last part shows no hold.
         let level = self.master.level().map_err(|error| Status::internal(error.to_string()))?;
@@ -136,6 +136,7 @@ impl v1::admin_server::Admin for AdminService {
             Arc::clone(&term.backups),
             now_ms,
             if level >= FeatureLevel::V2 { BACKUP_KEEP_S } else { 0 },
+            &headers,
         )
         .map(Response::new)
     }
@@ -146,9 +147,9 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::BackupAndKeepRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let v1::BackupAndKeepRequest { keep_s, now_ms, proof } = request.into_inner();
+        let (headers, _, v1::BackupAndKeepRequest { keep_s, now_ms, proof }) = request.into_parts();
         let term = self.authorize_admin("backup and keep", keep_s, now_ms, proof).await?;
-        stream::start(Arc::clone(&term.backups), now_ms, keep_s).map(Response::new)
+        stream::start(Arc::clone(&term.backups), now_ms, keep_s, &headers).map(Response::new)
     }
 
     async fn release_backup(

@@ -6,6 +6,7 @@
 
 use super::store::{self, AT_ONCE, Store};
 use crate::backup::commands;
+use crate::backup::source::Source;
 use crate::{Config, StartError};
 use dfs_env::Env;
 use dfs_env::rpc::{self, IdentifiedPeer, Tuning};
@@ -15,9 +16,6 @@ use dfs_proto::v1::control_server::{Control, ControlServer};
 use dfs_proto::v1::{AutomaticBackup, BackupKey, NodeFrame, OrderFrame, Timestamp};
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::OpenOptionsExt;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -36,7 +34,7 @@ pub struct Search {
     pub history: Option<String>,
 }
 
-/// As [`commands::restore`], from the chunk daemons. The download goes to the temporary directory.
+/// As [`commands::restore`], from the chunk daemons.
 ///
 /// # Errors
 /// As [`commands::restore`]; `Failed` also when no such backup can be read.
@@ -54,18 +52,14 @@ pub async fn restore(
     let backup = catalog.choose(search)?;
     let holders = catalog.holders.get(&backup.key()).map_or(&[][..], Vec::as_slice);
 
-    let path = std::env::temp_dir().join(format!("dfs-backup.{:016x}.part", env.random()));
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-    let file = file.map_err(|error| StartError::Failed(format!("{}: {error}", path.display())))?;
+    let (source, file) =
+        Source::for_download(&config.data).map_err(|error| StartError::Failed(error.to_string()))?;
+    store::download(env, &config.key, backup, holders, &file)
+        .await
+        .map_err(|error| catalog.failure(&format!("{}; --backup chooses another", error.message)))?;
 
-    let summary = match store::download(env, &config.key, backup, holders, &Arc::new(file)).await {
-        Ok(()) => commands::restore_with_daemons(env, config, &path, discard_newer, &addresses).await,
-        Err(error) => Err(catalog.failure(&format!("{}; --backup chooses another", error.message))),
-    };
-    if let Err(error) = fs::remove_file(&path) {
-        tracing::warn!(file = %path.display(), %error, "cannot remove the downloaded backup");
-    }
-    Ok(format!("{}; {}", describe(backup), summary?))
+    let summary = commands::restore_with_daemons(env, config, source, discard_newer, &addresses).await?;
+    Ok(format!("{}; {summary}", describe(backup)))
 }
 
 fn describe(backup: &AutomaticBackup) -> String {

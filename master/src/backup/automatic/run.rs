@@ -138,7 +138,7 @@ impl Worker {
         backup.history.clone_from(&leader.history);
         backup.revocations = situation.revocations;
         backup.is_for_revocation = reason == Some(Reason::Revocation);
-        upload.run(leader, &mut backup).await?;
+        upload.run(backups, &mut backup).await?;
         propose(backups, Op::Update(backup.clone())).await?;
 
         self.failed_daemons.retain(|node| backup.copies.iter().all(|copy| copy.node != *node));
@@ -166,7 +166,12 @@ impl PeriodicJob for Schedule {
     const TICK: Duration = Duration::from_secs(1);
 
     fn progress(&self) -> Progress {
-        Progress::default().total(STORED)
+        let figures = &self.backups.figures;
+        Progress::default()
+            .total(STORED)
+            .reading("exported_bytes", figures, |figures| figures.exported_bytes.load(Ordering::Relaxed))
+            .reading("verified_bytes", figures, |figures| figures.verified_bytes.load(Ordering::Relaxed))
+            .reading("verified_chunks", figures, |figures| figures.verified_chunks.load(Ordering::Relaxed))
     }
 
     async fn pass(&mut self) -> LeaderResult {

@@ -1,6 +1,6 @@
 //! The client of one chunk daemon's BackupStore service.
 
-use bytes::Bytes;
+use crate::backup::source::write_at;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::checksum::crc32c_append;
@@ -14,7 +14,6 @@ use dfs_proto::v1::{
 use dfs_proto::{FsError, FsResult};
 use std::fmt::Display;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -119,12 +118,6 @@ impl Store {
         }
         Ok(())
     }
-}
-
-pub async fn write_at(env: &Env, file: &Arc<File>, data: Bytes, offset: u64) -> FsResult<()> {
-    let file = Arc::clone(file);
-    let written = env.blocking(move || file.write_all_at(&data, offset)).await;
-    written.map_err(|error| FsError::from(error).during("writing a temporary file"))
 }
 
 /// Writes the first intact copy that one of these daemons has to a file.

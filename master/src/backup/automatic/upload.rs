@@ -3,6 +3,8 @@
 use super::plan;
 use super::store::Store;
 use crate::backup::export::Export;
+use crate::backup::file::Formats;
+use crate::backup::state::Backups;
 use crate::encryption::WrappingKey;
 use crate::leader::context::MasterContext;
 use crate::leader::job::record_error;
@@ -15,6 +17,7 @@ use dfs_proto::v1::backup_store_request::Op;
 use dfs_proto::v1::{AutomaticBackup, BackupAppend, BackupCopy, ErrorCode};
 use dfs_proto::{FsError, FsResult};
 use futures::future::join_all;
+use std::sync::atomic::Ordering;
 use tonic::Status;
 
 /// The magic, the key's fingerprint and the salt of an encrypted backup.
@@ -68,11 +71,12 @@ impl Upload {
     }
 
     /// Stores the files of a backup whose hold is committed, and fills in its description.
-    pub async fn run(mut self, leader: &LeaderState, backup: &mut AutomaticBackup) -> FsResult<()> {
+    pub async fn run(mut self, backups: &Backups, backup: &mut AutomaticBackup) -> FsResult<()> {
+        let leader = &*backups.leader;
         let master = &*leader.master;
         let failed = |status: Status| FsError::new(ErrorCode::ErrorIo, status.message());
         let fallback_key = WrappingKey::of_cluster(&master.key);
-        let mut export = Export::begin(master, Some(fallback_key)).await.map_err(failed)?;
+        let mut export = Export::begin(master, Some(fallback_key), Formats::All).await.map_err(failed)?;
         // It is read after the export has begun, so it covers every chunk in it.
         backup.chunk_bound = master.cluster()?.next_chunk;
 
@@ -81,6 +85,7 @@ impl Upload {
         while !is_at_end {
             let (data, last) = export.next().await.map_err(failed)?;
             unsent.extend_from_slice(&data);
+            backups.figures.exported_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
             is_at_end = last;
 
             while unsent.len() >= PART_BYTES || (is_at_end && !unsent.is_empty()) {

@@ -10,16 +10,16 @@
 //! remember the highest term that they have seen, and no group goes through a term in a millisecond.
 //! `state::restored` describes the changes to the state itself.
 
+pub(super) mod chunks;
 pub(super) mod directory;
 pub(super) mod original;
 
-use super::file;
-use crate::encryption::WrappingKey;
+use super::source::{Source, Summary};
 use crate::raft::log::disk::DiskLog;
 use crate::start_error::StartError;
+use crate::state::feature_level;
 use crate::state::restored::{Base, Restoring};
-use crate::state::{feature_level, keys};
-use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, RowIter, snapshot_id};
+use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, snapshot_id};
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::{self, replace_file, sync_dir};
 use crate::storage::identity::{self, RESTORING};
@@ -29,14 +29,11 @@ use dfs_proto::FeatureLevel;
 use dfs_proto::v1::ClusterRow;
 use directory::clear;
 use openraft::{BasicNode, CommittedLeaderId};
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
-/// Rows written at once.
-const ROWS: usize = 1000;
 /// The start of 2026, in milliseconds since 1970.
 const YEAR_2026_MS: u64 = 1_767_225_600_000;
 
@@ -50,9 +47,7 @@ pub struct Restore {
     pub address: String,
     /// The id of the cluster that the key belongs to.
     pub cluster: String,
-    pub file: PathBuf,
-    /// The keys that the file may be encrypted with.
-    pub wrapping_keys: Vec<WrappingKey>,
+    pub source: Source,
     /// Deletes replicas of chunks created after the backup as soon as their daemons connect.
     pub discard_newer: bool,
     /// Milliseconds since 1970.
@@ -71,22 +66,15 @@ pub struct Restored {
 /// A restore whose file and directory have been checked.
 pub struct Prepared {
     lock: fs::File,
-    index: u64,
-    term: u64,
+    pub summary: Summary,
 }
 
 impl Restore {
-    /// Runs the restore to verify a backup. No master starts from it, so the clock does not matter.
+    /// The first half: checks the file, and locks the directory.
     ///
     /// # Errors
     /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when
-    /// the directory cannot be written. Then there is nothing in it that was not there before.
-    pub async fn run(self, env: &Env) -> Result<Restored, StartError> {
-        let prepared = self.prepare(env).await?;
-        self.finish(env, prepared, true).await
-    }
-
-    /// The first half of [`Self::run`]: checks the file, and locks the directory.
+    /// the directory cannot be written. After a failure of either half, it has nothing new.
     pub async fn prepare(&self, env: &Env) -> Result<Prepared, StartError> {
         let this = self.clone();
         let begun = env.blocking(move || Ok(this.begin())).await;
@@ -100,12 +88,14 @@ impl Restore {
         prepared: Prepared,
         trust_clock: bool,
     ) -> Result<Restored, StartError> {
-        let Prepared { lock, index, term } = prepared;
+        let Prepared { lock, summary } = prepared;
+        let index = summary.index();
+        let term = summary.header.last().map_or(0, |last| last.leader_id.term);
         if trust_clock && self.now_ms <= term {
             self.now_ms = time_beyond(term, self.now_ms);
         }
 
-        let written = self.write_data_directory(env, trust_clock).await;
+        let written = self.write_data_directory(env, summary.cluster, trust_clock).await;
         let result = match written {
             Ok(cluster) => Ok(Restored { index, files: cluster.files, chunks: cluster.chunks }),
             Err(error) => {
@@ -125,11 +115,11 @@ impl Restore {
 
     /// Validates everything before any change, and locks the directory.
     fn begin(&self) -> Result<Prepared, StartError> {
-        let shown = self.file.display();
+        let shown = self.source.path.display();
         let unusable = |error: io::Error| StartError::Usage(format!("backup {shown}: {error}"));
-        let (cluster, index) = file::check(&self.file, &self.wrapping_keys).map_err(unusable)?;
-        let last = file::open(&self.file, &self.wrapping_keys).map_err(unusable)?.header.last();
-        if cluster != self.cluster {
+        let summary = self.source.check().map_err(unusable)?;
+        let cluster = &summary.header.cluster;
+        if *cluster != self.cluster {
             let text = format!(
                 "backup {shown}: it is of cluster {cluster}, the cluster key is that of {}",
                 self.cluster
@@ -154,12 +144,19 @@ impl Restore {
                 format!("data directory {dir}: it is not empty (it holds {name}): restore into an empty one");
             return Err(StartError::Usage(text));
         }
-        Ok(Prepared { lock, index, term: last.map_or(0, |last| last.leader_id.term) })
+        Ok(Prepared { lock, summary })
     }
 
-    async fn write_data_directory(&self, env: &Env, trust_clock: bool) -> io::Result<ClusterRow> {
+    async fn write_data_directory(
+        &self,
+        env: &Env,
+        cluster: Option<ClusterRow>,
+        trust_clock: bool,
+    ) -> io::Result<ClusterRow> {
+        let cluster = cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))?;
         let this = self.clone();
-        let cluster = env.blocking(move || this.write_checkpoint(trust_clock)).await?;
+        let cluster =
+            env.blocking(move || this.write_checkpoint(&cluster, trust_clock).map(|()| cluster)).await?;
         let dir = self.dir.join("log");
         let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
         let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
@@ -182,41 +179,28 @@ impl Restore {
         replace_file(&self.dir.join(RESTORING), identity.as_bytes())
     }
 
-    fn write_checkpoint(&self, trust_clock: bool) -> io::Result<ClusterRow> {
-        self.write_identity(FeatureLevel::V1)?;
-        let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
-        let reader = file::open(&self.file, &self.wrapping_keys)?;
-        let header = self.header(&reader.header);
-        let reader_term = reader.header.last().map_or(0, |last| last.leader_id.term);
-        let mut writer = CheckpointWriter::new(snapshots.draft("restore")?, &header)?;
-        let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);
-        let mut rows = Vec::with_capacity(ROWS);
-        let mut cluster = None;
-
-        for row in RowIter::from(reader) {
-            let (key, value) = row?;
-            if let Some(value) = restoring.row(&key, value)? {
-                if key == keys::cluster() {
-                    let row = ClusterRow::decode(value.as_slice()).map_err(files::invalid)?;
-                    let since_1970 = row.now.as_ref().map_or(0, |now| now.seconds);
-                    if !trust_clock {
-                        self.check_clock(since_1970, reader_term)?;
-                    }
-                    self.write_identity(feature_level::of_row(&row)?)?;
-                    cluster = Some(row);
-                }
-                rows.push((key, value));
-            }
-
-            if rows.len() == ROWS {
-                writer.block(&rows)?;
-                rows.clear();
-            }
+    fn write_checkpoint(&self, cluster: &ClusterRow, trust_clock: bool) -> io::Result<()> {
+        let level = feature_level::of_row(cluster)?;
+        let mut reader = self.source.open("restore")?;
+        if !trust_clock {
+            let since_1970 = cluster.now.as_ref().map_or(0, |now| now.seconds);
+            self.check_clock(since_1970, reader.header.last().map_or(0, |last| last.leader_id.term))?;
         }
 
-        writer.block(&rows)?;
-        snapshots.keep(writer.finish()?, &self.cluster)?;
-        cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))
+        self.write_identity(level)?;
+        let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
+        let header = self.header(&reader.header);
+        let mut writer = CheckpointWriter::at_level(snapshots.draft("restore")?, &header, level)?;
+        let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);
+
+        while let Some(rows) = reader.block()? {
+            let mut restored = Vec::with_capacity(rows.len());
+            for (key, value) in rows {
+                restored.extend(restoring.row(&key, value)?.map(|value| (key, value)));
+            }
+            writer.block(&restored)?;
+        }
+        snapshots.keep(writer.finish()?, &self.cluster).map(drop)
     }
 
     /// Terms and ids derive from the clock. If it is behind, daemons and masters would mistake the new

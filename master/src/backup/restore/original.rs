@@ -3,21 +3,14 @@
 //! Chunk daemons and clients know the members' addresses, and would find the restored master there. At any
 //! other address nobody looks for it, so a drill may run beside the original.
 
-use crate::backup::file;
-use crate::encryption::WrappingKey;
 use crate::leader::membership::rival;
-use crate::state::keys;
-use crate::storage::checkpoint::RowIter;
 use crate::storage::raft_meta::StoredMembership;
 use crate::{Config, StartError};
 use dfs_env::Env;
 use dfs_proto::history;
 use dfs_proto::v1::{ClusterRow, StatusReply};
 use futures::future::join_all;
-use prost::Message;
 use std::collections::BTreeSet;
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -36,19 +29,6 @@ impl Original {
             masters: members.nodes().map(|(_, node)| node.addr.clone()).collect(),
             history: cluster.map(|row| history::of_hash_key(&row.hash_key)),
         }
-    }
-
-    /// Reads the beginning of a backup file. Blocks.
-    pub fn of_backup(path: &Path, wrapping_keys: &[WrappingKey]) -> io::Result<Self> {
-        let reader = file::open(path, wrapping_keys)?;
-        let members = reader.header.membership();
-        for row in RowIter::from(reader) {
-            let (key, value) = row?;
-            if key == keys::cluster() {
-                return Ok(Self::new(&members, Some(ClusterRow::decode(value.as_slice())?)));
-            }
-        }
-        Ok(Self::new(&members, None))
     }
 
     /// Asks the group's masters and this master's `peers`. Warns if they serve and this is a drill.

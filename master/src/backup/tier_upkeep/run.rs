@@ -3,6 +3,7 @@
 use super::cleanup::Cleanup;
 use super::plan::{self, Now};
 use crate::backup::export::Export;
+use crate::backup::file::Formats;
 use crate::backup::in_bucket::{BackupName, BackupStore};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::tiers::claims::plan::Wait;
@@ -164,7 +165,7 @@ impl TierUpkeep {
         states.with(tier.id, |state| state.is_backed_up = true);
 
         // The bound is read after the export has begun, so it covers every chunk in it.
-        let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key))).await;
+        let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key)), Formats::All).await;
         let chunk_bound = master.cluster()?.next_chunk;
         let export = export.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
         let name = BackupName { backup, history: manager.leader.history.clone() };

@@ -1,8 +1,10 @@
 //! Looks for a backup's file data: one replica of each chunk, enough fragments, or all of its objects.
 
 use crate::backup::automatic::store::{AT_ONCE, Store};
-use crate::backup::inventory::{Inventory, Needed};
-use crate::backup::restore_check;
+use crate::backup::inventory::{Inventory, Needed, Pages};
+use crate::backup::restore;
+use crate::backup::source::Source;
+use crate::backup::state::Backups;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::tiers;
 use crate::leader::context::MasterContext;
@@ -13,11 +15,14 @@ use dfs_proto::v1::{ChunkLengths, ChunkState, ErrorCode, TiersRow, VerifyBackupR
 use dfs_proto::{ChunkId, FsError, FsResult};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 /// Chunks in one request.
 const PAGE: usize = 512;
 /// The most chunks, and the most daemons, that are named.
 const PROBLEMS_MAX: usize = 100;
+/// The most missing chunks whose files are looked for.
+const MISSING_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct Findings {
@@ -28,7 +33,9 @@ pub struct Findings {
 
 /// Counts a chunk.
 fn record(Findings { reply, missing }: &mut Findings, chunk: u64, problem: Option<String>) {
-    missing.extend(problem.is_some().then_some(chunk));
+    if problem.is_some() && missing.len() < MISSING_MAX {
+        missing.insert(chunk);
+    }
     reply.chunks += 1;
     reply.missing_chunks += u64::from(problem.is_some());
     if reply.problems.len() < PROBLEMS_MAX {
@@ -36,26 +43,48 @@ fn record(Findings { reply, missing }: &mut Findings, chunk: u64, problem: Optio
     }
 }
 
-pub async fn check(manager: &ChunkManager, inventory: &Inventory) -> FsResult<Findings> {
-    let (found, errors) = search_daemons(manager, &inventory.chunks).await;
-    let mut findings = judge_local(inventory, &found);
-    if findings.reply.missing_chunks > 0 {
-        findings.reply.problems.extend(errors.into_values().take(PROBLEMS_MAX));
+pub async fn check(backups: &Backups, source: Source) -> FsResult<Findings> {
+    let manager = &*backups.chunks;
+    let env = &backups.leader.master.env;
+    let mut findings = Findings::default();
+    let mut errors = BTreeMap::new();
+    let mut lacks_local = false;
+
+    let mut pages = Pages::open(env, source).await?;
+    while let Some((page, rest)) = pages.read(env).await? {
+        let VerifyBackupReply { chunks, missing_chunks, .. } = findings.reply;
+        let found = search_daemons(manager, &page.chunks, &mut errors).await;
+        judge_local(&mut findings, &page, &found);
+        lacks_local |= findings.reply.missing_chunks > missing_chunks;
+        check_tiered(manager, &mut findings, &page).await?;
+
+        backups.figures.verified_chunks.fetch_add(findings.reply.chunks - chunks, Ordering::Relaxed);
+        pages = rest;
     }
 
+    if lacks_local {
+        findings.reply.problems.extend(errors.into_values().take(PROBLEMS_MAX));
+    }
+    Ok(findings)
+}
+
+async fn check_tiered(
+    manager: &ChunkManager,
+    findings: &mut Findings,
+    inventory: &Inventory,
+) -> FsResult<()> {
     let row = state::forms::tiers::read(&*manager.kv())?;
     for page in inventory.tiered.chunks(AT_ONCE) {
         let results = join_all(page.iter().map(|chunk| check_objects(manager, &row, chunk))).await;
         for (chunk, result) in page.iter().zip(results) {
             let problem = result.err().map(|error| format!("an object cannot be read: {}", error.message));
-            record(&mut findings, chunk.chunk, problem);
+            record(findings, chunk.chunk, problem);
         }
     }
-    Ok(findings)
+    Ok(())
 }
 
-fn judge_local(inventory: &Inventory, found: &BTreeSet<u64>) -> Findings {
-    let mut findings = Findings::default();
+fn judge_local(findings: &mut Findings, inventory: &Inventory, found: &BTreeSet<u64>) {
     let mut fragments = BTreeSet::new();
     for (&chunk, form) in &inventory.coded {
         let ids: Vec<u64> = form.fragments(ChunkId(chunk)).map(ChunkId::get).collect();
@@ -63,24 +92,27 @@ fn judge_local(inventory: &Inventory, found: &BTreeSet<u64>) -> Findings {
         let needed = form.data as usize;
         let problem =
             (present < needed).then(|| format!("{present} of {needed} needed fragments were found"));
-        record(&mut findings, chunk, problem);
+        record(findings, chunk, problem);
         fragments.extend(ids);
     }
 
     for Needed { chunk, .. } in inventory.chunks.iter().filter(|one| !fragments.contains(&one.chunk)) {
-        record(&mut findings, *chunk, (!found.contains(chunk)).then(|| "no replica was found".to_owned()));
+        record(findings, *chunk, (!found.contains(chunk)).then(|| "no replica was found".to_owned()));
     }
-    findings
 }
 
 /// Asks the daemons that the backup lists for a chunk, and then the others, because a replica may have moved.
-/// Returns the chunks that were found, and the error of each daemon that could not be asked.
-async fn search_daemons(manager: &ChunkManager, chunks: &[Needed]) -> (BTreeSet<u64>, BTreeMap<u64, String>) {
+/// Returns the chunks that were found. `errors`: of each daemon that has failed, and is not asked again.
+async fn search_daemons(
+    manager: &ChunkManager,
+    chunks: &[Needed],
+    errors: &mut BTreeMap<u64, String>,
+) -> BTreeSet<u64> {
     let mut daemons = manager.daemons();
     let mut found = BTreeSet::new();
-    let mut errors = BTreeMap::new();
 
     for is_listed in [true, false] {
+        daemons.retain(|daemon| !errors.contains_key(&daemon.node));
         for group in daemons.chunks(AT_ONCE) {
             let left: Vec<&Needed> = chunks.iter().filter(|one| !found.contains(&one.chunk)).collect();
             let searches = group.iter().map(|daemon| {
@@ -96,9 +128,8 @@ async fn search_daemons(manager: &ChunkManager, chunks: &[Needed]) -> (BTreeSet<
                 }
             }
         }
-        daemons.retain(|daemon| !errors.contains_key(&daemon.node));
     }
-    (found, errors)
+    found
 }
 
 async fn ask(master: &MasterContext, node: u64, address: &str, wanted: Vec<&Needed>) -> FsResult<Vec<u64>> {
@@ -112,7 +143,7 @@ async fn ask(master: &MasterContext, node: u64, address: &str, wanted: Vec<&Need
         let (chunks, lengths) = page.iter().map(|one| (one.chunk, one.length)).unzip();
         match store.execute(None, Op::FindChunks(ChunkLengths { chunks, lengths })).await {
             Err(error) if error.code == ErrorCode::ErrorNotSupported => {
-                let read = restore_check::find_on(&master.env, &master.key, address, &wanted).await;
+                let read = restore::chunks::find_on(&master.env, &master.key, address, &wanted).await;
                 let silent = || format!("chunk daemon {address}: it did not answer for all chunks");
                 return read.ok_or_else(|| FsError::new(ErrorCode::ErrorUnavailable, silent()));
             }
@@ -159,7 +190,9 @@ mod tests {
         };
 
         for (found, missing) in [(4, 0), (3, 0), (2, 1), (0, 2)] {
-            let reply = judge_local(&inventory, &ids[..found].iter().copied().collect()).reply;
+            let mut findings = Findings::default();
+            judge_local(&mut findings, &inventory, &ids[..found].iter().copied().collect());
+            let reply = findings.reply;
             assert_eq!((reply.chunks, reply.missing_chunks), (2, missing), "{found}");
         }
     }

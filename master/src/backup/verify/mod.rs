@@ -10,18 +10,23 @@ mod scratch;
 pub(crate) use scratch::remove_leftover;
 
 use super::automatic::store;
-use super::file;
-use super::inventory::Inventory;
+use super::export::TIME_SLICE;
 use super::restore::Restore;
+use super::source::{Pace, Source, write_at};
 use super::state::Backups;
+use crate::StartError;
 use crate::encryption::WrappingKey;
 use crate::state::automatic_backups;
 use crate::storage::checkpoint::RowIter;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{ErrorCode, VerifyBackupReply, VerifyBackupRequest};
 use dfs_proto::{FsError, FsResult, NodeId};
+use parking_lot::Mutex;
 use scratch::Scratch;
-use std::time::Duration;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 use tonic::Streaming;
 
 fn invalid(text: impl Into<String>) -> FsError {
@@ -52,37 +57,42 @@ pub async fn run(
     let mut keys = master.keys.reload(&master.env).await?;
     keys.push(WrappingKey::of_cluster(&master.key));
     let path = scratch.backup_path();
+    let source = Source { keys, pace: Some(pace(backups)), ..Source::at(&path) };
     let restore = Restore {
         dir: scratch.data_path(),
         id: master.node.status().id,
         address: master.address.clone(),
         cluster: master.cluster_id.clone(),
-        file: path.clone(),
-        wrapping_keys: keys.clone(),
+        source: source.clone(),
         discard_newer: false,
         now_ms: master.env.clock.system_ms(),
     };
-    let restored = restore.run(&master.env).await.map_err(|error| {
+    let unusable = |error: StartError| {
         // The caller does not know the file by this name.
         let cause = error.to_string().replace(&format!("backup {}: ", path.display()), "");
         invalid(format!("the backup cannot be restored: {cause}"))
-    })?;
-
-    let read = {
-        let path = path.clone();
-        let keys = keys.clone();
-        move || Inventory::read(&path, &keys)
     };
-    let inventory = master.env.blocking(read).await?;
+
+    let prepared = restore.prepare(&master.env).await.map_err(unusable)?;
     // Another history gives the same chunk ids to other data.
-    if inventory.hash_key != backups.leader.hash_key {
+    if prepared.summary.cluster.as_ref().is_some_and(|row| row.hash_key != backups.leader.hash_key) {
         return Err(invalid("the backup is of another file system with the same cluster key"));
     }
 
-    let data::Findings { reply, missing } = data::check(&backups.chunks, &inventory).await?;
-    let open = move || file::open(&path, &keys).map(RowIter::from);
+    // No master starts from it, so the clock does not matter.
+    let restored = restore.finish(&master.env, prepared, true).await.map_err(unusable)?;
+
+    let data::Findings { reply, missing } = data::check(backups, source.clone()).await?;
+    let has_more_chunks = reply.missing_chunks > missing.len() as u64;
+    let open = move || source.open("damaged files").map(RowIter::from);
     let damaged = master.env.blocking(move || paths::Damaged::find(open, &missing)).await?;
-    drop(scratch);
+
+    // Freeing large files takes long.
+    let remove = move || {
+        drop(scratch);
+        Ok(())
+    };
+    master.env.blocking(remove).await?;
 
     let damaged_files = damaged.paths().map(Into::into).collect();
     Ok(VerifyBackupReply {
@@ -90,8 +100,33 @@ pub async fn run(
         index: restored.index,
         files: restored.files,
         damaged_files,
-        has_more_damaged_files: damaged.has_more,
+        has_more_damaged_files: damaged.has_more || has_more_chunks,
         ..reply
+    })
+}
+
+/// Counts the bytes, yields to clients, and stops the blocking thread when the term ends.
+fn pace(backups: &Backups) -> Arc<Pace> {
+    let master = Arc::clone(&backups.leader.master);
+    let figures = Arc::clone(&backups.figures);
+    let ended = backups.leader.ended();
+    let slice = Mutex::new((Instant::now(), master.node.status().applied));
+
+    Arc::new(move |bytes: u64| {
+        if *ended.borrow() {
+            return Err(io::Error::other("this master is no longer the leader"));
+        }
+        figures.verified_bytes.fetch_add(bytes, Ordering::Relaxed);
+
+        let (began, applied_before) = *slice.lock();
+        if master.env.threads && began.elapsed() >= TIME_SLICE {
+            let applied = master.node.status().applied;
+            if applied != applied_before {
+                std::thread::sleep(TIME_SLICE);
+            }
+            *slice.lock() = (Instant::now(), applied);
+        }
+        Ok(())
     })
 }
 
@@ -107,7 +142,7 @@ async fn receive(
     while offset < bytes {
         let data = next_part(&mut parts).await?.data;
         let end = offset + data.len() as u64;
-        store::write_at(&master.env, &scratch.backup, data, offset).await?;
+        write_at(&master.env, &scratch.backup, data, offset).await?;
         offset = end;
     }
     Ok(scratch)

@@ -8,7 +8,7 @@ mod spill;
 mod undo;
 
 use crate::state::{Kv, WriteSet, keys};
-use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
 use parking_lot::{Mutex, MutexGuard};
 use spill::Run;
 use std::collections::BTreeMap;
@@ -153,6 +153,11 @@ impl Exports {
         let Some(export) = active.get_mut(&number) else { return Ok(Piece::Cancelled) };
         let (rows, reached) = scanned?;
         export.advance(rows, reached, max_bytes).map(Piece::Rows)
+    }
+
+    /// Whether exports have temporary files while the disk is short of space.
+    pub fn hold_needed_space(&self) -> bool {
+        self.reserve.level() != SpaceLevel::Plenty && self.active().values().any(|one| !one.runs.is_empty())
     }
 
     /// Whether the export should pause: the state has changed since the last call, and the undo records,

@@ -4,7 +4,8 @@
 //! chunk: first from the daemons that the backup lists for it, then from the others, since a replica may have
 //! moved.
 
-use super::inventory::{Inventory, Needed};
+use crate::backup::inventory::{Inventory, Needed, Pages};
+use crate::backup::source::Source;
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::limits::MESSAGE_MAX;
@@ -15,13 +16,16 @@ use dfs_proto::{ChunkId, PROTOCOL_VERSION, SessionId};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// How long the whole check may take, and how long a daemon may be silent.
+/// After asking for this long, the check begins no further page, because the cluster is down meanwhile. A page
+/// may take as long.
 const CHECK_TIME: Duration = Duration::from_secs(60);
+/// How long a daemon may be silent.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Reads in flight to one daemon.
 const WINDOW: usize = 64;
@@ -33,39 +37,92 @@ struct Check<'a> {
     found: Mutex<BTreeSet<u64>>,
 }
 
+/// The result so far. A coded chunk counts once.
+#[derive(Default)]
+struct Tally {
+    chunks: usize,
+    not_found: usize,
+    tiered: usize,
+    unchecked: usize,
+    silent_daemons: usize,
+    spent: Duration,
+}
+
 /// Checks a backup's chunks; returns the result in a few words.
-pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
+pub async fn run(
+    env: &Env,
+    key: &ClusterKey,
+    source: Source,
+    mut daemons: Vec<NodeRow>,
+) -> io::Result<String> {
+    let mut tally = Tally::default();
+    let mut pages = Pages::open(env, source).await?;
+    while let Some((page, rest)) = pages.read(env).await? {
+        tally.add(env, key, &page, &mut daemons).await;
+        pages = rest;
+    }
+    Ok(tally.describe())
+}
+
+impl Tally {
+    async fn add(&mut self, env: &Env, key: &ClusterKey, page: &Inventory, daemons: &mut Vec<NodeRow>) {
+        let fragments: usize = page.coded.values().map(|form| form.width()).sum();
+        let chunks = (page.chunks.len() + page.coded.len()).saturating_sub(fragments);
+        self.tiered += page.tiered.len();
+        if self.spent >= CHECK_TIME {
+            self.unchecked += chunks;
+            return;
+        }
+
+        let began = Instant::now();
+        let asked = daemons.len();
+        let mut found = search(env, key, &page.chunks, daemons).await;
+        self.spent += began.elapsed();
+        self.silent_daemons += asked - daemons.len();
+
+        for (chunk, form) in &page.coded {
+            let fragments = form.fragments(ChunkId(*chunk)).filter(|id| found.remove(&id.get())).count();
+            found.extend((fragments >= form.data as usize).then_some(*chunk));
+        }
+        self.chunks += chunks;
+        self.not_found += chunks.saturating_sub(found.len());
+    }
+
+    fn describe(&self) -> String {
+        let Self { chunks, not_found, unchecked, .. } = *self;
+        let checked = summary(chunks, not_found, self.silent_daemons);
+        let rest = format!("{unchecked} more were not checked for lack of time: run `dfs fsck`");
+        let local = match (unchecked, not_found) {
+            (0, _) => checked,
+            (_, 0) => format!("the first {chunks} chunks with file data are on the chunk daemons; {rest}"),
+            _ => format!("{checked}; {rest}"),
+        };
+
+        match (self.tiered, chunks) {
+            (0, _) => local,
+            (tiered, 0) => {
+                format!("all {tiered} chunks with file data are tiered; `dfs fsck` checks their objects")
+            }
+            (tiered, _) => format!("{tiered} chunks are tiered; of the others, {local}"),
+        }
+    }
+}
+
+/// The chunks that a daemon has. It removes the daemons that do not answer.
+async fn search(env: &Env, key: &ClusterKey, chunks: &[Needed], daemons: &mut Vec<NodeRow>) -> BTreeSet<u64> {
     let deadline = Instant::now() + CHECK_TIME;
     let check = Check { env, key, found: Mutex::default() };
-    let mut answering: Vec<&NodeRow> = inventory.daemons.iter().collect();
     for listed in [true, false] {
         let unfound: Vec<&Needed> =
-            inventory.chunks.iter().filter(|needed| !check.found.lock().contains(&needed.chunk)).collect();
-        let answered = join_all(answering.iter().map(|daemon| {
+            chunks.iter().filter(|needed| !check.found.lock().contains(&needed.chunk)).collect();
+        let answered = join_all(daemons.iter().map(|daemon| {
             let wanted = unfound.iter().copied().filter(|chunk| chunk.nodes.contains(&daemon.node) == listed);
             timeout_at(deadline, check.ask(&daemon.address, wanted.collect()))
         }));
         let mut answered = answered.await.into_iter();
-        answering.retain(|_| answered.next() == Some(Ok(Some(()))));
+        daemons.retain(|_| answered.next() == Some(Ok(Some(()))));
     }
-
-    let mut chunks = inventory.chunks.len();
-    let mut found = check.found.into_inner();
-    for (chunk, form) in &inventory.coded {
-        let fragments = form.fragments(ChunkId(*chunk)).filter(|id| found.remove(&id.get())).count();
-        found.extend((fragments >= form.data as usize).then_some(*chunk));
-        chunks = (chunks + 1).saturating_sub(form.width());
-    }
-
-    let local =
-        summary(chunks, chunks.saturating_sub(found.len()), inventory.daemons.len() - answering.len());
-    match (inventory.tiered.len(), chunks) {
-        (0, _) => local,
-        (tiered, 0) => {
-            format!("all {tiered} chunks with file data are tiered; `dfs fsck` checks their objects")
-        }
-        (tiered, _) => format!("{tiered} chunks are tiered; of the others, {local}"),
-    }
+    check.found.into_inner()
 }
 
 /// Those of the chunks that one daemon can read. None: it did not respond for all of them.
@@ -153,10 +210,16 @@ mod tests {
         let daemon = NodeRow { node: 1, address: closed.to_string(), ..NodeRow::default() };
         let inventory = Inventory {
             chunks: vec![Needed { chunk: 7, length: 9, nodes: vec![1] }],
-            daemons: vec![daemon],
             ..Inventory::default()
         };
-        let line = run(&Env::real(), &ClusterKey::new(&[7; 32]).unwrap(), &inventory).await;
+        let key = ClusterKey::new(&[7; 32]).unwrap();
+        let mut tally = Tally::default();
+        tally.add(&Env::real(), &key, &inventory, &mut vec![daemon]).await;
+        tally.spent = CHECK_TIME;
+        tally.add(&Env::real(), &key, &inventory, &mut Vec::new()).await;
+
+        let line = tally.describe();
+        assert!(line.contains("1 more were not checked"), "{line}");
         assert!(line.starts_with("DATA MAY BE MISSING: 1 of 1 chunks"), "{line}");
     }
 }
