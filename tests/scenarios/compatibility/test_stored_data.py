@@ -8,9 +8,7 @@ from .stored_data import Fixture, checks, open_directories
 
 ARCHIVES = sorted((ROOT / "tests/fixtures").glob("*.tar.xz"))
 CASES = [
-    pytest.param(archive, check, id=f"{archive.name.removesuffix('.tar.xz')}-{check.__name__}")
-    for archive in ARCHIVES
-    for check in checks(archive)
+    pytest.param(archive, check, id=f"{archive.name.removesuffix('.tar.xz')}-{check.__name__}") for archive in ARCHIVES for check in checks(archive)
 ]
 # The state engine of each master.
 FJALL = "fjall-fjall-fjall"
@@ -18,10 +16,7 @@ MIXED = "fjall-sled-fjall"
 ENGINE_CASES = size(
     [pytest.param(*case.values, FJALL, id=f"{case.id}-fjall") for case in CASES],
     [pytest.param(*CASES[1].values, FJALL, id=f"{CASES[1].id}-fjall")],
-) + [
-    pytest.param(archive, open_directories, MIXED, id=f"{archive.name.removesuffix('.tar.xz')}-mixed")
-    for archive in size(ARCHIVES, ARCHIVES[:1])
-]
+) + [pytest.param(archive, open_directories, MIXED, id=f"{archive.name.removesuffix('.tar.xz')}-mixed") for archive in size(ARCHIVES, ARCHIVES[:1])]
 
 
 class FixtureWithEngines(Fixture):

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   sled ──► fjall   copy the rows ──► sync, rename to state-fjall-N ──► delete STATE and sled's files
-//!   fjall ──► sled   write and verify a checkpoint ──► delete state-fjall-N ──► build sled from the checkpoint
+//!   fjall ──► sled   write and verify a checkpoint ──► delete state-fjall-N ──► build sled from it
 //! ```
 //!
 //! A `state-fjall-N` is the store whenever it exists. After a crash at any point the directory has a complete

@@ -1,7 +1,7 @@
 //! Compaction: the library's leveled strategy, and a full compaction after a mass deletion.
 //!
-//! Views hold on to their files, so a compaction keeps only the newest entry of each key. One that runs out of
-//! space is abandoned and repeated later.
+//! Views hold on to their files, so a compaction keeps only the newest entry of each key. One that runs out
+//! of space is abandoned and repeated later.
 
 use super::generation::Generation;
 use super::scrub::Scrubber;

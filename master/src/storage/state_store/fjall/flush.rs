@@ -20,7 +20,8 @@ use std::{io, thread};
 /// crash. A smaller one waits, because every fourth table causes a compaction.
 const EARLY_AFTER: Duration = Duration::from_secs(10);
 const EARLY_DIVISOR: u64 = 8;
-/// Flushes wait while this many runs await compaction. Each slows reads, and the manifest counts them in a byte.
+/// Flushes wait while this many runs await compaction. Each slows reads, and the manifest counts them in a
+/// byte.
 const UNCOMPACTED_MAX: usize = 32;
 /// The most that a table needs for a row besides its key and value, and what a flush needs besides its rows.
 const ROW_DISK_BYTES: usize = 16;

@@ -172,8 +172,8 @@ impl Generation {
 
     /// Shows readers the tree's current tables. `flushed` is the sealed buffer, if they now have its rows.
     ///
-    /// A compaction may publish a flush's table first. The sealed buffer then still hides that table's rows, so
-    /// the gaps remain valid.
+    /// A compaction may publish a flush's table first. The sealed buffer then still hides that table's rows,
+    /// so the gaps remain valid.
     pub fn publish(&self, flushed: Option<&Buffer>) -> io::Result<()> {
         let mut published = self.published.lock();
         let tables = Arc::new(Tables::of(&self.tree)?);

@@ -5,9 +5,9 @@
 //!             └────── lost in a crash ──────┘            └───────── synced, with checksums ─────────┘
 //! ```
 //!
-//! A buffer holds whole entries with their applied index, so after any crash the tables are the state as of one
-//! entry. A generation is loaded into `state-fjall-N.tmp` and renamed once it is synced. The highest N is the
-//! store. ADR 29 says why fjall's own database layer is not used.
+//! A buffer holds whole entries with their applied index, so after any crash the tables are the state as of
+//! one entry. A generation is loaded into `state-fjall-N.tmp` and renamed once it is synced. The highest N is
+//! the store. ADR 29 says why fjall's own database layer is not used.
 
 mod buffer;
 mod compaction;

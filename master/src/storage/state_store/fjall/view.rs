@@ -31,7 +31,8 @@ impl View {
         self.generation.shared.reads.of(read).inspect_err(|error| self.generation.note_read_error(error))
     }
 
-    /// Visits the rows of a range, and records the gaps between them. Returns how many deleted keys it crossed.
+    /// Visits the rows of a range, and records the gaps between them. Returns how many deleted keys it
+    /// crossed.
     pub fn walk(&self, from: &[u8], to: &[u8], direction: Direction, each: &mut Each<'_>) -> io::Result<u64> {
         if from >= to {
             return Ok(0);
