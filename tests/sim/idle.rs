@@ -7,6 +7,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 pub const HOUR: Duration = Duration::from_secs(3600);
+/// The daemons seem dead from a skip until their heartbeats arrive. If skips were whole seconds apart, a job
+/// could retry at that moment every time.
+const DRIFT: Duration = Duration::from_millis(140);
 
 thread_local! {
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -20,6 +23,7 @@ pub fn skipped() -> Duration {
 /// All sessions must have ended: the leader takes a skip for a pause, and defers their expiry.
 pub async fn skip(time: Duration, masters: &[String], daemons: &[String]) {
     let links = || masters.iter().flat_map(|master| daemons.iter().map(move |daemon| (master, daemon)));
+    tokio::time::sleep(DRIFT).await;
 
     // A heartbeat of each daemon arrives with the skip. Otherwise the later ones would count as dead.
     links().for_each(|(master, daemon)| turmoil::hold(master.as_str(), daemon.as_str()));
