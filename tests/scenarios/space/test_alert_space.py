@@ -91,6 +91,7 @@ def test_the_first_protection_needs_no_room_in_the_allowance(start):
 def test_a_full_cluster_keeps_what_a_tenants_alert_protects(start):
     cluster = start(more=ALERTS)
     tenant = add_tenant(cluster)
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
     fill(cluster, "victim", 5)
     cluster.dfs(*tenant, "rm", "-r", "/victim")
     cluster.wait_for("the trash is protected", lambda: protected(cluster))
@@ -104,11 +105,13 @@ def test_a_full_cluster_keeps_what_a_tenants_alert_protects(start):
     cluster.wait_for("df counts it", lambda: cluster.json("df")["free_bytes"] > 15 * MIB)
 
 
-def test_a_cleanup_by_root_brings_space_back_despite_its_alert(start):
+@pytest.mark.parametrize("author", ["root", "tenant"])
+def test_a_cleanup_without_an_allowance_brings_space_back_despite_its_alert(start, author):
     cluster = start(more=ALERTS)
-    add_tenant(cluster)
+    tenant = add_tenant(cluster)
     fill(cluster, "old", 5)
-    cluster.dfs("rm", "-r", "/tenant/old")
+    cleanup = {"root": ("rm", "-r", "/tenant/old"), "tenant": (*tenant, "rm", "-r", "/old")}
+    cluster.dfs(*cleanup[author])
     cluster.wait_for("the trash is protected", lambda: protected(cluster))
     cluster.put("/new", 6)
 

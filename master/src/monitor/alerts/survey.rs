@@ -77,13 +77,9 @@ impl<'k> Survey<'k> {
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
                 let tenancy = self.tenancy(&place.path)?;
                 let account = self.account(&place.path, files)?;
-                found.push(Area {
-                    place,
-                    needs_snapshot,
-                    tenancy,
-                    account,
-                    holds_space: !self.is_operator(),
-                });
+                // Without an allowance as its bound, one user's cleanup would keep the cluster full.
+                let holds_space = account.is_some();
+                found.push(Area { place, needs_snapshot, tenancy, account, holds_space });
             }
         }
         self.within_allowances(found)
