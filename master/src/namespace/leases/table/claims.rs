@@ -138,7 +138,7 @@ impl LeaseTable {
     fn is_its_turn(&self, id: ClaimId, session: SessionId, intent: Intent, ino: InodeNo) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
         // Claims that recall a lease wait for its holder, not the other way round.
-        if intent.is_change() && node.leases.iter().any(|lease| lease.session == session) {
+        if intent.is_change() && node.leases.get(session).is_some() {
             return true;
         }
         node.claims.iter().all(|other| {
@@ -151,10 +151,10 @@ impl LeaseTable {
 
     /// Recalls the conflicting leases of other sessions. True: there are some.
     fn recall_others(&mut self, session: SessionId, intent: Intent, ino: InodeNo, now: Duration) -> bool {
-        let Some(node) = self.nodes.get(&ino) else { return false };
+        let Some(node) = self.nodes.get_mut(&ino) else { return false };
         let mut barred = false;
         let keep = intent.leaves();
-        let own = node.leases.iter().find(|lease| lease.session == session);
+        let own = node.leases.get(session);
         let both_flush = intent.is_change() && own.is_some_and(|lease| lease.flushing);
 
         let bars = |lease: &&Lease| {
@@ -164,7 +164,7 @@ impl LeaseTable {
                 && !(intent == Intent::Names && lease.session == SEALING)
         };
 
-        for lease in node.leases.iter().filter(bars) {
+        for lease in node.leases.to_recall(intent).filter(bars) {
             barred = true;
             let recalled = self.recalled.entry((lease.session, ino));
             let news = match recalled {
@@ -187,6 +187,12 @@ impl LeaseTable {
             }
         }
 
+        if keep.is_none() {
+            let recalled = &self.recalled;
+            node.leases.note_recalled(|holder| {
+                recalled.get(&(holder, ino)).is_some_and(|recall| recall.keep.is_none())
+            });
+        }
         barred
     }
 

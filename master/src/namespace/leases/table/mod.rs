@@ -37,6 +37,7 @@
 mod claims;
 mod hint_expiry;
 mod hints;
+mod lease_set;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -44,6 +45,7 @@ mod writers;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
 use hint_expiry::HintScan;
+use lease_set::LeaseSet;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -171,7 +173,7 @@ struct Lease {
 #[derive(Clone, Debug, Default)]
 struct Node {
     /// Any number of read leases, or one write lease.
-    leases: Vec<Lease>,
+    leases: LeaseSet,
     /// Claims that wait or last, in order of arrival.
     claims: Vec<ClaimId>,
 }
@@ -598,6 +600,7 @@ impl LeaseTable {
             return;
         }
 
+        let kind = lease.kind;
         match keep {
             Some(keep) => {
                 lease.kind = lease.kind.min(keep);
@@ -609,16 +612,24 @@ impl LeaseTable {
             None => self.end_lease(session, ino),
         }
 
-        self.settle(ino, now);
+        self.settle_after(kind, ino, now);
+    }
+
+    /// Retries the waiting claims after a holder has yielded, unless that cannot have helped any.
+    fn settle_after(&mut self, yielded: Kind, ino: InodeNo, now: Duration) {
+        let is_crowded = self.nodes.get(&ino).is_some_and(|node| node.leases.is_crowded());
+        if yielded == Kind::Write || !is_crowded {
+            self.settle(ino, now);
+        }
     }
 
     /// Records that a session is flushing before it returns a recalled lease. Sessions that flush one inode
     /// do not wait for each other: they cache nothing that another's commit could make stale.
     pub fn flushing(&mut self, session: SessionId, ino: InodeNo, grant: u64, now: Duration) {
-        let Some(lease) = lease_mut(&mut self.nodes, session, ino) else { return };
+        let Some(&lease) = self.lease(session, ino) else { return };
         if lease.grant == grant && lease.sent.is_some() {
-            lease.flushing = true;
-            self.settle(ino, now);
+            self.put(Lease { flushing: true, ..lease }, ino);
+            self.settle_after(lease.kind, ino, now);
         }
     }
 
@@ -647,11 +658,11 @@ impl LeaseTable {
         let bars = |lease: &Lease| lease.session != session && Intent::Take(kind).conflicts_with(lease.kind);
         let refuses = |claim: &Claim| claim.session != session && !claim.intent.allows_grant(kind);
         let mut claims = node.claims.iter().filter(|id| counts(id)).filter_map(|id| self.claims.get(id));
-        !node.leases.iter().any(bars) && !claims.any(refuses)
+        !node.leases.sample(Intent::Take(kind)).any(bars) && !claims.any(refuses)
     }
 
     fn lease(&self, session: SessionId, ino: InodeNo) -> Option<&Lease> {
-        self.nodes.get(&ino)?.leases.iter().find(|lease| lease.session == session)
+        self.nodes.get(&ino)?.leases.get(session)
     }
 
     /// Grants a lease, which has yet to be sent.
@@ -667,15 +678,7 @@ impl LeaseTable {
         }
 
         let node = self.nodes.entry(ino).or_default();
-        match node.leases.iter_mut().find(|held| held.session == lease.session) {
-            Some(held) => *held = lease,
-            None => {
-                // Most inodes have one lease, and the table holds very many inodes.
-                node.leases.reserve_exact(1);
-                node.leases.push(lease);
-                self.total += 1;
-            }
-        }
+        self.total += usize::from(node.leases.put(lease));
 
         if let Some(holder) = self.holders.get_mut(&lease.session) {
             holder.inos.insert(ino);
@@ -685,9 +688,7 @@ impl LeaseTable {
     fn drop_lease(&mut self, session: SessionId, ino: InodeNo) {
         self.recalled.remove(&(session, ino));
         let Some(node) = self.nodes.get_mut(&ino) else { return };
-        let before = node.leases.len();
-        node.leases.retain(|lease| lease.session != session);
-        self.total -= before - node.leases.len();
+        self.total -= usize::from(node.leases.remove(session));
         if node.leases.is_empty() && node.claims.is_empty() {
             self.nodes.remove(&ino);
         }
@@ -695,7 +696,7 @@ impl LeaseTable {
 }
 
 fn lease_mut(nodes: &mut HashMap<InodeNo, Node>, session: SessionId, ino: InodeNo) -> Option<&mut Lease> {
-    nodes.get_mut(&ino)?.leases.iter_mut().find(|lease| lease.session == session)
+    nodes.get_mut(&ino)?.leases.get_mut(session)
 }
 
 fn stamp_of(ino: InodeNo) -> usize {

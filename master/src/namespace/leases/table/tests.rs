@@ -69,6 +69,25 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
 }
 
+#[test]
+fn no_return_examines_all_holders_of_an_inode() {
+    let sessions = (10..5_010).map(SessionId);
+    let [ino, _] = INOS;
+    let mut leases = LeaseTable::new(10_000, sessions.clone().map(|session| (session, everywhere())));
+    for session in sessions.clone() {
+        leases.assert_session(session, [(ino, Kind::Read)], NOW);
+    }
+
+    let (change, _) = leases.claim(SESSIONS[0], Intent::Change, vec![ino], NOW);
+    assert!(leases.take_actions().recalls.iter().map(|recall| recall.session).eq(sessions.clone()));
+    for session in sessions {
+        assert_eq!(leases.take_actions(), Actions::default());
+        assert!(leases.nodes[&ino].leases.to_recall(Intent::Change).count() <= 5);
+        leases.returned(session, ino, 0, None, NOW);
+    }
+    assert_eq!((leases.take_actions().passed, leases.total()), (vec![change], 0));
+}
+
 proptest! {
     #[test]
     fn a_batch_passes_with_its_last_lease_in_any_order(

@@ -7,8 +7,7 @@ impl LeaseTable {
     /// All inodes under write leases.
     #[must_use]
     pub fn write_leased(&self) -> Vec<InodeNo> {
-        let leased =
-            self.nodes.iter().filter(|(_, node)| node.leases.iter().any(|lease| lease.kind == Kind::Write));
+        let leased = self.nodes.iter().filter(|(_, node)| node.leases.has_writer());
         let mut inos: Vec<InodeNo> = leased.map(|(ino, _)| *ino).collect();
         inos.sort_unstable();
         inos
