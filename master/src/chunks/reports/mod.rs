@@ -3,7 +3,9 @@
 //!
 //! After an election all daemons report all replicas at once, which is minutes of work in a large cluster. A
 //! long report is therefore *deferred* to a task, and the daemon's stream goes on with heartbeats and order
-//! results. The tasks take turns, one slice each.
+//! results. The tasks take turns, one slice each. All but the first few deferred messages wait on disk.
+
+mod spool;
 
 use super::manager::ChunkManager;
 use super::reconcile::{Report, evaluate};
@@ -14,7 +16,9 @@ use crate::state;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkFound, ChunkReport};
 use dfs_proto::{ChunkId, NodeId};
+use spool::{Spool, Waiting};
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,10 +30,14 @@ const INLINE_MAX: usize = 256;
 /// The replicas that are reconciled in one turn, and the pause before the next turn of any daemon.
 const SLICE: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(1);
-/// The most deferred messages of one daemon: 4 million replicas, in 96 MiB. Beyond that its stream waits.
+/// The most deferred messages of one daemon: 4 million replicas. Beyond that its stream waits.
 const DEFERRED_MAX: usize = 1024;
 /// How many of a daemon's listed chunks are read at once.
 const MISSING_PAGE: usize = 256;
+/// The most of those pages in one turn. A daemon that has lost a disk lists far more than it reports.
+const MISSING_PAGES: usize = 8;
+/// So many deferred messages of one daemon stay in memory.
+const IN_MEMORY_MAX: usize = 2;
 
 /// The reports of one stream. Dropping it discards the deferred ones: the daemon reports everything again
 /// when it reconnects.
@@ -38,8 +46,15 @@ pub struct ReportQueue {
     /// The last chunk that the first, full report has named so far. None: all of it has arrived.
     received: Option<ChunkId>,
     /// The way to the task, once a message was deferred.
-    deferred: Option<mpsc::Sender<Part>>,
+    deferred: Option<mpsc::Sender<Deferred>>,
+    spool: Spool,
     task: JoinSet<Option<()>>,
+}
+
+/// A [`Part`] that waits for its turn.
+struct Deferred {
+    report: Waiting,
+    after: Option<ChunkId>,
 }
 
 /// A message, or a slice of one.
@@ -62,26 +77,41 @@ impl Part {
 impl ReportQueue {
     pub fn new(manager: Arc<ChunkManager>, node: NodeId, generation: u64) -> Self {
         let reconciler = Arc::new(Reconciler { manager, node, generation, backlog: AtomicUsize::new(0) });
-        Self { reconciler, received: Some(ChunkId(0)), deferred: None, task: JoinSet::new() }
+        Self {
+            reconciler,
+            received: Some(ChunkId(0)),
+            deferred: None,
+            spool: Spool::default(),
+            task: JoinSet::new(),
+        }
     }
 
     /// Reconciles or defers a message. None: that is impossible now. The daemon reports each replica only
     /// once, so the stream must end.
     pub async fn accept(&mut self, report: ChunkReport) -> Option<()> {
-        let part = Part::next(report, &mut self.received);
+        let mut part = Part::next(report, &mut self.received);
         let reconciler = &self.reconciler;
         if part.report.chunks.len() <= INLINE_MAX && reconciler.is_idle() {
             reconciler.confirm().await?;
-            return reconciler.reconcile(&part, false);
+            let Some(rest) = reconciler.reconcile(part, false)? else { return Some(()) };
+            part = rest;
         }
 
-        reconciler.backlog.fetch_add(1, Ordering::AcqRel);
+        let is_far_back = reconciler.backlog.fetch_add(1, Ordering::AcqRel) >= IN_MEMORY_MAX;
+        let master = &reconciler.manager.leader.master;
+        let report = match &master.node.dir {
+            Some(dir) if is_far_back && master.node.has_disk_space() => {
+                self.spool.store(&master.env, dir, part.report).await
+            }
+            _ => Waiting::InMemory(part.report),
+        };
+
         let deferred = self.deferred.get_or_insert_with(|| {
             let (sender, parts) = mpsc::channel(DEFERRED_MAX);
             self.task.spawn(Arc::clone(reconciler).run(parts));
             sender
         });
-        deferred.send(part).await.ok()?;
+        deferred.send(Deferred { report, after: part.after }).await.ok()?;
 
         // The stream may have many more messages to decode.
         tokio::task::yield_now().await;
@@ -114,29 +144,31 @@ impl Reconciler {
         self.backlog.load(Ordering::Acquire) == 0
     }
 
-    async fn run(self: Arc<Self>, mut parts: mpsc::Receiver<Part>) -> Option<()> {
+    async fn run(self: Arc<Self>, mut parts: mpsc::Receiver<Deferred>) -> Option<()> {
+        let env = &self.manager.leader.master.env;
         loop {
-            let Part { report, mut after } = parts.recv().await?;
+            let Deferred { report, mut after } = parts.recv().await?;
+            let report = report
+                .load(env)
+                .await
+                .map_err(|error| store_failed("reading a queued chunk report", &error))
+                .ok()?;
             self.confirm().await?;
             let count = report.chunks.len();
             for start in (0..count.max(1)).step_by(SLICE) {
-                let _turn = self.manager.report_turn.acquire().await.ok()?;
                 let end = count.min(start + SLICE);
                 let slice = ChunkReport {
                     chunks: report.chunks[start..end].to_vec(),
                     last: report.last && end == count,
                 };
-                let this = Arc::clone(&self);
-                let slice = Part::next(slice, &mut after);
 
-                self.manager
-                    .leader
-                    .master
-                    .env
-                    .blocking(move || Ok(this.reconcile(&slice, true)))
-                    .await
-                    .ok()??;
-                tokio::time::sleep(PAUSE).await;
+                let mut rest = Some(Part::next(slice, &mut after));
+                while let Some(part) = rest {
+                    let _turn = self.manager.report_turn.acquire().await.ok()?;
+                    let this = Arc::clone(&self);
+                    rest = env.blocking(move || Ok(this.reconcile(part, true))).await.ok()??;
+                    tokio::time::sleep(PAUSE).await;
+                }
             }
 
             self.backlog.fetch_sub(1, Ordering::AcqRel);
@@ -153,19 +185,31 @@ impl Reconciler {
         Some(())
     }
 
-    fn reconcile(&self, part: &Part, is_deferred: bool) -> Option<()> {
+    /// Takes one turn, and returns the part if it needs another. None: the store cannot be read.
+    fn reconcile(&self, mut part: Part, is_deferred: bool) -> Option<Option<Part>> {
         let manager = &*self.manager;
         let node = self.node;
+        let listed = |after| state::chunks_on(&*manager.kv(), node, after, MISSING_PAGE);
+        let missing = find_missing(&mut part, listed)
+            .map_err(|error| store_failed("reading a daemon's chunks", &error))
+            .ok()?;
+
         let report = &part.report;
-        let unknown = check_found(manager, node, &report.chunks, is_deferred)?;
-        if let Some(after) = part.after {
-            find_missing(manager, node, report, after)?;
+        let is_last_turn = part.after.is_none();
+        let unknown = if is_last_turn { check_found(manager, node, &report.chunks, is_deferred)? } else { 0 };
+        // Replicas already known to be missing must not crowd the others out of the queue.
+        for chunk in missing.into_iter().filter(|chunk| !is_missing(manager, *chunk, node)) {
+            manager.tasks.add(Task::Reconcile { node, chunk }, false);
         }
+        if !is_last_turn {
+            return Some(Some(part));
+        }
+
         manager.nodes.reported(node, self.generation, unknown, report.last);
         if report.last {
             manager.tasks.unpark();
         }
-        Some(())
+        Some(None)
     }
 }
 
@@ -234,26 +278,44 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
 
 /// Compares a part of the full report with the daemon's listed chunks. A replica that seems missing may have
 /// been created after the report, so an order checks it.
+///
+/// Advances `part.after`, and clears it when the comparison is complete.
 fn find_missing(
-    manager: &ChunkManager,
-    node: NodeId,
-    report: &ChunkReport,
-    mut after: ChunkId,
-) -> Option<()> {
+    part: &mut Part,
+    listed_after: impl Fn(ChunkId) -> io::Result<Vec<ChunkId>>,
+) -> io::Result<Vec<ChunkId>> {
+    let report = &part.report;
     let upto = if report.last { u64::MAX } else { report.chunks.last().map_or(0, |last| last.chunk) };
     let there: BTreeSet<u64> = report.chunks.iter().map(|found| found.chunk).collect();
-    while after.get() < upto {
-        let listed = state::chunks_on(&*manager.kv(), node, after, MISSING_PAGE)
-            .map_err(|error| store_failed("reading a daemon's chunks", &error))
-            .ok()?;
-        for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
-            // Replicas already known to be missing must not crowd the others out of the queue.
-            if !is_missing(manager, *chunk, node) {
-                manager.tasks.add(Task::Reconcile { node, chunk: *chunk }, false);
-            }
-        }
-        after = listed.get(MISSING_PAGE - 1).copied().unwrap_or(ChunkId(upto));
-    }
 
-    Some(())
+    let mut missing = Vec::new();
+    for _ in 0..MISSING_PAGES {
+        let Some(after) = part.after else { break };
+        let listed = listed_after(after)?;
+        part.after = listed.get(MISSING_PAGE - 1).copied().filter(|last| last.get() < upto);
+        missing
+            .extend(listed.into_iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())));
+    }
+    Ok(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chunks_of_a_lost_disk_are_found_in_bounded_turns() {
+        let listed =
+            |after: ChunkId| Ok((after.get() + 1..=10_000).take(MISSING_PAGE).map(ChunkId).collect());
+        let chunks = vec![ChunkFound { chunk: 7_000, ..ChunkFound::default() }];
+        let mut part = Part { report: ChunkReport { chunks, last: true }, after: Some(ChunkId(0)) };
+
+        let mut all = Vec::new();
+        while part.after.is_some() {
+            let missing = find_missing(&mut part, listed).unwrap();
+            assert!(missing.len() <= MISSING_PAGES * MISSING_PAGE);
+            all.extend(missing);
+        }
+        assert!(all.into_iter().eq((1..=10_000).filter(|id| *id != 7_000).map(ChunkId)));
+    }
 }
