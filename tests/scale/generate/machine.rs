@@ -1,7 +1,7 @@
 //! One session that applies its commands directly to the state machine.
 
 use crate::rows::Rows;
-use dfs_master::state::{self, Applied, BATCH_VERSION};
+use dfs_master::state::{self, Applied, BATCH_VERSION, Kv, WriteSet};
 use dfs_proto::v1::{self, answer, command, mutation, system, system_answer};
 use std::io;
 use std::time::SystemTime;
@@ -37,10 +37,17 @@ impl Machine {
     }
 
     pub fn system(&mut self, op: system::Op) -> io::Result<()> {
-        self.apply(vec![stamped(command::Body::System(v1::System { op: Some(op) }))])
+        let writes = self.run(vec![stamped(command::Body::System(v1::System { op: Some(op) }))])?;
+        self.rows.resident.apply(&writes)
     }
 
     pub fn mutate(&mut self, uid: u32, ops: Vec<mutation::Op>) -> io::Result<()> {
+        let writes = self.writes_of(uid, ops)?;
+        self.rows.resident.apply(&writes)
+    }
+
+    /// The caller stores them.
+    pub fn writes_of(&mut self, uid: u32, ops: Vec<mutation::Op>) -> io::Result<WriteSet> {
         let lowest_unanswered = self.seq + 1;
         let mut commands = Vec::with_capacity(ops.len());
         for op in ops {
@@ -53,15 +60,15 @@ impl Machine {
                 ..stamped(command::Body::Mutation(v1::Mutation { op: Some(op) }))
             });
         }
-        self.apply(commands)
+        self.run(commands)
     }
 
-    fn apply(&mut self, commands: Vec<v1::Command>) -> io::Result<()> {
+    fn run(&self, commands: Vec<v1::Command>) -> io::Result<WriteSet> {
         let (writes, results) =
             state::apply(&self.rows.resident, &v1::Batch { version: BATCH_VERSION, commands })?;
         if let Some(refusal) = results.into_iter().find(has_failed) {
             return Err(io::Error::other(format!("a command was refused: {refusal:?}")));
         }
-        self.rows.absorb(writes)
+        Ok(writes)
     }
 }

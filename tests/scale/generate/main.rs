@@ -1,11 +1,13 @@
 //! `dfs-generate` adds many files to the backup of an empty cluster, for `scripts/bench --scale`.
 //!
-//! The state machine makes every row. Each file has one slice of zeroes, in a real chunk on one daemon.
+//! The state machine makes the directories, the chunks, and one file for each batch, which is then split.
+//! Each file has one slice of zeroes, in a real chunk on one daemon.
 
 mod chunks;
 mod machine;
 mod names;
 mod rows;
+mod split;
 
 use chunks::Chunks;
 use dfs_proto::InodeNo;
@@ -14,6 +16,7 @@ use machine::Machine;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rows::Rows;
+use split::Part;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
@@ -24,7 +27,8 @@ const USAGE: &str = "usage: dfs-generate BACKUP CHUNKD_DATA OUT FILES FILES_IN_L
 
 const FILES_PER_DIRECTORY: u64 = 250;
 const DIRECTORIES_PER_PROJECT: u64 = 100;
-const FILES_PER_BATCH: u64 = 25;
+const FILES_PER_BATCH: u64 = 250;
+const SAMPLED_NAMES: usize = 10;
 /// File sizes are spread evenly over these powers of two.
 const SIZE_BITS: Range<u32> = 7..14;
 /// From 2020 to 2025.
@@ -82,33 +86,47 @@ impl Generator {
         Ok(leaves)
     }
 
-    /// Returns one name from each batch.
+    /// Returns some of the names.
     fn fill(&mut self, directory: &Directory, files: u64) -> io::Result<Vec<String>> {
         let mut sample = Vec::new();
         for first in (0..files).step_by(FILES_PER_BATCH as usize) {
-            self.chunks.make_room(&mut self.machine, FILES_PER_BATCH << SIZE_BITS.end)?;
+            let cluster = self.machine.cluster()?;
+            let second = cluster.now.unwrap_or_default().seconds - 1;
+            let numbers = first..files.min(first + FILES_PER_BATCH);
+            let parts: Vec<Part> = numbers.map(|number| self.part(directory, number, second)).collect();
+            let length: u64 = parts.iter().map(|part| part.length).sum();
+            self.chunks.make_room(&mut self.machine, length)?;
 
-            let first_ino = self.machine.cluster()?.next_ino;
-            let mut ops = Vec::new();
-            for number in first..files.min(first + FILES_PER_BATCH) {
-                let name = names::file(&mut self.random, directory.ino, number);
-                ops.push(create(directory, &name, Kind::File, 0o644));
-                ops.push(self.commit(first_ino + number - first));
-                sample.extend((number == first).then_some(name));
-            }
-            self.machine.mutate(directory.owner, ops)?;
+            let slices = vec![self.chunks.append(length)];
+            let commit = mutation::Op::Commit(Commit { ino: cluster.next_ino, slices, ..Commit::default() });
+            let ops = vec![create(directory, "whole", Kind::File, 0o644), commit];
+            let writes = self.machine.writes_of(directory.owner, ops)?;
+
+            let hash_key = <[u8; 16]>::try_from(&cluster.hash_key[..]).map_err(io::Error::other)?;
+            split::store(&mut self.machine.rows, writes, InodeNo(directory.ino), &hash_key, &parts)?;
+            let step = parts.len().div_ceil(SAMPLED_NAMES);
+            sample = parts.into_iter().step_by(step).map(|part| part.name).collect();
         }
 
         self.machine.rows.end_directory()?;
         Ok(sample)
     }
 
-    fn commit(&mut self, ino: u64) -> mutation::Op {
-        let least = 1_u64 << self.random.random_range(SIZE_BITS);
-        let slices = vec![self.chunks.append(self.random.random_range(least..2 * least))];
-        let seconds = self.random.random_range(MODIFIED_S);
-        let mtime = Some(Timestamp { seconds, nanos: self.random.random_range(0..1_000_000_000) });
-        mutation::Op::Commit(Commit { ino, slices, mtime, ..Commit::default() })
+    /// A file that was copied in this second, with its time of modification.
+    fn part(&mut self, directory: &Directory, number: u64, second: i64) -> Part {
+        let random = &mut self.random;
+        let least = 1_u64 << random.random_range(SIZE_BITS);
+        let nanos: u32 = random.random_range(0..999_000_000);
+        Part {
+            name: names::file(random, directory.ino, number),
+            length: random.random_range(least..2 * least),
+            modified: Timestamp {
+                seconds: random.random_range(MODIFIED_S),
+                nanos: random.random_range(0..1_000_000_000),
+            },
+            created: Timestamp { seconds: second, nanos },
+            changed: Timestamp { seconds: second, nanos: nanos + random.random_range(0..1_000_000_u32) },
+        }
     }
 }
 
@@ -121,8 +139,6 @@ fn generate(backup: &Path, chunkd: &Path, out: &Path, files: u64, in_large: u64)
     let top = generator.mkdir(&root, "projects", 0)?;
     let leaves = generator.make_tree(&top, files.div_ceil(FILES_PER_DIRECTORY))?;
     let large = generator.mkdir(&root, "large", 0)?;
-    let first_file = generator.machine.cluster()?.next_ino;
-    generator.machine.rows.begin_files(first_file);
 
     let mut samples = BufWriter::new(File::create(out.join("samples"))?);
     let mut left = files;

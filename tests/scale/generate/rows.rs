@@ -1,8 +1,8 @@
 //! The generated state. A file's rows never change after its batch, and follow all earlier rows of their
 //! tables. So they go straight to a temporary checkpoint for each table. The other rows stay in memory.
 
-use dfs_master::state::keys::{self, tag};
-use dfs_master::state::{Kv, MemKv, WriteSet, write_set};
+use dfs_master::state::keys::tag;
+use dfs_master::state::{Kv, MemKv, write_set};
 use dfs_master::storage::{CheckpointData, CheckpointWriter, Checkpoints};
 use dfs_proto::FeatureLevel;
 use std::collections::BTreeMap;
@@ -54,7 +54,6 @@ impl Output {
 pub struct Rows {
     pub resident: MemKv,
     pub cluster: String,
-    first_file: Option<u64>,
     /// Of the current directory. They are ordered by their hashes.
     entries: Vec<Row>,
     tables: BTreeMap<u8, Output>,
@@ -77,27 +76,16 @@ impl Rows {
         }
         let result = Output::create(out.join("backup"), &backup)?;
         let cluster = reader.header.cluster.clone();
-        Ok(Self { resident, cluster, first_file: None, entries: Vec::new(), tables, result })
+        Ok(Self { resident, cluster, entries: Vec::new(), tables, result })
     }
 
-    /// All directories exist. They must be filled in the order of their inode numbers.
-    pub fn begin_files(&mut self, first_ino: u64) {
-        self.first_file = Some(first_ino);
-    }
-
-    pub fn absorb(&mut self, writes: WriteSet) -> io::Result<()> {
-        let Some(first_file) = self.first_file else { return self.resident.apply(&writes) };
-
-        let mut others = WriteSet::new();
-        for (key, value) in writes {
-            let is_directory = key[0] == tag::INODE && keys::number(&key, 0) < Some(first_file);
-            match (self.tables.get_mut(&key[0]), value) {
-                (_, Some(value)) if key[0] == tag::DENTRY => self.entries.push((key.to_vec(), value)),
-                (Some(table), Some(value)) if !is_directory => table.push((key.to_vec(), value))?,
-                (_, value) => drop(others.insert(key, value)),
-            }
+    /// Adds a row of a file. All directories must exist, and be filled in the order of their inode numbers.
+    pub fn push(&mut self, key: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
+        if key[0] == tag::DENTRY {
+            self.entries.push((key, value));
+            return Ok(());
         }
-        self.resident.apply(&others)
+        self.tables.get_mut(&key[0]).expect("it is a table of files").push((key, value))
     }
 
     pub fn end_directory(&mut self) -> io::Result<()> {
