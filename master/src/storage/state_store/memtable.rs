@@ -10,7 +10,7 @@ use super::layers::{self, Layers, MANY_ROWS, row_bytes, row_count};
 use super::sled_kv::SledKv;
 use crate::state::kv::{Each, Over, Skip};
 use crate::state::{Kv, WriteSet};
-use crate::storage::disk_reserve::{DiskReserve, is_full};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, is_full};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::io;
 use std::sync::Arc;
@@ -33,6 +33,11 @@ const HELD_BYTES: u64 = 8 << 20;
 /// The flush threshold is at most the disk's spare bytes divided by this. A batch may reach 1.5 times the
 /// threshold, and each byte takes up to ten on disk, in the redo journal and in sled.
 const OF_SPARE: u64 = 16;
+
+/// sled writes a page of rows this long to a file of its own, which cannot be preallocated. It may write
+/// each row this many times, as it consolidates and splits the page.
+const LONG_ROW_BYTES: u64 = 7 << 10;
+const LONG_ROW_COPIES: u64 = 4;
 
 /// The longest time that a row stays only in memory while the disk has space. It bounds the replay after a
 /// kill.
@@ -84,6 +89,9 @@ struct Tables {
     /// The sizes of the active and of the flushing rows.
     bytes: u64,
     flushing_bytes: u64,
+    /// At least the part of each that is in long rows.
+    long_bytes: u64,
+    flushing_long_bytes: u64,
 }
 
 impl Tables {
@@ -157,12 +165,15 @@ impl Memtable {
 
     /// Adds rows once there is room for them. Returns the size of the active rows.
     fn insert(&self, rows: WriteSet) -> io::Result<u64> {
-        let added: u64 = rows.iter().map(|(key, value)| row_bytes(key.len(), value)).sum();
+        let sizes = rows.iter().map(|(key, value)| row_bytes(key.len(), value));
+        let added: u64 = sizes.clone().sum();
+        let long_bytes: u64 = sizes.filter(|bytes| *bytes >= LONG_ROW_BYTES).sum();
         self.wait_for_capacity()?;
 
         let mut tables = self.inner.tables.write();
         let dropped = tables.layers_mut().push(rows);
         tables.bytes = tables.bytes + added - dropped;
+        tables.long_bytes = (tables.long_bytes + long_bytes).min(tables.bytes);
         Ok(tables.bytes)
     }
 
@@ -232,14 +243,20 @@ impl MemtableCore {
     /// `StorageFull` when there is none; whatever else goes wrong shows when it is written.
     fn hold(&self) -> io::Result<()> {
         let taken = self.flush_progress().unwrap_or(0);
-        let (rows, bytes) = {
+        let (rows, bytes, long_bytes) = {
             let tables = self.tables.read();
             let left = tables.flushing_bytes.saturating_sub(taken);
             let rows_left = row_count(&tables.layers.flushing) * left / tables.flushing_bytes.max(1);
-            (row_count(&tables.layers.active) + rows_left, tables.bytes + left)
+            let long_bytes = tables.long_bytes + tables.flushing_long_bytes.min(left);
+            (row_count(&tables.layers.active) + rows_left, tables.bytes + left, long_bytes)
         };
 
-        match self.store.hold(&self.disk_reserve, rows, bytes) {
+        let mut held = self.store.hold(&self.disk_reserve, rows, bytes);
+        if held.is_ok() && long_bytes > 0 {
+            held = self.disk_reserve.require(long_bytes * LONG_ROW_COPIES, SpaceLevel::Short);
+        }
+
+        match held {
             Err(error) if is_full(&error) => {
                 if self.disk_reserve.set_store_waiting(true) {
                     tracing::warn!(%error, "the state store waits for free disk space");
@@ -319,6 +336,7 @@ impl MemtableCore {
         let Layers { active, mut epoch, .. } = std::mem::take(tables.layers_mut());
         tables.layers_mut().flushing.clone_from(&active);
         tables.flushing_bytes = bytes;
+        tables.flushing_long_bytes = std::mem::take(&mut tables.long_bytes);
         drop(tables);
 
         let flushing = layers::merged(&active);
@@ -478,7 +496,6 @@ mod tests {
     use super::*;
     use crate::state::kv::at_one_moment;
     use crate::state::{MemKv, write_set};
-    use crate::storage::disk_reserve::SpaceLevel;
     use proptest::prelude::*;
     use std::ops::ControlFlow;
     use std::sync::atomic::AtomicU64;
@@ -505,6 +522,23 @@ mod tests {
             assert!(begun.elapsed() < Duration::from_secs(30), "sled does not let go of its files");
             thread::sleep(Duration::from_millis(1));
         }
+    }
+
+    #[test]
+    fn long_rows_wait_for_free_space_although_blocks_are_preallocated() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = Arc::new(AtomicU64::new(1 << 30));
+        let kv = open_with(dir.path(), &free);
+
+        let no_flush = kv.inner.writing.lock();
+        kv.apply(&write_set((0..100_u8).map(|key| (vec![7, key], Some(vec![key; 16 << 10]))))).unwrap();
+        free.store(2 << 20, Ordering::Relaxed);
+        drop(no_flush);
+        assert!(is_full(&kv.flush().unwrap_err()));
+
+        free.store(1 << 30, Ordering::Relaxed);
+        kv.flush().unwrap();
+        kv.close().unwrap();
     }
 
     #[test]
