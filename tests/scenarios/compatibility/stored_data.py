@@ -124,7 +124,7 @@ def inventory(home):
     """What an unpacked fixture contains."""
     masters = [f"{home}/data/master-{n}" for n in range(1, MASTERS + 1)]
     for data in masters:
-        assert checkpoints(data), f"{data} lacks a checkpoint or a log"
+        assert checkpoints(data) or glob.glob(f"{data}/state-fjall-*/current"), f"{data} lacks its state"
         assert glob.glob(f"{data}/log/*.wal"), f"{data} lacks a checkpoint or a log"
 
     sealed = [chunk_is_sealed(path) for path in glob.glob(f"{home}/data/chunkd-*/chunks/*/*.chunk")]
