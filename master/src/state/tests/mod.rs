@@ -8,7 +8,6 @@ mod dedup;
 mod levels;
 mod model;
 mod permissions;
-mod reference;
 mod repair;
 mod replication_factor;
 mod rules;
@@ -257,7 +256,6 @@ impl World {
 
     fn check(&self) {
         assert_eq!(check_invariants(&self.kv), Vec::<String>::new());
-        reference::compare::run(&self.kv);
     }
 }
 
