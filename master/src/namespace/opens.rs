@@ -21,6 +21,9 @@
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+/// Further unused orphans are only in the state, until the reaper reads them from there.
+const QUEUE_MAX: usize = 1 << 16;
+
 /// An in-flight Create with `open`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(u64);
@@ -58,6 +61,8 @@ pub struct OpenTable {
     /// Orphans to free, each with the first ticket that cannot refer to it.
     queue: VecDeque<(InodeNo, Ticket)>,
     queued: BTreeSet<InodeNo>,
+    /// The least orphan for which the queue had no room.
+    first_omitted: Option<InodeNo>,
     reaping: BTreeSet<InodeNo>,
     held: BTreeMap<InodeNo, Hold>,
     /// Queued orphans that were held, and whose space is needed.
@@ -170,9 +175,26 @@ impl OpenTable {
 
     /// The last name of an inode is gone.
     pub fn orphaned(&mut self, ino: InodeNo) {
-        if !self.reaping.contains(&ino) && self.orphans.insert(ino) {
+        if self.reaping.contains(&ino) || self.orphans.contains(&ino) {
+            return;
+        }
+
+        if self.queue.len() >= QUEUE_MAX && !self.is_open(ino) {
+            self.first_omitted = Some(self.first_omitted.map_or(ino, |first| first.min(ino)));
+        } else {
+            self.orphans.insert(ino);
             self.queue_if_unused(ino);
         }
+    }
+
+    /// Whether a later scan will begin at or before this orphan.
+    pub(crate) fn has_omitted_up_to(&self, ino: InodeNo) -> bool {
+        self.first_omitted.is_some_and(|first| first <= ino)
+    }
+
+    /// Where to scan for the omitted orphans, once the queue has room for many.
+    pub(crate) fn take_omitted(&mut self) -> Option<InodeNo> {
+        if self.queue.len() <= QUEUE_MAX / 2 { self.first_omitted.take() } else { None }
     }
 
     /// An inode made without a name was given its first one.
@@ -310,6 +332,21 @@ mod tests {
     const A: SessionId = SessionId(1);
     const B: SessionId = SessionId(2);
     const INO: InodeNo = InodeNo(7);
+
+    #[test]
+    fn a_full_queue_omits_unused_orphans_and_asks_for_them_later() {
+        let mut opens = OpenTable::default();
+        (100..).take(2 * QUEUE_MAX).for_each(|ino| opens.orphaned(InodeNo(ino)));
+        assert!(opens.open(A, INO));
+        opens.orphaned(INO);
+        opens.orphaned(InodeNo(50));
+        assert_eq!(opens.orphans.len(), QUEUE_MAX + 1);
+        assert_eq!([49, 50].map(|ino| opens.has_omitted_up_to(InodeNo(ino))), [false, true]);
+
+        assert_eq!(opens.take_omitted(), None);
+        opens.take_unused(QUEUE_MAX / 2);
+        assert_eq!([opens.take_omitted(), opens.take_omitted()], [Some(InodeNo(50)), None]);
+    }
 
     #[test]
     fn an_orphan_is_freed_when_the_last_holder_closes_it() {

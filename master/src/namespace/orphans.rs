@@ -48,9 +48,12 @@ impl BackgroundJob for OrphanReaper {
         let mut pace = Pace::default();
         loop {
             let now = namespace.now();
+            let omitted = namespace.tables().opens.take_omitted();
             if now >= next_scan {
                 next_scan = now + ORPHAN_SCAN;
-                scan_orphans(&namespace).await;
+                scan_orphans(&namespace, InodeNo(0)).await;
+            } else if let Some(first) = omitted {
+                scan_orphans(&namespace, InodeNo(first.get().saturating_sub(1))).await;
             }
 
             let batch = {
@@ -121,9 +124,8 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
     Ok(())
 }
 
-/// Adds every orphan in the state to the open file table.
-async fn scan_orphans(namespace: &Namespace) {
-    let mut after = InodeNo(0);
+/// Adds the orphans above `after` to the open file table, as far as it has room.
+async fn scan_orphans(namespace: &Namespace, mut after: InodeNo) {
     loop {
         let page = match state::orphans(&*namespace.kv(), after, ORPHAN_PAGE) {
             Ok(page) => page,
@@ -142,6 +144,9 @@ async fn scan_orphans(namespace: &Namespace) {
 
         let Some(last) = page.last().filter(|_| page.len() == ORPHAN_PAGE) else { return };
         after = *last;
+        if namespace.tables().opens.has_omitted_up_to(after) {
+            return;
+        }
         tokio::task::yield_now().await;
     }
 }
