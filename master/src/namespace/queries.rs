@@ -59,6 +59,10 @@ pub enum ReadOp {
 }
 
 impl ReadOp {
+    fn lists_view(&self) -> bool {
+        matches!(self, Self::Query(Query { op: Some(query::Op::ReadDir(op)) }) if !InodeNo(op.ino).is_live())
+    }
+
     /// The others never wait for a turn: a release of locks must not fall behind a later request.
     const fn reads_store(&self) -> bool {
         matches!(self, Self::Query(_) | Self::Hold(hold::Op::Open(_)))
@@ -81,6 +85,10 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
             tokio::task::yield_now().await;
         }
 
+        if read.op.lists_view() {
+            waiting.push(list_view(Arc::clone(&link), read).boxed());
+            continue;
+        }
         if read.op.reads_store() && link.namespace.cold_reads.are_likely() {
             waiting.push(read_cold(Arc::clone(&link), read, opening).boxed());
             continue;
@@ -117,6 +125,28 @@ async fn answer_or_defer(
         Err(Unready::Unhinted(hint_updates)) => {
             Err(read_when_hinted(Arc::clone(link), read, hint_updates).boxed())
         }
+    }
+}
+
+/// Answers with a page of a snapshot's directory. It first passes the names that were added later, in steps
+/// between which other requests run. A snapshot never changes, so the steps need no common view.
+async fn list_view(link: Arc<SessionLink>, mut read: Read) -> Result<Done, NotLeading> {
+    let namespace = &link.namespace;
+    let is_allowed =
+        matches!(&read.op, ReadOp::Query(query) if link.confinement().check_query(query).is_ok());
+    while is_allowed && let ReadOp::Query(Query { op: Some(query::Op::ReadDir(list)) }) = &mut read.op {
+        let skip = || state::skip_later_names(&*namespace.kv(), &read.cred, list);
+        // The query itself reports an error.
+        let Ok(Some(cookie)) = link.query_slice.run(|| namespace.now(), skip).await else { break };
+        list.cookie = cookie;
+    }
+
+    if namespace.cold_reads.are_likely() {
+        return read_cold(link, read, None).await;
+    }
+    match answer_or_defer(&link, read, None).await {
+        Ok(answered) => Ok(Done::Reply(answered)),
+        Err(deferred) => deferred.await,
     }
 }
 

@@ -58,7 +58,10 @@ pub use ops::dormancy;
 pub use ops::history::trim;
 pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots};
 pub use ops::namespace::{storage_policy, trash};
-pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
+pub use query::{
+    access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below,
+    skip_later_names,
+};
 pub use read::*;
 pub use sort::{BlockFile, Scratch};
 

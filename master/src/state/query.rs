@@ -207,10 +207,47 @@ impl<'k> Reader<'k> {
     }
 }
 
-/// The entries after a cookie, and whether they are the last. A page exceeds the requested size rather than
-/// split entries that share a cookie, because the next page begins after that cookie.
-fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Vec<v1::DirEntry>, bool)> {
+/// One bounded step towards the next entry of a snapshot's directory: a later cookie that gives the same
+/// page. None: the query is cheap as it is, or will be refused.
+///
+/// # Errors
+/// The store's.
+pub fn skip_later_names(kv: &dyn Kv, cred: &Cred, op: &v1::ReadDir) -> io::Result<Option<u64>> {
+    let skipped = views::read(kv, |kv| -> OpResult<Option<u64>> {
+        let tx = Tx::new(kv);
+        let dir = InodeNo(op.ino);
+        let Some(last) = views::window_end(&tx, dir, op.cookie)? else { return Ok(None) };
+        permissions::require(&tx, cred, &directory(&tx, dir)?, READ)?;
+
+        let (entries, _) = page_within(&tx, dir, op.cookie, Some(last), 1)?;
+        Ok(entries.is_empty().then_some(last))
+    });
+    Ok(answered(skipped)?.unwrap_or_default())
+}
+
+/// The entries after a cookie, and whether they are the last. Clients take an empty page for the end.
+fn page(tx: &Tx<'_>, dir: InodeNo, mut cookie: u64, wanted: usize) -> io::Result<(Vec<v1::DirEntry>, bool)> {
+    loop {
+        let last = views::window_end(tx, dir, cookie)?;
+        let (entries, end) = page_within(tx, dir, cookie, last, wanted)?;
+        match last {
+            Some(last) if entries.is_empty() => cookie = last,
+            _ => return Ok((entries, end && last.is_none())),
+        }
+    }
+}
+
+/// The same up to the cookie `last`. A page exceeds the requested size rather than split entries that share a
+/// cookie, because the next page begins after that cookie.
+fn page_within(
+    tx: &Tx<'_>,
+    dir: InodeNo,
+    cookie: u64,
+    last: Option<u64>,
+    wanted: usize,
+) -> io::Result<(Vec<v1::DirEntry>, bool)> {
     let (from, to) = keys::dentries_after(dir, cookie.max(cookie::RESERVED));
+    let to = last.map_or(to, |last| keys::dentries_after(dir, last).0);
     let mut entries: Vec<v1::DirEntry> = Vec::new();
     let mut failure = None;
     let mut end = true;

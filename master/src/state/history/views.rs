@@ -2,10 +2,10 @@
 //! their own inode numbers ([`InodeClass`]), so that queries and clients treat them like any other inode.
 
 use super::as_of::{AsOf, NOW};
-use super::keys::snapshot;
+use super::keys::{history_in, snapshot};
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Each, Kv, Skip, Tx, WriteSet, at_one_moment};
-use crate::state::rows::decode;
+use crate::state::rows::{decode, number};
 use dfs_proto::tree::InodeClass;
 use dfs_proto::v1::{Attr, DentryRow, ErrorCode, InodeRow, Kind, SnapshotRow, mutation};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -14,6 +14,8 @@ use std::io;
 use std::ops::ControlFlow;
 
 const LOWER_HALF: u64 = u32::MAX as u64;
+/// The history rows that one step of a listing reads.
+const WINDOW: usize = if cfg!(test) { 3 } else { 2048 };
 
 /// The error for a write to a view.
 #[must_use]
@@ -80,6 +82,15 @@ pub(in crate::state) fn origin(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Option<(
         }
         _ => Ok(None),
     }
+}
+
+/// The last cookie that one step of a listing covers. None: it may read to the end. A snapshot's directory
+/// has a history row for every name that was added later, and a listing must pass them all.
+pub(in crate::state) fn window_end(tx: &Tx<'_>, dir: InodeNo, cookie: u64) -> io::Result<Option<u64>> {
+    let Some((_, stored)) = origin(tx, dir)? else { return Ok(None) };
+    let (from, to) = keys::dentries_after(stored, cookie);
+    let cookies = tx.collect(&history_in(&from, &to), WINDOW, |key, _| number(&key[1..], 1))?;
+    Ok(cookies.get(WINDOW - 1).copied().filter(|last| *last > cookie))
 }
 
 /// The value of [`dfs_proto::tree::BLOCKS_XATTR`]. None: the inode is in no snapshot.

@@ -333,6 +333,40 @@ fn sparse_files_whose_sizes_wrap_around_do_not_fit_a_quota() {
 }
 
 #[test]
+fn a_snapshot_is_listed_in_short_steps_however_many_names_came_later() {
+    let w = World::new();
+    w.settle();
+    w.file("one");
+    w.file("two");
+    let ino = w.snapshot(ROOT, "s").unwrap();
+    for number in 0..90 {
+        w.file(&format!("later{number}"));
+    }
+
+    let mut op = v1::ReadDir { ino, ..Default::default() };
+    let mut names = Vec::new();
+    let mut steps = 0;
+    loop {
+        let page = w.page(ino, op.cookie, 100);
+        while let Some(cookie) = skip_later_names(&w.kv, &root(), &op).unwrap() {
+            op.cookie = cookie;
+            steps += 1;
+        }
+        assert_eq!(w.page(ino, op.cookie, 100), page);
+
+        names.extend(page.entries.iter().map(|entry| entry.name.to_vec()));
+        if page.end {
+            break;
+        }
+        op.cookie = page.entries.last().unwrap().cookie;
+    }
+
+    names.sort();
+    assert_eq!(names, [b"one".to_vec(), b"two".to_vec()]);
+    assert!(steps >= 27, "{steps}");
+}
+
+#[test]
 fn fsck_finds_each_lost_row_and_rebuilds_the_derived_ones() {
     for table in (tag::DIRECTORY..=tag::TRASH).filter(|table| *table != tag::RELEASE) {
         let w = World::new();
