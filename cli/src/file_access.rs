@@ -165,7 +165,24 @@ impl Remote {
 
     /// Everything in a directory with its attributes, sorted by name.
     pub async fn list(&self, ino: InodeNo, path: &[u8]) -> Result<Vec<DirEntry>> {
-        let mut entries = Vec::new();
+        let mut entries: Vec<DirEntry> = Vec::new();
+        let add = |page: Vec<DirEntry>| {
+            entries.extend(page);
+            Ok(())
+        };
+        self.each_page(ino, path, add).await?;
+
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(entries)
+    }
+
+    /// The same a page at a time, and unsorted.
+    pub async fn each_page(
+        &self,
+        ino: InodeNo,
+        path: &[u8],
+        mut each: impl FnMut(Vec<DirEntry>) -> Result,
+    ) -> Result {
         let mut cookie = 0;
         loop {
             let page = self
@@ -177,14 +194,12 @@ impl Remote {
             // A page without entries that claims not to be the end must not become a loop without end.
             let Some(last) = page.entries.last() else { break };
             cookie = last.cookie;
-            entries.extend(page.entries);
+            each(page.entries)?;
             if page.end {
                 break;
             }
         }
-
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(entries)
+        Ok(())
     }
 }
 

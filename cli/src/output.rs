@@ -30,6 +30,16 @@ impl Output {
         self.text(&text.lines().map(|line| escape_json(line) + "\n").collect::<String>())
     }
 
+    /// Writes some elements of a long JSON array, at least one.
+    pub fn array_part(self, values: &[impl Serialize], is_first: bool, is_last: bool) -> Result {
+        let text = format!("{:#}", with_sorted_keys(&values)?);
+        let elements: Vec<String> =
+            text.lines().filter(|line| !matches!(*line, "[" | "]")).map(escape_json).collect();
+        let before = if is_first { "[\n" } else { "" };
+        let after = if is_last { "\n]" } else { "," };
+        self.text(&format!("{before}{}{after}\n", elements.join("\n")))
+    }
+
     /// What was done: JSON, or a line of text that a terminal gets unless `--quiet`.
     pub fn summary(self, value: &impl Serialize, line: &str) -> Result {
         if self.json {

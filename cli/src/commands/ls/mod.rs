@@ -1,15 +1,23 @@
 //! `dfs ls`: lists directories.
 
+mod sorted;
+
 use crate::context::Context;
 use crate::each::Each;
+use crate::error::About;
 use crate::file_access::{Last, Remote, join};
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
+use sorted::Sorter;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::IsTerminal;
+
+/// The rows that are printed, and aligned, together.
+const BATCH: usize = 10_000;
+const TEMPORARY_FILE: &str = "a temporary file";
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -54,8 +62,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let result = listing.list_path(path, has_headings, &mut first, &mut values).await;
                 each.record(result)?;
             }
-            if context.output.json {
+            if context.output.json && first {
                 context.output.value(&values)?;
+            } else if context.output.json {
+                context.output.array_part(values.as_slice(), false, true)?;
             }
             each.finish()
         })
@@ -88,20 +98,32 @@ impl Listing<'_> {
         let mut pending = vec![(path, InodeNo(attr.ino))];
         let mut each = Each::new();
         while let Some((path, ino)) = pending.pop() {
-            let Some(rows) = each.record(self.read_rows(&path, ino).await)? else { continue };
-            if self.args.recursive {
-                // Last in, first out: the last name goes in first.
-                let below = rows.iter().rev().filter(|row| row.attr.kind() == Kind::Dir);
+            let mut entries = Sorter::default();
+            let listed =
+                self.remote.each_page(ino, &path, |page| entries.add(page).about(TEMPORARY_FILE)).await;
+            let Some(()) = each.record(listed)? else { continue };
+
+            let mut heading = has_headings.then_some(&path[..]);
+            let earlier = pending.len();
+            loop {
+                let rows = self.next_rows(&path, &mut entries).await?;
+                let below = rows.iter().filter(|row| self.args.recursive && row.attr.kind() == Kind::Dir);
                 pending.extend(below.map(|row| (row.path.clone(), InodeNo(row.attr.ino))));
+                self.show(heading.take(), &rows, first, values)?;
+                if rows.len() < BATCH {
+                    break;
+                }
             }
-            self.show(has_headings.then_some(&path[..]), &rows, first, values)?;
+            // Last in, first out.
+            pending[earlier..].reverse();
         }
         each.finish()
     }
 
-    async fn read_rows(&self, path: &[u8], ino: InodeNo) -> Result<Vec<Row>> {
+    async fn next_rows(&self, path: &[u8], entries: &mut Sorter) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
-        for entry in self.remote.list(ino, path).await? {
+        while rows.len() < BATCH {
+            let Some(entry) = entries.pop().about(TEMPORARY_FILE)? else { break };
             let hidden = entry.name.starts_with(b".") && !self.args.all;
             if let Some(attr) = entry.attr.filter(|_| !hidden) {
                 rows.push(self.row(join(path, &entry.name), entry.name.to_vec(), attr).await?);
@@ -121,6 +143,7 @@ impl Listing<'_> {
         Ok(Row { path, name, attr, target })
     }
 
+    /// `first`: nothing has been printed yet. `values`: the JSON values that have not.
     fn show(
         &self,
         heading: Option<&[u8]>,
@@ -129,6 +152,10 @@ impl Listing<'_> {
         values: &mut Vec<json::File>,
     ) -> Result {
         if self.context.output.json {
+            if values.len() >= BATCH && !rows.is_empty() {
+                self.context.output.array_part(values.as_slice(), std::mem::take(first), false)?;
+                values.clear();
+            }
             values
                 .extend(rows.iter().map(|row| json::File::new(&row.path, &row.attr, row.target.as_deref())));
             return Ok(());
