@@ -465,7 +465,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 16),
         Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),
-        Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 2),
+        Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 7),
     }
 }
 
