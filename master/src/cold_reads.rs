@@ -133,18 +133,18 @@ impl ColdReads {
     }
 
     /// Makes reads on a blocking thread, only to fill the caches. The real reads will report any error.
-    pub async fn prefetch(
+    pub async fn prefetch<T: Send + 'static>(
         self: &Arc<Self>,
         env: &Env,
-        reads: impl FnOnce() -> io::Result<()> + Send + 'static,
-    ) {
+        reads: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
         let thread = Arc::clone(&self.threads).acquire_owned().await;
         let predictor = Arc::clone(self);
         let work = move || {
             let _thread = thread;
             predictor.watch(reads)
         };
-        drop(env.blocking(work).await);
+        env.blocking(work).await.ok()
     }
 }
 

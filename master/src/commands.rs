@@ -283,11 +283,15 @@ impl Decoded {
     }
 }
 
-/// Reads the rows that these commands will need, by running them without keeping the result.
-pub fn prefetch(kv: &dyn Kv, clock: &dyn Clock, mut commands: Vec<Command>) -> io::Result<()> {
+/// Reads the rows that the first commands will need, by running them without keeping the result. Returns how
+/// many: it stops at the work of one entry.
+pub fn prefetch(kv: &dyn Kv, clock: &dyn Clock, mut commands: Vec<Command>) -> io::Result<usize> {
     let mut estimator = Estimator::default();
-    for command in &mut commands {
-        estimator.estimate(kv, command)?;
+    let mut work = 0;
+    let mut count = 0;
+    while let Some(command) = commands.get_mut(count).filter(|_| work < ENTRY_WORK) {
+        work += estimator.estimate(kv, command)?;
+        count += 1;
         command.now = Some(Timestamp::from_system(clock.system()));
         if let Some(behind) = &mut command.behind {
             // That commit may still be queued.
@@ -295,8 +299,9 @@ pub fn prefetch(kv: &dyn Kv, clock: &dyn Clock, mut commands: Vec<Command>) -> i
         }
     }
 
+    commands.truncate(count);
     let batch = Batch { version: feature_level::batch_version(applied_level(kv)?), commands };
-    state::kv::at_one_moment(kv, |kv| state::apply(kv, &batch)).map(drop)
+    state::kv::at_one_moment(kv, |kv| state::apply(kv, &batch)).map(|_| count)
 }
 
 /// Runs an entry's commands against `kv`, which stays unchanged. Returns the writes, one outcome for each
@@ -316,6 +321,17 @@ mod tests {
     use super::*;
     use crate::state::BATCH_VERSION;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_prefetch_stops_at_the_work_of_one_entry() {
+        let commit =
+            v1::Commit { ino: 2, slices: vec![v1::CommitSlice::default(); 1024], ..v1::Commit::default() };
+        let mutation = v1::Mutation { op: Some(v1::mutation::Op::Commit(commit)) };
+        let command = Command { body: Some(v1::command::Body::Mutation(mutation)), ..Command::default() };
+
+        let clock = dfs_env::Env::real().clock;
+        assert_eq!(prefetch(&state::MemKv::default(), &*clock, vec![command; 10]).unwrap(), 4);
+    }
 
     #[test]
     fn what_is_packed_one_by_one_is_a_batch_that_fits_into_an_entry() {

@@ -213,8 +213,8 @@ impl Proposer {
         Box::pin(async move {
             let count = batch.len();
             let clock = Arc::clone(&env.clock);
-            cold_reads.prefetch(&env, move || commands::prefetch(&*kv, &*clock, batch)).await;
-            (flow, count)
+            let done = cold_reads.prefetch(&env, move || commands::prefetch(&*kv, &*clock, batch)).await;
+            (flow, done.unwrap_or(count))
         })
     }
 
