@@ -135,7 +135,15 @@ async fn list_view(link: Arc<SessionLink>, mut read: Read) -> Result<Done, NotLe
     let is_allowed =
         matches!(&read.op, ReadOp::Query(query) if link.confinement().check_query(query).is_ok());
     while is_allowed && let ReadOp::Query(Query { op: Some(query::Op::ReadDir(list)) }) = &mut read.op {
-        let skip = || state::skip_later_names(&*namespace.kv(), &read.cred, list);
+        if namespace.cold_reads.are_likely() {
+            let cred = read.cred.clone();
+            let step = *list;
+            link.prefetch(move |link| state::skip_later_names(&*link.namespace.kv(), &cred, &step).map(drop))
+                .await;
+        }
+
+        let skip =
+            || namespace.cold_reads.watch(|| state::skip_later_names(&*namespace.kv(), &read.cred, list));
         // The query itself reports an error.
         let Ok(Some(cookie)) = link.query_slice.run(|| namespace.now(), skip).await else { break };
         list.cookie = cookie;
