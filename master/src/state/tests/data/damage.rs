@@ -89,7 +89,7 @@ fn exactly_the_wrong_usage_counters_are_reported() {
     let (w, dirs) = deep_tree();
     for dir in &dirs[3..35] {
         change(&w, usage::key(InodeNo(*dir)), |row: &mut v1::DirectoryRow| {
-            row.ledgers[0].counters[0].files = 7
+            row.ledgers[0].counters[0].files = 7;
         });
     }
 

@@ -97,7 +97,7 @@ impl Tables {
                 [] => {}
                 [table] => readers.push(Box::new(table.range(range))),
                 tables => {
-                    readers.push(Box::new(tables.iter().flat_map(move |table| table.range(range.clone()))))
+                    readers.push(Box::new(tables.iter().flat_map(move |table| table.range(range.clone()))));
                 }
             }
         }
