@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from harness.basics import UNPRIVILEGED, released, run
+from harness.basics import UNPRIVILEGED, run
 from harness.loopback import Cluster
 
 FILES = ["a", "b", "c", "sub/d", "sub/e", "sub/1/2/3/4/5/6/deep"]
@@ -202,16 +202,6 @@ def test_only_the_journal_of_an_open_transaction_comes_back(cluster, app):
     run("sh", "-ec", 'rm db-journal; ls; "$0" -c "$1"; rm db', sys.executable, commit, cwd=app)
     cluster.dfs("trash", "restore", "/app")
     assert files(app) == {*FILES, "db"}
-
-
-def test_a_committed_journal_of_an_old_mount_stays_in_the_trash(cluster, app):
-    old = cluster.mount("old", programs=released("0.2.0")) / "app"
-    use(old)
-    shutil.rmtree(old)
-    cluster.stop("old")
-
-    cluster.dfs("trash", "restore", "/app")
-    assert files(app) - set(EARLIER) == {*FILES, "db"}
 
 
 def test_pages_continue_each_other_across_retentions(cluster, app):

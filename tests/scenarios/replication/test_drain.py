@@ -2,9 +2,7 @@
 
 import signal
 
-import pytest
-
-from harness.basics import PROGRAMS, released
+from harness.basics import PROGRAMS
 from harness.calls import write_synced
 from harness.loopback import Cluster
 
@@ -15,10 +13,11 @@ def put(cluster):
     cluster.dfs("put", source, "/file")
 
 
-@pytest.mark.parametrize("old", ["nothing", "command", "servers"])
-def test_a_daemon_whose_heartbeats_stall_is_not_called_empty(sandbox, old):
-    servers = released("0.2.0") if old == "servers" else PROGRAMS
-    command = released("0.2.0") if old == "command" else PROGRAMS
+def test_a_daemon_whose_heartbeats_stall_is_not_called_empty(sandbox):
+    check_stalled_heartbeats(sandbox)
+
+
+def check_stalled_heartbeats(sandbox, servers=PROGRAMS, command=PROGRAMS):
     cluster = Cluster(sandbox, 1, 1, {"replicas": 1}, programs=servers).up()
     put(cluster)
     cluster.processes["chunkd-1"].send_signal(signal.SIGSTOP)

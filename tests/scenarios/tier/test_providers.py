@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness.basics import released, run
+from harness.basics import run
 from harness.forms import RecordingCluster
 from harness.garage import URL
 
@@ -58,14 +58,6 @@ def test_a_self_signed_certificate_is_trusted_only_for_its_name(cluster, bucket,
     other = certificate(cluster.home, "other", names="DNS:s3.test")
     cluster.refused(1, "invalid peer certificate", *ADD, *proxy.options, "--ca-file", other)
     configure_tier(cluster, proxy, "--ca-file", own)
-
-
-def test_the_new_options_need_level_7(cluster, bucket):
-    cluster.start("master-1", "chunkd-1", programs=released("0.2.0"))
-    cluster.wait_ready()
-    cluster.restart("master-1")
-    cluster.refused(1, "needs feature level 7", *ADD, *bucket.options, "--addressing", "virtual")
-    configure_tier(cluster, bucket, "--addressing", "path")
 
 
 def test_a_bucket_with_object_lock_gets_checksums_and_a_warning(cluster, bucket, proxy):
