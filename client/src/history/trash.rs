@@ -313,6 +313,7 @@ impl History<'_> {
         let mut sources = BTreeMap::new();
         let mut done = BTreeSet::new();
 
+        let wanted: BTreeSet<_> = selected.values().map(|entry| entry.key.number).collect();
         for entry in selected.into_values() {
             let path = destination(&entry.path, path, to);
             let name =
@@ -343,16 +344,24 @@ impl History<'_> {
 
         directories.finish(sources, &mut outcome).await?;
         self.client.sync().await?;
-        self.purge(&self.spent_entries(entries, &done)).await?;
+        self.purge(&self.spent_entries(entries, &wanted, &done)).await?;
         Ok(Restored { restored: done.len() as u64, ..outcome })
     }
 
     /// The restored entries. Those of directories stay if the user needs them to reach other entries, which
-    /// have no record of their path's permissions.
-    fn spent_entries(self, entries: &[Removed], done: &BTreeSet<u64>) -> Vec<TrashKey> {
+    /// have no record of their path's permissions. They also stay above a `wanted` entry that has failed:
+    /// if it leaves the trash before the next attempt, their tallies show that.
+    fn spent_entries(
+        self,
+        entries: &[Removed],
+        wanted: &BTreeSet<u64>,
+        done: &BTreeSet<u64>,
+    ) -> Vec<TrashKey> {
         let (restored, left): (Vec<_>, Vec<_>) =
             entries.iter().partition(|entry| done.contains(&entry.key.number));
-        let dependent = left.into_iter().filter(|entry| !entry.has_permissions && !self.cred.is_root());
+        let dependent = left.into_iter().filter(|entry| {
+            wanted.contains(&entry.key.number) || (!entry.has_permissions && !self.cred.is_root())
+        });
         let needed: BTreeSet<_> = dependent.flat_map(|entry| ancestors_of(&entry.path)).collect();
 
         restored

@@ -125,6 +125,20 @@ def test_a_partly_purged_tree_is_reported(cluster, app, command, purged, directo
     assert files(app) == {name for name in FILES if not name.startswith(purged)}
 
 
+def test_a_repeated_restore_reports_what_has_left_the_trash_since(cluster, app):
+    create(app, ["a/small", "b/small", "c/small"])
+    for name in "ab":
+        (app / name / "big").write_bytes(bytes(2000))
+    cluster.dfs("rm", "-r", "/app")
+    cluster.dfs("quota", "set", "/", "--bytes", 1000, "--history", "off")
+    assert cluster.dfs("trash", "restore", "/app", check=False).returncode == 1
+
+    cluster.dfs("quota", "rm", "/")
+    cluster.dfs("trash", "empty", "/app/a/big")
+    assert " /app/a: " in restore_in_part(cluster, "the trash lacks 1 of its names")
+    assert files(app) == {"a/small", "b/small", "b/big", "c/small"}
+
+
 def test_a_partly_expired_tree_is_reported(cluster, app):
     create(app, FILES)
     cluster.dfs("set", "--trash", "1s", "/app/sub")
