@@ -59,7 +59,9 @@ pub fn check_contained(kv: &dyn Kv, dir: &str, quota: u64) -> Outcome<()> {
         let attr = state::attr(kv, InodeNo(entry.ino))?.unwrap_or_default();
         bytes += attr.size;
         let created_ms = attr.btime.unwrap_or_default().millis();
-        if created_ms > protected_until_ms {
+        // A dormant session keeps it, so purging its entry would free nothing.
+        let is_open = state::is_orphan(kv, InodeNo(entry.ino))?;
+        if created_ms > protected_until_ms && !is_open {
             unprotected += attr.size;
         }
     }
