@@ -46,6 +46,9 @@ pub enum Command {
         /// Restore the tree with this id in `ls --trees`, instead of the newest
         #[arg(long, value_name = "ID", conflicts_with_all = ["all", "id"])]
         tree: Option<u64>,
+        /// Restore the files that renames have replaced, instead of removed ones
+        #[arg(long, conflicts_with_all = ["all", "id", "tree"])]
+        replaced: bool,
     },
     /// Delete for good all that `ls` shows
     Empty {
@@ -97,7 +100,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let listing = history.list_trash(&path).trees(trees).after(after.unwrap_or(0));
             list(context, listing, limit.unwrap_or(usize::MAX), &shown).await
         }
-        Command::Restore { to, all, id, tree, .. } => {
+        Command::Restore { to, all, id, tree, replaced, .. } => {
             let to = match to {
                 Some(to) => trash_path(&remote.absolute(to.as_bytes(), Needs::Parent).await?)?,
                 None => path.clone(),
@@ -105,6 +108,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let selection = id.map_or(if all { Selection::All } else { Selection::Latest }, Selection::One);
             let outcome = match tree {
                 Some(number) => history.restore_trash_tree(&path, &to, number).await,
+                None if replaced => history.restore_replaced(&path, &to).await,
                 None => history.restore_trash(&path, &to, selection).await,
             };
             undo::report(context, outcome.about(shown)?)

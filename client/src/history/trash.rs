@@ -7,6 +7,7 @@ use super::trash_listing::{TrashListing, ancestors_of, parent_path};
 use super::{History, PARALLEL, Restored, Target, completeness, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::PURGE_MAX;
+use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, TrashEntry, TrashKey, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
@@ -206,6 +207,20 @@ impl History<'_> {
 
         let top = top.unwrap_or_default().path;
         self.restore_tree(path, to, &top, &entries, last_removal::select(&entries, &top)).await
+    }
+
+    /// As [`History::restore_trash`], for the last series of files that renames have replaced.
+    ///
+    /// # Errors
+    /// As [`History::restore_trash`].
+    pub async fn restore_replaced(self, path: &[u8], to: &[u8]) -> FsResult<Restored> {
+        self.await_removals(path).await;
+        let entries = read_all(self.list_trash(path)).await?;
+        let replaced: Vec<_> =
+            entries.iter().filter(|entry| entry.cause == Cause::Replaced).cloned().collect();
+
+        let selected = newest_by_path(last_removal::select(&replaced, path));
+        self.restore_entries(path, to, &entries, selected).await
     }
 
     /// Reads a path as far as it exists, which makes other clients send the removals that they buffer there.

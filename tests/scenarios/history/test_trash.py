@@ -125,6 +125,19 @@ def test_a_partly_purged_tree_is_reported(cluster, app, command, purged, directo
     assert files(app) == {name for name in FILES if not name.startswith(purged)}
 
 
+def test_replaced_files_return_after_their_successors_were_removed(cluster, app):
+    create(app, FILES)
+    for name in FILES:
+        (app / name).write_text("original")
+    for name in FILES:
+        (app / "new").write_text("damaged")
+        (app / "new").rename(app / name)
+    run("rm", "-r", app)
+
+    cluster.dfs("trash", "restore", "/app", "--replaced")
+    assert {name: (app / name).read_text() for name in files(app)} == dict.fromkeys(FILES, "original")
+
+
 def test_a_repeated_restore_reports_what_has_left_the_trash_since(cluster, app):
     create(app, ["a/small", "b/small", "c/small"])
     for name in "ab":
