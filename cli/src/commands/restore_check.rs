@@ -43,8 +43,12 @@ pub async fn check(remote: &Remote, dir: InodeNo, source: Attr, live: Attr, new_
     let Ok(Some(allowance)) = nearest_allowance(remote, nearest, &live).await else { return Ok(()) };
     let Ok(displaced) = displaced(remote, source, live, new_files).await else { return Ok(()) };
 
-    let refusal =
-        |line: &str| CliError::failed("the restore", format!("{line}: use --to, or confirm with --force"));
+    let refusal = |line: &str| {
+        CliError::failed(
+            "the restore",
+            format!("{line}: use --to with a place that has room, or confirm with --force"),
+        )
+    };
     if let Some(excess) = displaced.excess(&allowance, allowance.pinned_bytes, allowance.pinned_rows) {
         return Err(refusal(&format!("{excess}, so newer files would be deleted for good")));
     }

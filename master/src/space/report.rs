@@ -5,10 +5,12 @@ use crate::chunks::space::{self, USEFUL_BYTES_MIN, rooms};
 use crate::leader::store_failed;
 use crate::state::history::retained;
 use crate::state::kv::Tx;
+use crate::state::trim;
 use crate::state::usage::allowance;
 use dfs_proto::units::format_bytes;
 use dfs_proto::v1::{HistoryAccount, SpaceReport, StoredBytes};
 use dfs_telemetry::Scrape;
+use std::io;
 use std::time::Duration;
 
 /// How long a caller waits for a new count. A large cluster takes longer, and shows its last one.
@@ -72,25 +74,39 @@ pub fn warnings(chunks: &ChunkManager) -> Vec<String> {
     let used_up = used_up_allowances(chunks);
     let of_allowances = (used_up > 0).then(|| {
         format!(
-            "snapshots or S3 versions use up the history allowance of {used_up} quotas, which keep no further \
-             trash, versions or snapshots: see `dfs quota ls`"
+            "snapshots, alerts or S3 versions use up the history allowance of {used_up} quotas, which keep no \
+             further trash, versions or snapshots: see `dfs quota ls`"
         )
     });
     nearly_full(chunks).into_iter().chain(of_allowances).collect()
 }
 
 fn used_up_allowances(chunks: &ChunkManager) -> usize {
-    let kv = chunks.kv();
-    let count = |account| {
-        allowance::read(&Tx::new(&*kv), account).map(|row| usize::from(allowance::is_used_up(&row)))
-    };
+    count_used_up(chunks).unwrap_or_else(|error| {
+        store_failed("reading the history allowances", &error);
+        0
+    })
+}
 
-    allowance::exceeded(&*kv, HistoryAccount::default(), ALLOWANCES_MAX)
-        .and_then(|accounts| accounts.into_iter().map(count).sum())
-        .unwrap_or_else(|error| {
-            store_failed("reading the history allowances", &error);
-            0
-        })
+fn count_used_up(chunks: &ChunkManager) -> io::Result<usize> {
+    let kv = chunks.kv();
+    let accounts = allowance::exceeded(&*kv, HistoryAccount::default(), ALLOWANCES_MAX)?;
+    if accounts.is_empty() {
+        return Ok(0);
+    }
+
+    let protected = super::protected(&chunks.leader)?;
+    let tx = Tx::new(&*kv);
+    let mut count = 0;
+    for account in accounts {
+        let is_used_up = if protected.is_charged_to(account) {
+            trim::is_overdrawn(&tx, &protected, account)?
+        } else {
+            allowance::is_used_up(&allowance::read(&tx, account)?)
+        };
+        count += usize::from(is_used_up);
+    }
+    Ok(count)
 }
 
 /// The warning of a nearly full cluster. Like statfs, it divides the space by the replication factor.
@@ -154,7 +170,7 @@ pub fn scrape(scrape: &mut Scrape, chunks: &ChunkManager) {
     );
     scrape.gauge(
         "cluster_used_up_allowances",
-        "Quotas whose snapshots and S3 versions exceed their history allowance",
+        "Quotas whose snapshots, alerts and S3 versions exceed their history allowance",
         used_up_allowances(chunks),
     );
     scrape.gauges(

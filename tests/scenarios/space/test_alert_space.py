@@ -75,6 +75,7 @@ def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(sta
     cluster.dfs(*tenant, "rm", "-r", "/second")
     cluster.wait_logged("master-1", "alerts protect no more")
     cluster.wait_for("the later files are gone", lambda: cluster.trash() == [*kept, "/tenant/second"])
+    assert "use up the history allowance" in cluster.dfs("status").stdout
     assert protected(cluster) == ["/tenant/first"]
 
 

@@ -19,7 +19,8 @@ use dfs_proto::InodeNo;
 use dfs_proto::tree::is_within;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{
-    Alert, AlertsRow, ChargeRow, ClusterRow, Protection, SnapshotRow, Timestamp, TrashKey, TrashRow,
+    Alert, AlertsRow, ChargeRow, ClusterRow, HistoryAccount, Protection, SnapshotRow, Timestamp, TrashKey,
+    TrashRow,
 };
 use std::collections::BTreeSet;
 use std::io;
@@ -105,6 +106,12 @@ impl Protected {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.directories.is_empty()
+    }
+
+    /// Whether a protection counts in this allowance.
+    #[must_use]
+    pub fn is_charged_to(&self, account: HistoryAccount) -> bool {
+        self.directories.iter().any(|one| one.protection.account == Some(account))
     }
 
     /// Changes with the alerts.
