@@ -159,7 +159,8 @@ def test_an_old_master_refuses_the_backup_of_an_upgraded_cluster(cluster, old):
     backup = back_up(cluster)
     cluster.configure_extra_master("master-5")
 
-    refused(2, f"keyspace {UNKNOWN_FORMAT}", *cluster.command("master-5", old), "restore", backup)
+    # It does not know the compressed format.
+    refused(2, "not a snapshot file", *cluster.command("master-5", old), "restore", backup)
     assert os.listdir(cluster.data("master-5")) == ["LOCK"]
 
     run(*cluster.command("master-5"), "restore", backup)
