@@ -40,8 +40,9 @@ pub async fn take_lease(
     };
 
     if is_dir && kind == Kind::Write {
-        let contenders = link.namespace.tables().leases.contenders(link.session, ino);
-        if contenders > CONTENDERS_MAX || !write_grants::may_lease_directory(&link, ino) {
+        let is_crowded =
+            link.namespace.tables().leases.has_more_contenders(link.session, ino, CONTENDERS_MAX);
+        if is_crowded || !write_grants::may_lease_directory(&link, ino) {
             return refused(ErrorCode::ErrorBusy.into());
         }
     }

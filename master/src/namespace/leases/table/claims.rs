@@ -1,5 +1,6 @@
 //! Claim arbitration: the order in which claims pass, and the recalls that they cause.
 
+use super::claim_queue::{Obstacle, Stage};
 use super::{
     Claim, ClaimId, Intent, Kind, Lease, LeaseHints, LeaseTable, Recall, Recalled, SEALING, lease_mut,
     stamp_of,
@@ -25,26 +26,39 @@ impl LeaseTable {
         inos.dedup();
         let id = ClaimId(self.next_claim);
         self.next_claim += 1;
-        for ino in &inos {
-            self.nodes.entry(*ino).or_default().claims.push(id);
-        }
 
         self.claims.insert(id, Claim { session, intent, inos });
-        self.waiting.insert(id);
-        let passed = self.try_pass(id, now);
-        if passed && intent == Intent::See {
+        let passes = self.try_clear_all(id, now);
+        match intent {
+            _ if !passes => self.enqueue(id, Stage::Waiting),
             // A query that need not wait reads at once.
-            self.remove(id);
+            Intent::See => drop(self.claims.remove(&id)),
+            Intent::Take(kind) => {
+                let claim = self.claims.remove(&id).expect("it was just inserted");
+                self.take(&claim, kind);
+            }
+            Intent::Change | Intent::Names => self.enqueue(id, Stage::Passed),
         }
-        (id, passed)
+        (id, passes)
+    }
+
+    fn enqueue(&mut self, id: ClaimId, stage: Stage) {
+        let claim = &self.claims[&id];
+        for ino in &claim.inos {
+            self.nodes.entry(*ino).or_default().claims.add(stage, claim.intent, id, claim.session);
+        }
+
+        if stage == Stage::Waiting {
+            self.waiting.insert((claim.session, id));
+            self.contended.extend(&claim.inos);
+        }
     }
 
     /// Ends a claim: its change was applied or never will be, its query was answered, or its wait was
     /// cancelled. Does nothing if the claim has already ended.
     pub fn end(&mut self, id: ClaimId, now: Duration) {
-        let passed = !self.waiting.contains(&id);
-        let Some(claim) = self.remove(id) else { return };
-        if claim.intent.is_change() && passed {
+        let Some((claim, stage)) = self.remove(id) else { return };
+        if claim.intent.is_change() && stage == Stage::Passed {
             self.changes += 1;
             for ino in &claim.inos {
                 self.progress(claim.session, *ino, now);
@@ -61,36 +75,47 @@ impl LeaseTable {
         }
     }
 
-    fn remove(&mut self, id: ClaimId) -> Option<Claim> {
+    fn remove(&mut self, id: ClaimId) -> Option<(Claim, Stage)> {
         let claim = self.claims.remove(&id)?;
-        self.waiting.remove(&id);
+        let was_waiting = self.waiting.remove(&(claim.session, id));
+        let stage = if was_waiting { Stage::Waiting } else { Stage::Passed };
+
         for ino in &claim.inos {
-            self.unclaim(*ino, id);
+            let Some(node) = self.nodes.get_mut(ino) else { continue };
+            node.claims.remove(stage, claim.intent, id);
+            if was_waiting && !node.claims.has_waiting() {
+                self.contended.remove(ino);
+            }
+            if node.is_unused() {
+                self.nodes.remove(ino);
+            }
         }
-        Some(claim)
+        Some((claim, stage))
     }
 
-    /// Passes a claim if nothing conflicts with it; otherwise recalls the conflicting leases.
-    fn try_pass(&mut self, id: ClaimId, now: Duration) -> bool {
-        let Some(claim) = self.claims.get(&id) else { return false };
+    /// Passes a waiting claim that nothing conflicts with.
+    fn pass(&mut self, id: ClaimId) {
+        self.actions.passed.push(id);
+        let claim = &self.claims[&id];
+        if let Intent::Take(kind) = claim.intent {
+            let (claim, _) = self.remove(id).expect("it waits");
+            return self.take(&claim, kind);
+        }
+
+        self.waiting.remove(&(claim.session, id));
+        for ino in &claim.inos {
+            let claims = &mut self.nodes.entry(*ino).or_default().claims;
+            claims.pass(claim.intent, id, claim.session);
+            if !claims.has_waiting() {
+                self.contended.remove(ino);
+            }
+        }
+    }
+
+    /// Gives a `Take` that has passed its leases.
+    fn take(&mut self, claim: &Claim, kind: Kind) {
         let session = claim.session;
-        let intent = claim.intent;
-        let inos = claim.inos.clone();
-
-        let mut passes = true;
-        for ino in &inos {
-            passes &= self.try_clear(id, session, intent, *ino, now);
-        }
-        if !passes {
-            return false;
-        }
-        let Intent::Take(kind) = intent else {
-            self.waiting.remove(&id);
-            return true;
-        };
-
-        self.remove(id);
-        for ino in inos {
+        for &ino in &claim.inos {
             if self.holders.contains_key(&session) && self.held(session, ino) < Some(kind) {
                 self.give(session, ino, kind);
             } else if let Some(lease) = lease_mut(&mut self.nodes, session, ino) {
@@ -98,10 +123,20 @@ impl LeaseTable {
                 lease.sent = None;
             }
         }
-        true
     }
 
-    /// Whether nothing conflicts with a claim on one of its inodes. Recalls the conflicting leases.
+    /// Whether nothing conflicts with a claim. Recalls the conflicting leases on all its inodes.
+    fn try_clear_all(&mut self, id: ClaimId, now: Duration) -> bool {
+        let Claim { session, intent, inos } = self.claims[&id].clone();
+        let mut is_clear = true;
+        for ino in inos {
+            is_clear &= self.try_clear(id, session, intent, ino, now);
+        }
+        is_clear
+    }
+
+    /// Whether nothing conflicts with a claim on one of its inodes. Recalls the conflicting leases, and parks
+    /// the claim.
     fn try_clear(
         &mut self,
         id: ClaimId,
@@ -110,15 +145,27 @@ impl LeaseTable {
         ino: InodeNo,
         now: Duration,
     ) -> bool {
-        if !self.is_its_turn(id, session, intent, ino) {
-            return false;
+        #[cfg(test)]
+        {
+            self.tries += 1;
         }
-        let mut is_clear = !self.recall_others(session, intent, ino, now);
-        is_clear &= !self.unreclaimed_may_conflict(session, intent, ino);
-        if let Intent::Take(kind) = intent {
-            is_clear &= self.is_hinted(session, ino, kind);
+
+        let obstacle = match self.predecessor(id, session, intent, ino) {
+            Some(claim) => Some(Obstacle::Claim(claim)),
+            None => {
+                let lease = self.recall_others(session, intent, ino, now).map(Obstacle::Lease);
+                let unreclaimed =
+                    || self.unreclaimed_conflict(session, intent, ino).map(Obstacle::Unreclaimed);
+                let holder = lease.or_else(unreclaimed);
+                let lacks_hint = matches!(intent, Intent::Take(kind) if !self.is_hinted(session, ino, kind));
+                holder.or(lacks_hint.then_some(Obstacle::Hint))
+            }
+        };
+
+        if let Some(node) = self.nodes.get_mut(&ino).filter(|node| node.claims.has_waiting()) {
+            node.claims.park(id, intent, obstacle.unwrap_or(Obstacle::OtherInode));
         }
-        is_clear
+        obstacle.is_none()
     }
 
     /// Whether a claim still waits after an event on `ino`. Leases come back in about the order of their
@@ -134,25 +181,26 @@ impl LeaseTable {
         rest.any(|at| !self.try_clear(id, session, intent, self.claims[&id].inos[at], now))
     }
 
-    /// Whether the claim need not wait for an earlier one.
-    fn is_its_turn(&self, id: ClaimId, session: SessionId, intent: Intent, ino: InodeNo) -> bool {
-        let Some(node) = self.nodes.get(&ino) else { return true };
+    /// An earlier claim for which this one must wait.
+    fn predecessor(&self, id: ClaimId, session: SessionId, intent: Intent, ino: InodeNo) -> Option<ClaimId> {
+        let node = self.nodes.get(&ino)?;
         // Claims that recall a lease wait for its holder, not the other way round.
         if intent.is_change() && node.leases.get(session).is_some() {
-            return true;
+            return None;
         }
-        node.claims.iter().all(|other| {
-            let Some(claim) = self.claims.get(other) else { return true };
-            // A lease holder's change may have passed although it came later.
-            let before = *other < id || !self.waiting.contains(other);
-            !before || claim.session == session || !intent.yields_to(claim.intent)
-        })
+        node.claims.predecessor(id, session, intent)
     }
 
-    /// Recalls the conflicting leases of other sessions. True: there are some.
-    fn recall_others(&mut self, session: SessionId, intent: Intent, ino: InodeNo, now: Duration) -> bool {
-        let Some(node) = self.nodes.get_mut(&ino) else { return false };
-        let mut barred = false;
+    /// Recalls the conflicting leases of other sessions. Returns the holder that is likely to be the last.
+    fn recall_others(
+        &mut self,
+        session: SessionId,
+        intent: Intent,
+        ino: InodeNo,
+        now: Duration,
+    ) -> Option<SessionId> {
+        let node = self.nodes.get_mut(&ino)?;
+        let mut last_holder = None;
         let keep = intent.leaves();
         let own = node.leases.get(session);
         let both_flush = intent.is_change() && own.is_some_and(|lease| lease.flushing);
@@ -165,7 +213,7 @@ impl LeaseTable {
         };
 
         for lease in node.leases.to_recall(intent).filter(bars) {
-            barred = true;
+            last_holder = last_holder.max(Some(lease.session));
             let recalled = self.recalled.entry((lease.session, ino));
             let news = match recalled {
                 std::collections::btree_map::Entry::Vacant(vacant) => {
@@ -193,52 +241,48 @@ impl LeaseTable {
                 recalled.get(&(holder, ino)).is_some_and(|recall| recall.keep.is_none())
             });
         }
-        barred
+        last_holder
     }
 
-    /// Whether a session that has not reclaimed yet may hold a conflicting lease.
-    pub(super) fn unreclaimed_may_conflict(&self, session: SessionId, intent: Intent, ino: InodeNo) -> bool {
+    /// The last of the sessions that have not reclaimed yet and may hold a conflicting lease.
+    pub(super) fn unreclaimed_conflict(
+        &self,
+        session: SessionId,
+        intent: Intent,
+        ino: InodeNo,
+    ) -> Option<SessionId> {
+        // If this session holds the write lease, no other session holds any.
+        if self.unclaimed.is_empty() || self.held(session, ino) == Some(Kind::Write) {
+            return None;
+        }
+
         let bucket = bucket_of(ino);
         let bars = |notes: &LeaseHints| {
             [Kind::Read, Kind::Write]
                 .into_iter()
                 .any(|kind| intent.conflicts_with(kind) && notes.of(kind).has(bucket))
         };
-        // If this session holds the write lease, no other session holds any.
-        !self.unclaimed.is_empty()
-            && self.held(session, ino) != Some(Kind::Write)
-            && self.unclaimed.iter().any(|(other, notes)| *other != session && bars(notes))
+        let last = self.unclaimed.iter().rfind(|(other, notes)| **other != session && bars(notes));
+        last.map(|(other, _)| *other)
     }
 
-    /// Retries the waiting claims of an inode, in order.
+    /// Retries the ready claims of an inode, in order.
     pub(super) fn settle(&mut self, ino: InodeNo, now: Duration) {
-        let Some(node) = self.nodes.get(&ino) else { return };
-        if node.leases.is_empty() && node.claims.is_empty() {
-            self.nodes.remove(&ino);
-            return;
-        }
-        if self.waiting.is_empty() {
-            return;
-        }
-
-        let waiting: Vec<ClaimId> =
-            node.claims.iter().copied().filter(|id| self.waiting.contains(id)).collect();
-        for id in waiting {
-            if !self.still_waits(id, ino, now) && self.try_pass(id, now) {
-                self.actions.passed.push(id);
+        let mut after = None;
+        while let Some(id) = self.nodes.get(&ino).and_then(|node| node.claims.next_ready(after)) {
+            after = Some(id);
+            if !self.still_waits(id, ino, now) && self.try_clear_all(id, now) {
+                self.pass(id);
             }
         }
     }
 
-    fn unclaim(&mut self, ino: InodeNo, id: ClaimId) {
-        if let Some(node) = self.nodes.get_mut(&ino) {
-            // Mostly the oldest one.
-            if let Some(at) = node.claims.iter().position(|claim| *claim == id) {
-                node.claims.remove(at);
-            }
-            if node.leases.is_empty() && node.claims.is_empty() {
-                self.nodes.remove(&ino);
-            }
+    /// Wakes the claims that a change of a session's lease may help: those that wait for it, and its own.
+    pub(super) fn wake_for_lease(&mut self, session: SessionId, ino: InodeNo) {
+        let Some(node) = self.nodes.get_mut(&ino).filter(|node| node.claims.has_parked()) else { return };
+        node.claims.wake_behind(Obstacle::Lease(session));
+        for (_, id) in self.waiting.range(ClaimId::all_of(session)) {
+            node.claims.wake(*id);
         }
     }
 }

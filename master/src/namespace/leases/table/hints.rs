@@ -1,8 +1,9 @@
 //! Lease hints in the lease table: the buckets in which the log allows a session to hold leases.
 //!
 //! After an election the hints are all that the leader knows until the session reclaims. So a lease is
-//! granted only where the log has a hint for it. `unused_hints.rs` removes hints that cover no lease.
+//! granted only where the log has a hint for it. `hint_expiry.rs` removes hints that cover no lease.
 
+use super::claim_queue::Obstacle;
 use super::{Intent, Kind, LeaseTable};
 use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_group, bucket_of};
 use dfs_proto::{InodeNo, SessionId};
@@ -50,8 +51,17 @@ impl LeaseTable {
     pub fn record_hint(&mut self, session: SessionId, kind: Kind, bucket: u32, now: Duration) {
         let Some(holder) = self.holders.get_mut(&session) else { return };
         holder.notes.add(kind, bucket);
+        self.retry_takes(session, now);
+    }
+
+    /// Retries a session's claims for leases, whose hints have changed.
+    fn retry_takes(&mut self, session: SessionId, now: Duration) {
         let takes = self.waiting_of(session).filter(|(_, claim)| matches!(claim.intent, Intent::Take(_)));
-        for ino in takes.flat_map(|(_, claim)| claim.inos.clone()).collect::<BTreeSet<_>>() {
+        let places = takes.flat_map(|(id, claim)| claim.inos.iter().map(move |ino| (*ino, id)));
+        for (ino, id) in places.collect::<BTreeSet<_>>() {
+            if let Some(node) = self.nodes.get_mut(&ino) {
+                node.claims.wake(id);
+            }
             self.settle(ino, now);
         }
     }
@@ -79,14 +89,17 @@ impl LeaseTable {
 
     /// Rechecks only the claims that a session's hints may have blocked: after an election thousands of
     /// sessions return while thousands of claims wait.
-    pub(super) fn settle_hinted(&mut self, notes: &LeaseHints, now: Duration) {
-        let hinted = |ino: &InodeNo| {
+    pub(super) fn settle_hinted(&mut self, session: SessionId, notes: &LeaseHints, now: Duration) {
+        let is_hinted = |ino: &InodeNo| {
             let bucket = bucket_of(*ino);
             notes.read.has(bucket) || notes.write.has(bucket)
         };
-        let waiting = self.waiting.iter().filter_map(|id| self.claims.get(id));
-        let barred = waiting.filter(|claim| claim.inos.iter().any(hinted));
-        for ino in barred.flat_map(|claim| claim.inos.iter().copied()).collect::<BTreeSet<InodeNo>>() {
+
+        let inos: Vec<InodeNo> = self.contended.iter().copied().filter(is_hinted).collect();
+        for ino in inos {
+            if let Some(node) = self.nodes.get_mut(&ino) {
+                node.claims.wake_behind(Obstacle::Unreclaimed(session));
+            }
             self.settle(ino, now);
         }
     }

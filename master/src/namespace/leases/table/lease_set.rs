@@ -108,12 +108,13 @@ impl LeaseSet {
         self.listed.iter().chain(indexed)
     }
 
-    /// The sample, and every other lease that a claim may have to recall.
+    /// The sample, every other lease that a claim may have to recall, and that of the last session.
     pub fn to_recall(&self, intent: Intent) -> impl Iterator<Item = &Lease> {
         let unrecalled = self
             .readers_against(intent)
             .flat_map(|readers| readers.unrecalled.iter().map(move |session| &readers.leases[session]));
-        self.sample(intent).chain(unrecalled)
+        let last = self.readers_against(intent).filter_map(|readers| readers.leases.values().next_back());
+        self.sample(intent).chain(unrecalled).chain(last)
     }
 
     /// Leaves the leases that are recalled in full out of later calls of [`Self::to_recall`].

@@ -34,7 +34,10 @@
 //! After an election only the holders know their leases. A session that has not reclaimed yet blocks every
 //! claim on the inodes that its lease hints cover ([`crate::state::lease_hints`]), and no other.
 
+mod claim_queue;
 mod claims;
+#[cfg(test)]
+mod crowd_tests;
 mod hint_expiry;
 mod hints;
 mod lease_set;
@@ -42,11 +45,13 @@ mod lease_set;
 mod tests;
 mod writers;
 
+use claim_queue::{ClaimQueue, Stage};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
 use hint_expiry::HintScan;
 use lease_set::LeaseSet;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use hints::LeaseHints;
@@ -70,7 +75,7 @@ pub enum Kind {
 }
 
 /// The kind of a claim.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Intent {
     Change,
     /// A change of names, or the freeing of an orphan. It does not wait for a seal.
@@ -125,6 +130,12 @@ impl Intent {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct ClaimId(u64);
 
+impl ClaimId {
+    fn all_of(session: SessionId) -> RangeInclusive<(SessionId, Self)> {
+        (session, Self(0))..=(session, Self(u64::MAX))
+    }
+}
+
 /// A moment in the order of changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Clock(u64);
@@ -174,8 +185,14 @@ struct Lease {
 struct Node {
     /// Any number of read leases, or one write lease.
     leases: LeaseSet,
-    /// Claims that wait or last, in order of arrival.
-    claims: Vec<ClaimId>,
+    /// Claims that wait or last.
+    claims: ClaimQueue,
+}
+
+impl Node {
+    fn is_unused(&self) -> bool {
+        self.leases.is_empty() && self.claims.is_empty()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -213,9 +230,9 @@ pub struct LeaseTable {
     nodes: HashMap<InodeNo, Node>,
     holders: BTreeMap<SessionId, Holder>,
     claims: BTreeMap<ClaimId, Claim>,
-    /// The claims that have not passed. They are few, even while a lone client has thousands of changes in
-    /// flight.
-    waiting: BTreeSet<ClaimId>,
+    /// The claims that have not passed, and their inodes.
+    waiting: BTreeSet<(SessionId, ClaimId)>,
+    contended: BTreeSet<InodeNo>,
     recalled: BTreeMap<(SessionId, InodeNo), Recalled>,
     /// Sessions from before the election that have not reclaimed their leases.
     unclaimed: BTreeMap<SessionId, LeaseHints>,
@@ -230,6 +247,9 @@ pub struct LeaseTable {
     actions: Actions,
     /// Write leases are granted only to claims.
     pub pauses_write_grants: bool,
+    /// How often a claim was tried on an inode.
+    #[cfg(test)]
+    tries: usize,
 }
 
 impl LeaseTable {
@@ -244,6 +264,7 @@ impl LeaseTable {
             holders: BTreeMap::new(),
             claims: BTreeMap::new(),
             waiting: BTreeSet::new(),
+            contended: BTreeSet::new(),
             recalled: BTreeMap::new(),
             unclaimed: unclaimed.into_iter().filter(|(_, notes)| !silent(notes)).collect(),
             look: None,
@@ -255,6 +276,8 @@ impl LeaseTable {
             limit,
             actions: Actions::default(),
             pauses_write_grants: false,
+            #[cfg(test)]
+            tries: 0,
         }
     }
 
@@ -290,16 +313,17 @@ impl LeaseTable {
         self.lease(session, ino).map(|lease| lease.kind)
     }
 
-    /// How many other sessions have claims on an inode.
+    /// Whether more than `most` other sessions have claims on an inode.
     #[must_use]
-    pub fn contenders(&self, session: SessionId, ino: InodeNo) -> usize {
-        let claims = self
-            .nodes
-            .get(&ino)
+    pub fn has_more_contenders(&self, session: SessionId, ino: InodeNo, most: usize) -> bool {
+        let Some(node) = self.nodes.get(&ino) else { return false };
+        let claimants = [Stage::Waiting, Stage::Passed].map(|stage| node.claims.sessions(stage, |_| true));
+
+        let mut others = BTreeSet::new();
+        claimants
             .into_iter()
-            .flat_map(|node| &node.claims)
-            .filter_map(|id| self.claims.get(id));
-        claims.map(|claim| claim.session).filter(|other| *other != session).collect::<BTreeSet<_>>().len()
+            .flatten()
+            .any(|other| other != session && others.insert(other) && others.len() > most)
     }
 
     /// How many leases a session holds.
@@ -380,7 +404,7 @@ impl LeaseTable {
             self.settle(ino, now);
         }
         if let Some(notes) = notes {
-            self.settle_hinted(&notes, now);
+            self.settle_hinted(session, &notes, now);
         }
     }
 
@@ -409,7 +433,7 @@ impl LeaseTable {
             self.settle(ino, now);
         }
         if let Some(notes) = self.unclaimed.remove(&session) {
-            self.settle_hinted(&notes, now);
+            self.settle_hinted(session, &notes, now);
         }
     }
 
@@ -442,8 +466,8 @@ impl LeaseTable {
 
     /// The waiting claims of a session.
     fn waiting_of(&self, session: SessionId) -> impl Iterator<Item = (ClaimId, &Claim)> {
-        let waiting = self.waiting.iter().filter_map(|id| Some((*id, self.claims.get(id)?)));
-        waiting.filter(move |(_, claim)| claim.session == session)
+        let waiting = self.waiting.range(ClaimId::all_of(session));
+        waiting.filter_map(|(_, id)| Some((*id, self.claims.get(id)?)))
     }
 
     /// Whether a claim has not ended.
@@ -456,7 +480,7 @@ impl LeaseTable {
     #[must_use]
     pub fn is_hidden(&self, session: SessionId, ino: InodeNo) -> bool {
         self.writer(ino).is_some_and(|writer| writer != session)
-            || self.unreclaimed_may_conflict(session, Intent::See, ino)
+            || self.unreclaimed_conflict(session, Intent::See, ino).is_some()
     }
 
     /// Whether another session may have changed an inode since then.
@@ -483,9 +507,7 @@ impl LeaseTable {
     /// Whether a change of an inode by a session has been proposed and not been applied yet.
     fn is_changing(&self, session: SessionId, ino: InodeNo) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return false };
-        let is_its_change = |claim: &Claim| claim.session == session && claim.intent.is_change();
-        let passed = |id: &ClaimId| !self.waiting.contains(id);
-        node.claims.iter().any(|id| passed(id) && self.claims.get(id).is_some_and(is_its_change))
+        node.claims.sessions(Stage::Passed, Intent::is_change).any(|other| other == session)
     }
 
     /// Ends leases that were recalled before `before` and never sent to their holders: the responses that
@@ -608,6 +630,7 @@ impl LeaseTable {
                 if self.recalled.get(&(session, ino)).is_some_and(|recalled| recalled.keep >= Some(keep)) {
                     self.recalled.remove(&(session, ino));
                 }
+                self.wake_for_lease(session, ino);
             }
             None => self.end_lease(session, ino),
         }
@@ -635,30 +658,24 @@ impl LeaseTable {
 
     /// Whether a session could be given a lease at once.
     fn is_free(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
-        !self.unreclaimed_may_conflict(session, Intent::Take(kind), ino)
-            && self.others_allow(session, ino, kind, |_| true)
+        self.unreclaimed_conflict(session, Intent::Take(kind), ino).is_none()
+            && self.others_allow(session, ino, kind, &[Stage::Waiting, Stage::Passed])
     }
 
     /// Whether a session may have been given a lease before the election: nothing in this term contradicts
     /// it.
     fn is_assertable(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
-        self.others_allow(session, ino, kind, |claim| !self.waiting.contains(claim))
+        self.others_allow(session, ino, kind, &[Stage::Passed])
     }
 
-    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims that
-    /// `counts` selects.
-    fn others_allow(
-        &self,
-        session: SessionId,
-        ino: InodeNo,
-        kind: Kind,
-        counts: impl Fn(&ClaimId) -> bool,
-    ) -> bool {
+    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims in these
+    /// stages.
+    fn others_allow(&self, session: SessionId, ino: InodeNo, kind: Kind, stages: &[Stage]) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
         let bars = |lease: &Lease| lease.session != session && Intent::Take(kind).conflicts_with(lease.kind);
-        let refuses = |claim: &Claim| claim.session != session && !claim.intent.allows_grant(kind);
-        let mut claims = node.claims.iter().filter(|id| counts(id)).filter_map(|id| self.claims.get(id));
-        !node.leases.sample(Intent::Take(kind)).any(bars) && !claims.any(refuses)
+        let refuses = |intent: Intent| !intent.allows_grant(kind);
+        let mut claimants = stages.iter().flat_map(|stage| node.claims.sessions(*stage, refuses));
+        !node.leases.sample(Intent::Take(kind)).any(bars) && claimants.all(|other| other == session)
     }
 
     fn lease(&self, session: SessionId, ino: InodeNo) -> Option<&Lease> {
@@ -683,13 +700,16 @@ impl LeaseTable {
         if let Some(holder) = self.holders.get_mut(&lease.session) {
             holder.inos.insert(ino);
         }
+        self.wake_for_lease(lease.session, ino);
     }
 
     fn drop_lease(&mut self, session: SessionId, ino: InodeNo) {
         self.recalled.remove(&(session, ino));
+        self.wake_for_lease(session, ino);
+
         let Some(node) = self.nodes.get_mut(&ino) else { return };
         self.total -= usize::from(node.leases.remove(session));
-        if node.leases.is_empty() && node.claims.is_empty() {
+        if node.is_unused() {
             self.nodes.remove(&ino);
         }
     }

@@ -82,7 +82,7 @@ fn no_return_examines_all_holders_of_an_inode() {
     assert!(leases.take_actions().recalls.iter().map(|recall| recall.session).eq(sessions.clone()));
     for session in sessions {
         assert_eq!(leases.take_actions(), Actions::default());
-        assert!(leases.nodes[&ino].leases.to_recall(Intent::Change).count() <= 5);
+        assert!(leases.nodes[&ino].leases.to_recall(Intent::Change).count() <= 6);
         leases.returned(session, ino, 0, None, NOW);
     }
     assert_eq!((leases.take_actions().passed, leases.total()), (vec![change], 0));
@@ -735,6 +735,8 @@ impl World {
             }
         }
 
+        self.check_parking();
+
         let total: usize = self.leases.nodes.values().map(|node| node.leases.len()).sum();
         assert_eq!(total, self.leases.total());
         assert_eq!(total, SESSIONS.iter().map(|session| self.leases.count(*session)).sum::<usize>());
@@ -745,6 +747,28 @@ impl World {
             let (_, passes) = self.leases.clone().claim(session, Intent::See, vec![ino], NOW);
             assert_eq!(passes, !self.leases.is_hidden(session, ino), "who need not wait finds an answer");
         }
+    }
+
+    /// No parked claim could pass.
+    fn check_parking(&self) {
+        let contended = INOS
+            .into_iter()
+            .filter(|ino| self.claims.values().any(|(_, _, inos, passed)| !passed && inos.contains(ino)));
+        assert!(contended.eq(self.leases.contended.iter().copied()));
+        if !self.leases.nodes.values().any(|node| node.claims.has_parked()) {
+            return;
+        }
+
+        let mut parked = self.leases.clone();
+        let mut woken = self.leases.clone();
+        for node in woken.nodes.values_mut() {
+            self.claims.keys().for_each(|id| node.claims.wake(*id));
+        }
+        let [parked, woken] = [&mut parked, &mut woken].map(|leases| {
+            INOS.into_iter().for_each(|ino| leases.settle(ino, NOW));
+            BTreeSet::from_iter(leases.take_actions().passed)
+        });
+        assert_eq!(parked, woken);
     }
 
     /// Every client obeys its recalls. Then no claim may be left waiting.
