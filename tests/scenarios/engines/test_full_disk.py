@@ -49,8 +49,7 @@ def add_metadata(tree, files, length):
 def test_masters_wait_for_space_and_go_on(sandbox, group):
     cluster = on_small_disks(sandbox, group.split("-"))
     tree = Tree(cluster)
-    # sled cannot reserve space for long rows, so a disk that fills in the middle of their flush stops it.
-    add_metadata(tree, 128, 2000 if "sled" in group else MIB // 32)
+    add_metadata(tree, 128, MIB // 32)
 
     fillers = [fill(cluster, name) for name in cluster.masters]
     cluster.wait_for("changes are refused", lambda: not accepts_changes(tree))

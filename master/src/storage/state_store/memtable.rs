@@ -10,7 +10,7 @@ use super::layers::{self, Layers, MANY_ROWS, row_bytes, row_count};
 use super::sled_kv::SledKv;
 use crate::state::kv::{Each, Over, Skip};
 use crate::state::{Kv, WriteSet};
-use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, is_full};
+use crate::storage::disk_reserve::{DiskReserve, is_full};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::io;
 use std::sync::Arc;
@@ -34,10 +34,9 @@ const HELD_BYTES: u64 = 8 << 20;
 /// threshold, and each byte takes up to ten on disk, in the redo journal and in sled.
 const OF_SPARE: u64 = 16;
 
-/// sled writes a page of rows this long to a file of its own, which cannot be preallocated. It may write
-/// each row this many times, as it consolidates and splits the page.
-const LONG_ROW_BYTES: u64 = 7 << 10;
-const LONG_ROW_COPIES: u64 = 4;
+/// Rows this long count twice in the preallocation. sled rewrites them as it consolidates and splits their
+/// pages, and the allowance for each row covers that only for short ones.
+const LONG_ROW_BYTES: u64 = 1 << 10;
 
 /// The longest time that a row stays only in memory while the disk has space. It bounds the replay after a
 /// kill.
@@ -251,12 +250,7 @@ impl MemtableCore {
             (row_count(&tables.layers.active) + rows_left, tables.bytes + left, long_bytes)
         };
 
-        let mut held = self.store.hold(&self.disk_reserve, rows, bytes);
-        if held.is_ok() && long_bytes > 0 {
-            held = self.disk_reserve.require(long_bytes * LONG_ROW_COPIES, SpaceLevel::Short);
-        }
-
-        match held {
+        match self.store.hold(&self.disk_reserve, rows, bytes + long_bytes) {
             Err(error) if is_full(&error) => {
                 if self.disk_reserve.set_store_waiting(true) {
                     tracing::warn!(%error, "the state store waits for free disk space");
@@ -496,6 +490,7 @@ mod tests {
     use super::*;
     use crate::state::kv::at_one_moment;
     use crate::state::{MemKv, write_set};
+    use crate::storage::disk_reserve::SpaceLevel;
     use proptest::prelude::*;
     use std::ops::ControlFlow;
     use std::sync::atomic::AtomicU64;
@@ -525,19 +520,28 @@ mod tests {
     }
 
     #[test]
-    fn long_rows_wait_for_free_space_although_blocks_are_preallocated() {
+    fn a_flush_of_long_rows_writes_only_to_preallocated_blocks() {
+        use std::os::unix::fs::MetadataExt;
+
         let dir = tempfile::tempdir().unwrap();
         let free = Arc::new(AtomicU64::new(1 << 30));
         let kv = open_with(dir.path(), &free);
+        let file = || std::fs::metadata(dir.path().join("state-1/db")).unwrap();
 
-        let no_flush = kv.inner.writing.lock();
-        kv.apply(&write_set((0..100_u8).map(|key| (vec![7, key], Some(vec![key; 16 << 10]))))).unwrap();
-        free.store(2 << 20, Ordering::Relaxed);
-        drop(no_flush);
-        assert!(is_full(&kv.flush().unwrap_err()));
+        for (round, length) in [(0, 16 << 10), (1, 8 << 10), (0, 5 << 10), (2, 3 << 10)] {
+            let no_flush = kv.inner.writing.lock();
+            kv.apply(&write_set((0..200_u8).map(|key| (vec![7, key, round], Some(vec![key; length])))))
+                .unwrap();
+            let preallocated = file().blocks() * 512;
+            free.store(0, Ordering::Relaxed);
+            drop(no_flush);
 
-        free.store(1 << 30, Ordering::Relaxed);
-        kv.flush().unwrap();
+            kv.flush().unwrap();
+            assert!(file().len() <= preallocated, "{} bytes of {preallocated}", file().len());
+            free.store(1 << 30, Ordering::Relaxed);
+            kv.inner.disk_reserve.look();
+        }
+        assert_eq!(std::fs::read_dir(dir.path().join("state-1/blobs")).unwrap().count(), 0);
         kv.close().unwrap();
     }
 

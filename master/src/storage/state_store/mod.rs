@@ -5,6 +5,7 @@ pub(crate) mod cache_stats;
 pub(crate) mod export;
 mod fjall;
 mod layers;
+mod long_rows;
 pub(crate) mod memtable;
 pub(crate) mod opening;
 mod redo_journal;

@@ -6,6 +6,7 @@
 //! each batch completely or not at all. The last batches may be missing; the log has them.
 
 use super::cache_stats::{CacheHits, Watch};
+use super::long_rows::{self, LongRows};
 use super::redo_journal;
 use crate::state::kv::{Each, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
@@ -15,6 +16,7 @@ use dfs_env::Disk;
 use dfs_env::disk::RealDisk;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -47,14 +49,34 @@ struct StateFile {
     clean: bool,
 }
 
-const FORMAT: u32 = 1;
+/// The store may have rows in pieces (`long_rows.rs`), which releases up to 0.2.0 would misread.
+const FORMAT: u32 = 2;
+/// It has none.
+const FORMAT_WITHOUT_PIECES: u32 = 1;
 
 struct Opened {
     db: sled::Db,
-    /// sled's main file, which holds all but very long rows.
+    /// sled's main file.
     file: fs::File,
     ends: Ends,
+    long_rows: LongRows,
     generation: u64,
+}
+
+impl Opened {
+    /// Writes one row, but not atomically if it is long.
+    fn write(&self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let mut sink = |key: &[u8], value: Option<&[u8]>| match value {
+            Some(value) => self.db.insert(key, value).map(drop),
+            None => self.db.remove(key).map(drop),
+        };
+        self.long_rows.split(&self.db, key, value, &mut sink).map_err(sled_error)
+    }
+
+    /// The whole value of a row, from what sled has under its key.
+    fn value<'v>(&self, key: &[u8], stored: &'v [u8]) -> io::Result<Cow<'v, [u8]>> {
+        long_rows::join(&self.db, key, stored).map_err(sled_error)
+    }
 }
 
 /// An upper bound for the keys of each table, by the table's first byte. Lookups beyond it skip sled. Most
@@ -180,7 +202,7 @@ fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
     let state: StateFile = toml::from_str(str::from_utf8(contents)?)?;
     let is_same_boot = || !state.boot.is_empty() && state.boot == boot_id();
 
-    if state.format != FORMAT {
+    if ![FORMAT, FORMAT_WITHOUT_PIECES].contains(&state.format) {
         Err(RebuildReason::Format(state.format))
     } else if state.generation == 0 {
         Err(RebuildReason::Failed)
@@ -206,6 +228,11 @@ impl SledKv {
 
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
+        if let Ok(generation) = usable {
+            // The replay of an earlier release's journal may store rows in pieces.
+            store.mark_in_use(generation)?;
+        }
+
         let opened = usable.and_then(|generation| {
             if !store.path(generation).is_dir() {
                 return Err(RebuildReason::NoDirectory);
@@ -218,15 +245,15 @@ impl SledKv {
         let (opened, usable) = match opened {
             Ok(opened) => (opened, Ok(())),
             Err(reason) => {
+                // `STATE` names a new store only once it is filled, so that a crash before that leaves no empty
+                // store trusted. The old one goes first, because its space may be needed.
                 store.remove_all_but(0)?;
+                store.mark_in_use(0)?;
                 (store.open_generation(1)?, Err(reason))
             }
         };
         store.remove_all_but(opened.generation)?;
 
-        // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty
-        // store trusted.
-        store.write_state_file(if usable.is_ok() { opened.generation } else { 0 }, false)?;
         *store.opened.write() = Some(opened);
         Ok((store, usable))
     }
@@ -252,8 +279,9 @@ impl SledKv {
         };
 
         let ends = catch_panic(|| Ends::of(&db))?;
+        let long_rows = catch_panic(|| LongRows::of(&db).map_err(sled_error))?;
         let file = fs::OpenOptions::new().write(true).open(self.path(generation).join("db"))?;
-        Ok(Opened { db, file, ends, generation })
+        Ok(Opened { db, file, ends, long_rows, generation })
     }
 
     /// Replays the redo journal, to complete a batch that a kill interrupted.
@@ -275,9 +303,12 @@ impl SledKv {
         Ok(())
     }
 
-    fn write_state_file(&self, generation: u64, clean: bool) -> io::Result<()> {
-        let note = StateFile { format: FORMAT, generation, boot: boot_id(), clean };
-        let text = toml::to_string(&note).map_err(io::Error::other)?;
+    fn mark_in_use(&self, generation: u64) -> io::Result<()> {
+        self.write_state_file(&StateFile { format: FORMAT, generation, boot: boot_id(), clean: false })
+    }
+
+    fn write_state_file(&self, state: &StateFile) -> io::Result<()> {
+        let text = toml::to_string(state).map_err(io::Error::other)?;
         replace_file(&self.dir.join("STATE"), text.as_bytes())
     }
 
@@ -325,13 +356,13 @@ impl SledKv {
         // Row by row, for the reason given at `take_in_parts`.
         for row in rows {
             let (key, value) = row?;
-            fresh.db.insert(key, value).map_err(sled_error)?;
+            fresh.write(&key, Some(&value))?;
         }
 
         // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
         let fresh = Opened { ends: catch_panic(|| Ends::of(&fresh.db))?, ..fresh };
-        self.write_state_file(next, false)?;
+        self.mark_in_use(next)?;
 
         let old = self.opened.write().replace(fresh);
         drop(old);
@@ -349,7 +380,7 @@ impl SledKv {
 
     fn note_failure(&self) {
         // A store without `STATE` is not trusted either, and removing the file needs no free space.
-        let marked = self.write_state_file(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
+        let marked = self.mark_in_use(0).or_else(|_| fs::remove_file(self.dir.join("STATE")));
         if let Err(error) = marked {
             tracing::error!(%error, "cannot record that the state store has failed");
         }
@@ -411,14 +442,16 @@ impl SledKv {
             return Ok(());
         };
         let Opened { db, generation, .. } = opened;
-        catch_panic(move || {
+        let has_pieces = catch_panic(move || {
             db.flush().map_err(sled_error)?;
-            drop(db);
-            Ok(())
+            long_rows::exist(&db).map_err(sled_error)
         })
         .inspect_err(|_| self.note_failure())?;
         sync_tree(&self.path(generation))?;
-        self.write_state_file(generation, true)
+
+        // An earlier release need not rebuild a store that it can read.
+        let format = if has_pieces { FORMAT } else { FORMAT_WITHOUT_PIECES };
+        self.write_state_file(&StateFile { format, generation, boot: boot_id(), clean: true })
     }
 }
 
@@ -437,11 +470,16 @@ fn sync_tree(dir: &Path) -> io::Result<()> {
 /// Writes rows atomically: a kill leaves all or none of them.
 fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> io::Result<()> {
     let mut batch = sled::Batch::default();
-    for (key, value) in opened.ends.admit(rows) {
+    let mut sink = |key: &[u8], value: Option<&[u8]>| {
         match value {
-            Some(value) => batch.insert(key.as_slice(), value.as_slice()),
-            None => batch.remove(key.as_slice()),
+            Some(value) => batch.insert(key, value),
+            None => batch.remove(key),
         }
+        Ok(())
+    };
+
+    for (key, value) in opened.ends.admit(rows) {
+        opened.long_rows.split(&opened.db, key, value.as_deref(), &mut sink).map_err(sled_error)?;
     }
     opened.db.apply_batch(batch).map_err(sled_error)
 }
@@ -457,11 +495,7 @@ fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize
     let mut count = 0;
     while count < writes.len() {
         for (key, value) in opened.ends.admit(rows.by_ref().take(PART_ROWS)) {
-            match value {
-                Some(value) => opened.db.insert(key.as_slice(), value.as_slice()),
-                None => opened.db.remove(key.as_slice()),
-            }
-            .map_err(sled_error)?;
+            opened.write(key, value.as_deref())?;
         }
         count = (count + PART_ROWS).min(writes.len());
         taken(count);
@@ -476,11 +510,13 @@ impl Kv for SledKv {
             if opened.ends.is_range_empty(key, key) {
                 return Ok(None);
             }
-            Ok(opened.db.get(key).map_err(sled_error)?.map(|value| value.to_vec()))
+            let stored = opened.db.get(key).map_err(sled_error)?;
+            stored.map(|stored| opened.value(key, &stored).map(Cow::into_owned)).transpose()
         })
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        let to = long_rows::below_pieces(to);
         if from >= to {
             return Ok(());
         }
@@ -491,7 +527,7 @@ impl Kv for SledKv {
             }
             for row in opened.db.range(from..to) {
                 let (key, value) = row.map_err(sled_error)?;
-                if each(&key, &value).is_break() {
+                if each(&key, &opened.value(&key, &value)?).is_break() {
                     break;
                 }
             }
@@ -500,6 +536,7 @@ impl Kv for SledKv {
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let to = long_rows::below_pieces(to);
         if from >= to {
             return Ok(None);
         }
@@ -511,7 +548,7 @@ impl Kv for SledKv {
             for row in opened.db.range(from..to).rev() {
                 let (key, value) = row.map_err(sled_error)?;
                 if !skip(&key) {
-                    return Ok(Some((key.to_vec(), value.to_vec())));
+                    return Ok(Some((key.to_vec(), opened.value(&key, &value)?.into_owned())));
                 }
             }
             Ok(None)
@@ -537,6 +574,7 @@ mod tests {
     use super::*;
     use crate::state::{MemKv, write_set};
     use crate::storage::state_store::cache_stats::read_calls;
+    use long_rows::PIECE_BYTES;
     use proptest::prelude::*;
     use std::ops::ControlFlow;
 
@@ -784,6 +822,64 @@ mod tests {
         assert!(usable.unwrap_err().to_string().contains("damaged"));
     }
 
+    const LENGTHS: [usize; 7] =
+        [0, 1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 2 * PIECE_BYTES, 3 * PIECE_BYTES + 5];
+
+    /// No two of its pieces are equal.
+    fn patterned((seed, length): (u8, usize)) -> Vec<u8> {
+        (0..length).map(|at| seed.wrapping_add((at % 251) as u8)).collect()
+    }
+
+    fn stored_format(dir: &Path) -> u32 {
+        toml::from_str::<StateFile>(&fs::read_to_string(dir.join("STATE")).unwrap()).unwrap().format
+    }
+
+    #[test]
+    fn long_rows_need_no_files_of_their_own_and_leave_no_pieces() {
+        let dir = tempfile::tempdir().unwrap();
+        let long = |seed: u8| patterned((seed, 16 << 10));
+        let rows =
+            |table: u8, count: u16| (0..count).map(move |row| [&[table][..], &row.to_be_bytes()].concat());
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut rows(1, 40).map(|key| Ok((key, long(1))))).unwrap();
+        // One batch is applied at once, and one in parts.
+        store.apply(&write_set(rows(2, 40).map(|key| (key, Some(long(2)))))).unwrap();
+        store.apply(&write_set(rows(3, 600).map(|key| (key, Some(long(3)))))).unwrap();
+        store.close().unwrap();
+        assert_eq!(fs::read_dir(dir.path().join("state-2/blobs")).unwrap().count(), 0);
+        assert_eq!(stored_format(dir.path()), FORMAT);
+
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        usable.unwrap();
+        for table in 1..=3 {
+            assert_eq!(store.get(&[table, 0, 39]).unwrap(), Some(long(table)));
+        }
+
+        store.apply(&write_set(rows(1, 40).map(|key| (key, Some(vec![1]))))).unwrap();
+        store.apply(&write_set(rows(2, 40).chain(rows(3, 600)).map(|key| (key, None)))).unwrap();
+        assert_eq!(stored_format(dir.path()), FORMAT, "a kill may follow any write");
+        store.close().unwrap();
+        assert_eq!(stored_format(dir.path()), FORMAT_WITHOUT_PIECES);
+    }
+
+    #[test]
+    fn rows_that_an_earlier_release_stored_whole_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut std::iter::empty()).unwrap();
+        for (key, length) in (0..).zip(LENGTHS) {
+            store.with(|db| db.insert([1, key], patterned((key, length))).map_err(sled_error)).unwrap();
+        }
+        store.close().unwrap();
+        assert_eq!(stored_format(dir.path()), FORMAT_WITHOUT_PIECES);
+
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        usable.unwrap();
+        for (key, length) in (0..).zip(LENGTHS) {
+            assert_eq!(store.get(&[1, key]).unwrap(), Some(patterned((key, length))));
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
@@ -791,7 +887,7 @@ mod tests {
             batches in prop::collection::vec(
                 prop::collection::btree_map(
                     prop::collection::vec(0_u8..4, 1..3),
-                    prop::option::of(any::<u8>()),
+                    prop::option::of((any::<u8>(), prop::sample::select(&LENGTHS[..]))),
                     0..6,
                 ),
                 1..12,
@@ -803,8 +899,7 @@ mod tests {
             let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
             let twin = MemKv::new();
             for batch in batches {
-                let writes =
-                    write_set(batch.into_iter().map(|(key, value)| (key, value.map(|value| vec![value]))));
+                let writes = write_set(batch.into_iter().map(|(key, value)| (key, value.map(patterned))));
                 store.apply(&writes).unwrap();
                 twin.apply(&writes).unwrap();
             }
