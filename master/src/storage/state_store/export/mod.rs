@@ -23,6 +23,10 @@ pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The undo records that an export keeps in memory.
 const MEMORY_BYTES: usize = 16 << 20;
+/// For each byte that an entry adds to them, so many of the earlier ones go to a temporary file.
+const SPILL_RATIO: usize = 4;
+
+static SPILL_FAILED: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 
 /// The exports that are under way, and the gate that every change of the store goes through.
 pub struct Exports {
@@ -111,15 +115,35 @@ impl Exports {
                 continue;
             }
 
+            let bytes_before = export.undo.bytes();
             for key in writes.keys() {
                 export.preserve(kv, key)?;
             }
+            let added = export.undo.bytes().saturating_sub(bytes_before);
+
             if export.undo.bytes() > self.memory_bytes {
-                let undo = std::mem::take(&mut export.undo);
-                export.runs.push(Run::write(undo, self.dir.as_deref(), &self.reserve));
+                export.runs.push(Run::new(std::mem::take(&mut export.undo)));
             }
+            self.spill(export, added * SPILL_RATIO);
         }
         kv.absorb(writes)
+    }
+
+    /// Moves about `bytes` of undo records to temporary files. Without room they stay in memory: neither the
+    /// entry that is being applied nor a checkpoint, which frees space, may fail. A full disk soon stops
+    /// further changes.
+    fn spill(&self, export: &mut Export, bytes: usize) {
+        let Some(dir) = &self.dir else { return };
+        let Some(run) = export.runs.iter_mut().find(|run| run.unwritten_bytes() > 0) else { return };
+        if !self.reserve.has(run.unwritten_bytes() as u64) {
+            return;
+        }
+
+        if let Err(error) = run.spill(dir, bytes)
+            && let Some(suppressed) = SPILL_FAILED.now()
+        {
+            tracing::warn!(%error, suppressed, "cannot write a temporary file; an export uses memory instead");
+        }
     }
 
     /// The next rows of the export, about `max_bytes` of them, and more where rows were removed. An export
@@ -356,6 +380,42 @@ mod tests {
         let pieces = pieces(&exports, &kv, 1, 100);
         assert_eq!(pieces.len(), 3, "each gap ends one piece");
         assert_eq!(pieces.concat(), expected);
+    }
+
+    #[test]
+    fn each_entry_spills_in_proportion_to_its_own_rows() {
+        const ROW_BYTES: usize = 1000;
+        const LIMIT: usize = 100 * ROW_BYTES;
+
+        let kv = MemKv::new();
+        let exports = exports(LIMIT);
+        exports.apply(&kv, numbered(2, 0..1000, Some(&[7; ROW_BYTES]))).unwrap();
+        let expected = rows(&kv);
+        exports.begin(1, None);
+
+        let in_memory = || {
+            let active = exports.active();
+            active[&1].undo.bytes() + active[&1].runs.iter().map(Run::unwritten_bytes).sum::<usize>()
+        };
+        for number in 0..1000 {
+            let before = in_memory();
+            exports.apply(&kv, numbered(2, [number], None)).unwrap();
+            assert!(before.saturating_sub(in_memory()) < 8 * ROW_BYTES);
+            assert!(in_memory() < LIMIT + 2 * ROW_BYTES);
+        }
+        assert_eq!(pieces(&exports, &kv, 1, LIMIT).concat(), expected);
+    }
+
+    #[test]
+    fn records_that_cannot_be_written_stay_in_memory() {
+        let kv = MemKv::new();
+        let exports = Exports { dir: Some("/no/such/directory".into()), ..exports(1000) };
+        exports.apply(&kv, numbered(2, 0..100, Some(b"old"))).unwrap();
+        let expected = rows(&kv);
+
+        exports.begin(1, None);
+        (0..100).for_each(|number| exports.apply(&kv, numbered(2, [number], None)).unwrap());
+        assert_eq!(pieces(&exports, &kv, 1, 100).concat(), expected);
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! Runs: undo records in a temporary file, which an export reads back in key order.
 //!
 //! A block is a u64 length, a CRC-32C and a protobuf message. The file has no name, so the kernel frees it
-//! however the export or the process ends.
+//! however the export or the process ends. It is written a few blocks at a time, because entries wait meanwhile.
 
 use super::undo::Undo;
 use crate::state::keys;
-use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::invalid;
 use bytes::{Buf, BufMut};
 use dfs_proto::checksum::crc32c;
@@ -29,48 +28,55 @@ struct Block {
     gaps: Vec<Vec<u8>>,
 }
 
+/// The records in key order: `block`, then the blocks in `file`, then `unwritten`.
 pub struct Run {
     /// The records below `end`.
     pub block: Undo,
     pub end: Vec<u8>,
-    rest: Box<dyn Read + Send>,
+    file: Option<BlockFile>,
+    unwritten: Undo,
 }
 
-fn write_file(dir: &Path, bytes: &[u8]) -> io::Result<File> {
-    let file = tempfile::tempfile_in(dir)?;
-    file.write_all_at(bytes, 0)?;
-    Ok(file)
+struct BlockFile {
+    file: File,
+    read: u64,
+    written: u64,
+}
+
+/// Splits off the first block of records, with its end.
+fn take_block(undo: &mut Undo) -> (Undo, Vec<u8>) {
+    let end = undo.end_of(BLOCK_BYTES);
+    (undo.take_below(&end), end)
 }
 
 impl Run {
-    /// Without room for a file, the run stays in memory: neither the entry that is being applied nor a
-    /// checkpoint, which frees space, may fail. A full disk soon stops further changes.
-    pub fn write(mut undo: Undo, dir: Option<&Path>, reserve: &DiskReserve) -> Self {
-        let end = undo.end_of(BLOCK_BYTES);
-        let block = undo.take_below(&end);
+    /// The records stay in memory until [`Self::spill`] writes them.
+    pub fn new(mut undo: Undo) -> Self {
+        let (block, end) = take_block(&mut undo);
+        Self { block, end, file: None, unwritten: undo }
+    }
 
-        let mut bytes = Vec::<u8>::new();
-        let mut reached = end.clone();
-        while reached < keys::everything().1 {
-            reached = undo.end_of(BLOCK_BYTES);
-            let [kept, gaps] = undo.take_below(&reached).records().map(|records| {
-                records.iter().flat_map(|(key, value)| [key.clone(), value.clone()]).collect::<Vec<_>>()
-            });
+    /// About the memory of the records that wait to be written.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten.bytes()
+    }
 
-            let payload = Block { end: reached.clone(), kept, gaps }.encode_to_vec();
-            bytes.put_u64_le(payload.len() as u64);
-            bytes.put_u32_le(crc32c(&payload));
-            bytes.extend(payload);
-        }
+    /// Writes blocks until `bytes` of memory are freed.
+    ///
+    /// # Errors
+    /// When the file cannot be written. The remaining records stay in memory.
+    pub fn spill(&mut self, dir: &Path, bytes: usize) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            absent => absent.insert(BlockFile { file: tempfile::tempfile_in(dir)?, read: 0, written: 0 }),
+        };
 
-        let file = dir.filter(|_| reserve.has(bytes.len() as u64)).map(|dir| write_file(dir, &bytes));
-        if let Some(Err(error)) = &file {
-            tracing::warn!(%error, "cannot write a temporary file; an export uses memory instead");
+        let goal = self.unwritten.bytes().saturating_sub(bytes);
+        while self.unwritten.bytes() > goal {
+            let (block, end) = take_block(&mut self.unwritten);
+            file.append(&block, end).inspect_err(|_| self.unwritten.put_back(block))?;
         }
-        match file {
-            Some(Ok(file)) => Self { block, end, rest: Box::new(file) },
-            _ => Self { block, end, rest: Box::new(io::Cursor::new(bytes)) },
-        }
+        Ok(())
     }
 
     fn is_at_last_block(&self) -> bool {
@@ -86,29 +92,50 @@ impl Run {
         debug_assert!(key <= self.end.as_slice());
         let taken = self.block.take_below(key);
         if key == self.end.as_slice() && !self.is_at_last_block() {
-            self.read_block()?;
+            (self.block, self.end) = match self.file.as_mut().filter(|file| file.read < file.written) {
+                Some(file) => file.next()?,
+                None => take_block(&mut self.unwritten),
+            };
         }
         Ok(taken)
     }
+}
 
-    fn read_block(&mut self) -> io::Result<()> {
+impl BlockFile {
+    fn append(&mut self, block: &Undo, end: Vec<u8>) -> io::Result<()> {
+        let [kept, gaps] = block.records().map(|records| {
+            records.iter().flat_map(|(key, value)| [key.clone(), value.clone()]).collect::<Vec<_>>()
+        });
+        let payload = Block { end, kept, gaps }.encode_to_vec();
+
+        let mut bytes = Vec::<u8>::new();
+        bytes.put_u64_le(payload.len() as u64);
+        bytes.put_u32_le(crc32c(&payload));
+        bytes.extend(payload);
+
+        self.file.write_all_at(&bytes, self.written)?;
+        self.written += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Reads the next block, with its end.
+    fn next(&mut self) -> io::Result<(Undo, Vec<u8>)> {
         let mut header = [0_u8; HEADER_BYTES];
-        self.rest.read_exact(&mut header)?;
+        self.file.read_exact(&mut header)?;
         let mut numbers = header.as_slice();
 
         let mut payload = Vec::new();
-        Read::take(&mut self.rest, numbers.get_u64_le()).read_to_end(&mut payload)?;
+        Read::take(&mut self.file, numbers.get_u64_le()).read_to_end(&mut payload)?;
         if payload.is_empty() || crc32c(&payload) != numbers.get_u32_le() {
             return Err(invalid("a temporary file of an export is damaged"));
         }
+        self.read += (HEADER_BYTES + payload.len()) as u64;
 
         let Block { end, kept, gaps } = Block::decode(payload.as_slice())?;
         let [kept, gaps] = [kept, gaps].map(|list| {
             let mut items = list.into_iter();
             std::iter::from_fn(|| items.next().zip(items.next())).collect()
         });
-        self.block = Undo::new(kept, gaps);
-        self.end = end;
-        Ok(())
+        Ok((Undo::new(kept, gaps), end))
     }
 }

@@ -110,6 +110,13 @@ impl Undo {
         taken
     }
 
+    /// Returns what [`Self::take_below`] has split off.
+    pub fn put_back(&mut self, taken: Self) {
+        self.kept_bytes += taken.kept_bytes;
+        self.kept.extend(taken.kept);
+        self.gaps.extend(taken.gaps);
+    }
+
     /// Undoes the changes in the rows of its range.
     pub fn revert(self, rows: &mut Rows) {
         if self.bytes() == 0 {
