@@ -4,14 +4,12 @@ use super::file::{Backup, Formats};
 use crate::encryption::backup::Encoder;
 use crate::encryption::{WrappingKey, random_key};
 use crate::leader::context::MasterContext;
+use crate::leader::pacer::TIME_SLICE;
 use bytes::Bytes;
 use dfs_env::Env;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
-
-/// After working this long, a backup or its verification pauses as long if entries were applied meanwhile.
-pub const TIME_SLICE: Duration = Duration::from_millis(10);
 
 pub struct Export {
     env: Env,

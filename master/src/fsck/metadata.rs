@@ -3,22 +3,20 @@
 use super::progress::Figures;
 use super::scratch::{DiskScratch, Pace};
 use super::{Replies, send};
+use crate::leader::pacer::Pacer;
 use crate::leader::state::LeaderState;
 use crate::leader::{LeaderResult, store_failed};
 use crate::raft::Node;
 use crate::state::{Check, Report};
 use crate::storage::state_store::export::Piece;
 use dfs_proto::v1::FsckReply;
-use parking_lot::Mutex;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// After working this long, the check pauses as long if entries were applied meanwhile.
-const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// Checks a consistent view of the whole state, and counts its files and chunks.
 pub async fn check(
@@ -78,23 +76,15 @@ fn read_and_compare(node: &Node, figures: &Arc<Figures>, pace: &Arc<Pace>) -> io
 
 /// Yields to clients, and fails once the task that sends the replies has ended.
 fn pace(leader: &LeaderState, replies: &Replies) -> Arc<Pace> {
-    let master = Arc::clone(&leader.master);
+    let pacer = Pacer::new(&leader.master);
     let replies = replies.downgrade();
-    let slice = Mutex::new((Instant::now(), master.node.status().applied));
 
     Arc::new(move || {
         if replies.strong_count() == 0 {
             return Err(io::Error::other("the check was cancelled"));
         }
 
-        let (began, applied_before) = *slice.lock();
-        if master.env.threads && began.elapsed() >= TIME_SLICE {
-            let applied = master.node.status().applied;
-            if applied != applied_before {
-                std::thread::sleep(TIME_SLICE);
-            }
-            *slice.lock() = (Instant::now(), applied);
-        }
+        pacer.pause_if_due();
         Ok(())
     })
 }

@@ -10,23 +10,22 @@ mod scratch;
 pub(crate) use scratch::remove_leftover;
 
 use super::automatic::store;
-use super::export::TIME_SLICE;
 use super::restore::Restore;
 use super::source::{Pace, Source, write_at};
 use super::state::Backups;
 use crate::StartError;
 use crate::encryption::WrappingKey;
+use crate::leader::pacer::Pacer;
 use crate::state::automatic_backups;
 use crate::storage::checkpoint::RowIter;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{ErrorCode, VerifyBackupReply, VerifyBackupRequest};
 use dfs_proto::{FsError, FsResult, NodeId};
-use parking_lot::Mutex;
 use scratch::Scratch;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::Streaming;
 
 fn invalid(text: impl Into<String>) -> FsError {
@@ -107,10 +106,9 @@ pub async fn run(
 
 /// Counts the bytes, yields to clients, and stops the blocking thread when the term ends.
 fn pace(backups: &Backups) -> Arc<Pace> {
-    let master = Arc::clone(&backups.leader.master);
+    let pacer = Pacer::new(&backups.leader.master);
     let figures = Arc::clone(&backups.figures);
     let ended = backups.leader.ended();
-    let slice = Mutex::new((Instant::now(), master.node.status().applied));
 
     Arc::new(move |bytes: u64| {
         if *ended.borrow() {
@@ -118,14 +116,7 @@ fn pace(backups: &Backups) -> Arc<Pace> {
         }
         figures.verified_bytes.fetch_add(bytes, Ordering::Relaxed);
 
-        let (began, applied_before) = *slice.lock();
-        if master.env.threads && began.elapsed() >= TIME_SLICE {
-            let applied = master.node.status().applied;
-            if applied != applied_before {
-                std::thread::sleep(TIME_SLICE);
-            }
-            *slice.lock() = (Instant::now(), applied);
-        }
+        pacer.pause_if_due();
         Ok(())
     })
 }
