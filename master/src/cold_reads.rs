@@ -49,10 +49,15 @@ fn has_workers() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
+/// Runs a read that may take many milliseconds. This thread hands its other tasks over first.
+pub fn long_read<T>(read: impl FnOnce() -> T) -> T {
+    if has_workers() { block_in_place(read) } else { read() }
+}
+
 fn timed<T>(read: impl FnOnce() -> T) -> T {
     let is_suspect = SUSPECT.replace(SUSPECT.get().saturating_sub(1)) > 0;
     let began = Instant::now();
-    let result = if is_suspect && has_workers() { block_in_place(read) } else { read() };
+    let result = if is_suspect { long_read(read) } else { read() };
 
     let took = began.elapsed();
     if took > WARM && has_workers() && has_read_blocks() {

@@ -4,6 +4,7 @@ use crate::chunks::nodes::{admission, millis};
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
 use crate::chunks::write_quorum;
+use crate::cold_reads::long_read;
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
 use crate::namespace::sessions::Session;
 use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
@@ -29,10 +30,10 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let cluster = state::cluster_row(&*kv)
         .map_err(|error| failed("reading the cluster's counters", error))?
         .unwrap_or_default();
-    let orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX)
+    let orphans = long_read(|| state::orphans(&*kv, InodeNo(0), ORPHANS_MAX))
         .map_err(|error| failed("reading the orphans", error))?
         .len();
-    let reviews = state::pending_replication_changes(&*kv, InodeNo(0), PENDING_CHANGES_MAX)
+    let reviews = long_read(|| state::pending_replication_changes(&*kv, InodeNo(0), PENDING_CHANGES_MAX))
         .map_err(|error| failed("reading the pending replication changes", error))?
         .len();
 

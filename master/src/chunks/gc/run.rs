@@ -5,6 +5,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas::{self, is_held, is_kept};
 use crate::chunks::space::{Reclaimable, USEFUL_BYTES_MIN};
 use crate::chunks::task_queue::Task;
+use crate::cold_reads::long_read;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
@@ -192,7 +193,7 @@ pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
         tokio::task::yield_now().await;
     }
 
-    reply.orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX).map_err(failed)?.len() as u64;
+    reply.orphans = long_read(|| state::orphans(&*kv, InodeNo(0), ORPHANS_MAX)).map_err(failed)?.len() as u64;
     Ok(reply)
 }
 

@@ -270,6 +270,22 @@ fn a_mass_deletion_returns_its_space() {
     assert_eq!(all(&store).unwrap().len(), 100);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_scan_across_many_deleted_rows_leaves_the_worker_to_other_tasks() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    commit(&store, &put(0..4000, 1));
+    store.apply(&delete(0..3999)).unwrap();
+
+    let scan = tokio::spawn(async move {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        tokio::spawn(async move { sender.send(()) });
+        assert_eq!(scan(&store, &[0], &[1], 1).unwrap().len(), 1);
+        receiver.recv_timeout(Duration::from_secs(30)).is_ok()
+    });
+    assert!(scan.await.unwrap());
+}
+
 #[test]
 fn a_short_lived_row_leaves_no_tombstone() {
     let dir = tempfile::tempdir().unwrap();

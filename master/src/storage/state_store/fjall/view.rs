@@ -4,6 +4,7 @@ use super::buffer::Overlay;
 use super::cursor::{Cursor, Direction};
 use super::gaps::Gap;
 use super::generation::{Generation, Layers};
+use crate::cold_reads::long_read;
 use crate::state::keys::successor;
 use crate::state::kv::{Each, Key, Skip};
 use crate::state::{Kv, WriteSet};
@@ -13,6 +14,8 @@ use std::sync::Arc;
 
 /// This many deleted keys in a row become a gap. Crossing fewer costs about as much as a jump.
 pub const GAP_ENTRIES_MIN: u64 = 32;
+/// Crossing this many takes milliseconds. After a restart, the first scan of a queue may cross millions.
+const LONG_GAP_ENTRIES: u64 = if cfg!(test) { 100 } else { 10_000 };
 
 pub struct View {
     generation: Arc<Generation>,
@@ -47,13 +50,21 @@ impl View {
         loop {
             let mut deleted = 0;
             let mut last_deleted = None;
-            let row = loop {
-                let Some(entry) = entries.next()? else { break None };
-                if let Some(value) = entry.value {
-                    break Some((entry.key, value));
+            // None: it has crossed `most` deleted keys. Otherwise the next row, if there is one.
+            let mut next_row = |most: u64| {
+                while deleted < most {
+                    let Some(entry) = entries.next()? else { return Ok(Some(None)) };
+                    if let Some(value) = entry.value {
+                        return Ok(Some(Some((entry.key, value))));
+                    }
+                    deleted += 1;
+                    last_deleted = Some(entry.key);
                 }
-                deleted += 1;
-                last_deleted = Some(entry.key);
+                io::Result::Ok(None)
+            };
+            let row = match next_row(LONG_GAP_ENTRIES)? {
+                Some(row) => row,
+                None => long_read(|| next_row(u64::MAX))?.flatten(),
             };
 
             crossed += deleted;
