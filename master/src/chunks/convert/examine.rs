@@ -37,7 +37,7 @@ impl PeriodicJob for Examiner {
 
     async fn pass(&mut self) -> LeaderResult {
         let manager = &*self.0;
-        let next = || manager.conversions.queue().next_unexamined(manager.now());
+        let next = || manager.conversions.queue().next_unexamined();
         while let Some(id) = next() {
             let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
             let mut due = BTreeMap::new();

@@ -12,6 +12,7 @@
 mod build;
 mod error;
 mod examine;
+mod examined;
 mod plan;
 mod run;
 

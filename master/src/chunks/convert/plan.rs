@@ -1,6 +1,7 @@
 //! Conversion policy: when a chunk's files are examined, and which chunks are converted together. Times are
 //! since boot.
 
+use super::examined::Examined;
 use crate::chunks::compact::plan::is_sparse;
 use dfs_proto::ChunkId;
 use dfs_proto::limits::GATHER_SOURCES_MAX;
@@ -14,9 +15,7 @@ const LOCAL_AT_ONCE: usize = 4;
 pub const TIER_AT_ONCE: usize = 2;
 /// The most entries of each set. The scanner finds the overflow again.
 const QUEUED_MAX: usize = 1 << 16;
-/// How long the result of an examination is used at most, and if the queue was full. Some changes, such as
-/// the end of a clone, leave no mark in the chunk's row.
-const RESULT_TTL: Duration = Duration::from_secs(6 * 3600);
+/// How long the result of an examination is used if the queue was full.
 const RESULT_TTL_IF_FULL: Duration = Duration::from_secs(600);
 /// An open chunk is examined after this many merge delays.
 const OPEN_DELAYS: u32 = 3;
@@ -86,8 +85,7 @@ struct Waiting {
 
 #[derive(Default)]
 pub struct Queue {
-    /// The row's `joined`, `live` and phase at the last examination, and until when its result is used.
-    examined: BTreeMap<ChunkId, ((u64, u64, i32), Duration)>,
+    examined: Examined,
     unexamined: BTreeSet<ChunkId>,
     /// Chunks whose objects are missing or corrupt. They are rewritten from their local files.
     pub damaged: BTreeSet<ChunkId>,
@@ -101,27 +99,32 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Takes a row from the scanner. `delay`: how long small chunks wait for others to merge with.
+    /// Takes a row from the scanner, in the order of the ids. `delay`: how long small chunks wait for others to
+    /// merge with.
     pub fn note(&mut self, chunk: &ChunkState, now: Duration, delay: Duration) {
-        let id = ChunkId(chunk.chunk);
-        let state = (chunk.joined, chunk.live, chunk.phase);
-        let is_open = chunk.phase() != Phase::Sealed;
         if chunk.live == 0 {
-            return self.forget(id);
+            return self.forget(ChunkId(chunk.chunk));
         }
-        let (seen, until) = self.examined.entry(id).or_insert(((0, 0, 0), Duration::MAX));
-        if std::mem::replace(seen, state) != state {
-            *until = (*until).min(if is_open { now + delay * OPEN_DELAYS } else { now });
+
+        let is_open = chunk.phase() != Phase::Sealed;
+        let if_changed = if is_open { now + delay * OPEN_DELAYS } else { now };
+        for due in self.examined.note(chunk, if_changed, now) {
+            self.reexamine(due);
         }
-        if *until <= now {
-            self.reexamine(id);
+    }
+
+    /// The scanner has read the last chunk.
+    pub fn end_scan(&mut self, now: Duration) {
+        for due in self.examined.end_scan(now) {
+            self.reexamine(due);
         }
     }
 
     pub fn reexamine(&mut self, chunk: ChunkId) {
-        self.expire_by(chunk, Duration::ZERO);
         if self.unexamined.len() < QUEUED_MAX {
             self.unexamined.insert(chunk);
+        } else if !self.unexamined.contains(&chunk) {
+            self.expire_by(chunk, Duration::ZERO);
         }
     }
 
@@ -134,16 +137,12 @@ impl Queue {
     }
 
     pub fn expire_by(&mut self, chunk: ChunkId, time: Duration) {
-        if let Some((_, until)) = self.examined.get_mut(&chunk) {
-            *until = time.min(*until);
-        }
+        self.examined.expire_by(chunk, time);
     }
 
     /// Begins an examination. A change during it has the chunk examined again.
-    pub fn next_unexamined(&mut self, now: Duration) -> Option<ChunkId> {
-        let chunk = self.unexamined.pop_first()?;
-        self.examined.entry(chunk).and_modify(|(_, until)| *until = now + RESULT_TTL);
-        Some(chunk)
+    pub fn next_unexamined(&mut self) -> Option<ChunkId> {
+        self.unexamined.pop_first()
     }
 
     /// Replaces a chunk's entries with the bytes that are due now.
@@ -166,7 +165,6 @@ impl Queue {
     }
 
     pub fn forget(&mut self, chunk: ChunkId) {
-        self.examined.remove(&chunk);
         self.damaged.remove(&chunk);
         self.set_due(chunk, &BTreeMap::new(), Duration::ZERO);
     }

@@ -96,6 +96,7 @@ impl ChunkScanner {
             tokio::time::sleep(PAUSE).await;
         }
 
+        self.manager.conversions.queue().end_scan(self.manager.now());
         self.manager.space.publish(ledger, self.manager.now());
         FINISHED.add(1);
         Ok(())
