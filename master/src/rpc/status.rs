@@ -88,6 +88,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
             master.node.conflicts(),
             master.node.transfers(),
             warnings(term, &nodes, &scan_summary, parked, min_replicas),
+            Vec::from_iter(scan_summary.caveat(cluster.chunks)),
             super::storage::warnings(&storage),
             super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?,
             Vec::from_iter(

@@ -210,6 +210,9 @@ impl Cluster<'_> {
         self.fleet.missing.replace(
             (1..=daemons).flat_map(|node| [(node, node), (node, chunks - daemons + node)]).collect(),
         );
+        let fleet = Rc::clone(&self.fleet);
+        self.spawn("operator", 1, move |_| peers::watch_status(host_env(1), Rc::clone(&fleet)));
+
         let clients = self.fleet.served_clients.take();
         let heap = heap_bytes();
         self.sim.crash(masters()[self.fleet.leader.get()].as_str());
@@ -217,6 +220,11 @@ impl Cluster<'_> {
         self.phase("failover", |cluster| cluster.fleet.served_clients.get() == clients);
         self.phase("chunk reports", |cluster| cluster.fleet.missing.borrow().is_empty());
         assert_eq!(self.fleet.copies.get(), 2 * daemons, "only the missing replicas are copied");
+
+        self.phase("first scan", |cluster| {
+            cluster.fleet.incomplete_counts.borrow().ends_with(&[true, false])
+        });
+        self.sim.crash("operator");
     }
 
     fn lose_daemon(&mut self) {

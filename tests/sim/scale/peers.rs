@@ -5,6 +5,7 @@ use super::store::{CHUNK_BYTES, Preloaded, SEALED_EPOCH};
 use crate::world::{addresses, key};
 use dfs_env::{Env, rpc};
 use dfs_proto::limits::{HEARTBEAT_MS, KEEP_ALIVE_MS, NODE_DEAD_MS, REPORT_CHUNKS};
+use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::control_client::ControlClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, NodeFrame, answer, mutation, order, query, request};
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, interval_at, sleep};
+use tokio::time::{Instant, interval_at, sleep, timeout};
 use tonic::transport::Channel;
 
 const RETRY: Duration = Duration::from_millis(100);
@@ -38,6 +39,27 @@ pub struct Fleet {
     pub served_clients: Cell<u64>,
     /// The index of the master that last welcomed a daemon.
     pub leader: Cell<usize>,
+    /// Whether each status that the operator has read called its counts incomplete, without repetitions.
+    pub incomplete_counts: RefCell<Vec<bool>>,
+}
+
+/// Reads the leader's status over and over.
+pub async fn watch_status(env: Env, fleet: Rc<Fleet>) {
+    let mut master = 0;
+    loop {
+        let mut admin = AdminClient::new(dial(&env, &mut master).await);
+        while let Ok(Ok(reply)) = timeout(10 * RETRY, admin.status(v1::StatusRequest::default())).await {
+            let status = reply.into_inner();
+            if status.cluster_id.is_empty() {
+                break;
+            }
+
+            let is_incomplete = status.warnings.iter().any(|warning| warning.ends_with("are incomplete"));
+            fleet.incomplete_counts.borrow_mut().push(is_incomplete);
+            fleet.incomplete_counts.borrow_mut().dedup();
+            sleep(2 * RETRY).await;
+        }
+    }
 }
 
 /// Connects to the next master that accepts a connection.

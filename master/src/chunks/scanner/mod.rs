@@ -21,7 +21,7 @@ pub struct ScannerHandle {
 }
 
 impl ScannerHandle {
-    /// The result of the last complete scan.
+    /// The result of the last complete scan, or what a long first scan has found so far.
     pub fn summary(&self) -> MutexGuard<'_, plan::ScanSummary> {
         self.summary.lock()
     }

@@ -12,9 +12,11 @@ use dfs_proto::v1::FormUsage;
 use dfs_proto::v1::chunk_state::Phase;
 use std::collections::BTreeSet;
 
-/// The counts of one complete scan.
+/// The counts of one scan.
 #[derive(Clone, Default, Debug)]
 pub struct ScanSummary {
+    /// The chunks examined so far, while a leader's first scan is incomplete.
+    pub partial: Option<u64>,
     /// Needed chunks with fewer replicas on daemons that are not dead than their replication factor.
     pub under_replicated: u64,
     /// Needed chunks with no replica on a recently seen daemon, whether or not the daemons count as dead yet.
@@ -31,6 +33,17 @@ pub struct ScanSummary {
     pub held_bytes: u64,
     /// The data by form.
     pub forms: Vec<FormUsage>,
+}
+
+impl ScanSummary {
+    /// A warning while the counts cover only a part of the cluster's `chunks`.
+    pub fn caveat(&self, chunks: u64) -> Option<String> {
+        let examined = self.partial?;
+        Some(format!(
+            "the new leader has examined {examined} of {} chunks: its counts of damaged chunks are incomplete",
+            chunks.max(examined)
+        ))
+    }
 }
 
 pub(super) fn count(scan_summary: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState, needed: bool) {

@@ -26,6 +26,8 @@ use tokio::sync::watch;
 const PAGE: usize = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 const REST: Duration = Duration::from_secs(5);
+/// After this many pages, about a second, a scan does what would otherwise wait for its end.
+const INTERIM_PAGES: u64 = 32;
 
 const FINISHED: Total = Total("finished_scans");
 const SCANNED: Total = Total("scanned_chunks");
@@ -44,6 +46,7 @@ pub struct ChunkScanner {
 struct Scan {
     /// It is this leader's first.
     is_first: bool,
+    examined: u64,
     summary: ScanSummary,
     empty_chunks: BTreeSet<ChunkId>,
 }
@@ -83,7 +86,7 @@ impl ChunkScanner {
     async fn scan_all(&self, scan: &mut Scan, dead_daemons: &mut DeadDaemons) -> std::io::Result<()> {
         let mut ledger = Ledger::begin(&self.manager)?;
         let mut after = ChunkId(0);
-        loop {
+        for pages in 1_u64.. {
             let page = state::chunks(&*self.manager.kv(), after, PAGE)?;
             self.scan_page(scan, &page);
             self.cut_chunks.note(&self.manager, &page);
@@ -93,6 +96,9 @@ impl ChunkScanner {
             let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
             after = ChunkId(last.chunk);
             dead_daemons.queue_page(&self.manager);
+            if pages.is_multiple_of(INTERIM_PAGES) {
+                self.report_interim(scan);
+            }
             tokio::time::sleep(PAUSE).await;
         }
 
@@ -100,6 +106,14 @@ impl ChunkScanner {
         self.manager.space.publish(ledger, self.manager.now());
         FINISHED.add(1);
         Ok(())
+    }
+
+    fn report_interim(&self, scan: &Scan) {
+        let manager = &*self.manager;
+        manager.repairs.expire_backoffs(manager.now());
+        if scan.is_first {
+            *manager.scanner.summary() = ScanSummary { partial: Some(scan.examined), ..scan.summary.clone() };
+        }
     }
 
     fn scan_page(&self, scan: &mut Scan, page: &[ChunkState]) {
@@ -112,6 +126,7 @@ impl ChunkScanner {
 
         for chunk in page.iter().filter(|chunk| !chunk.is_fragment()) {
             let id = ChunkId(chunk.chunk);
+            scan.examined += 1;
             if uses_forms {
                 manager.conversions.queue().note(chunk, manager.now(), merge_delay);
             }
