@@ -12,7 +12,8 @@ use dfs_proto::v1::Form;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ByteRange, ChunkState, ExtentRow, GatherPiece, Move};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, NodeId};
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -127,15 +128,17 @@ impl Waiting {
     /// The chunks that are due: those that never failed first, then by most space freed. A chunk is due when
     /// it has lost no bytes for `after`. One that keeps losing bytes is due after [`COMPACT_PATIENCE`] times
     /// as long.
-    #[must_use]
-    pub fn due(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
+    pub fn due(&self, now: Duration, after: Duration) -> impl Iterator<Item = ChunkId> + use<> {
         let is_ripe = |seen: &Seen| {
             let waited = seen.changed_at + after <= now || seen.since + after * COMPACT_PATIENCE <= now;
             waited && seen.backoff_until <= now
         };
-        let mut due: Vec<_> = self.0.iter().filter(|(_, seen)| is_ripe(seen)).collect();
-        due.sort_by_key(|(id, seen)| (seen.failures > 0, std::cmp::Reverse(seen.gain), **id));
-        due.into_iter().map(|(id, _)| *id).collect()
+
+        // A compaction takes few of them, so they are not all sorted.
+        let ripe = self.0.iter().filter(|(_, seen)| is_ripe(seen));
+        let mut due: BinaryHeap<_> =
+            ripe.map(|(id, seen)| (seen.failures == 0, seen.gain, Reverse(*id))).collect();
+        std::iter::from_fn(move || due.pop().map(|(.., Reverse(id))| id))
     }
 }
 
@@ -144,7 +147,7 @@ impl Waiting {
 fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
     let mut free: Vec<u64> =
         candidates.iter().filter(|one| one.is_open()).map(|one| one.free.get()).collect();
-    free.sort_unstable_by_key(|free| std::cmp::Reverse(*free));
+    free.sort_unstable_by_key(|free| Reverse(*free));
     free.truncate(usize::try_from(replicas.max(1)).unwrap_or(usize::MAX));
     free.last().map_or(ByteLen(0), |free| ByteLen(free - free / 16))
 }
@@ -280,6 +283,10 @@ mod tests {
         Duration::from_secs(1000 + seconds)
     }
 
+    fn due(waiting: &Waiting, seconds: u64) -> Vec<ChunkId> {
+        waiting.due(at(seconds), AFTER).collect()
+    }
+
     #[test]
     fn less_than_half_live_and_sealed() {
         assert!(is_sparse(&chunk(1, 49, 100)) && !is_sparse(&chunk(1, 50, 100)));
@@ -293,24 +300,24 @@ mod tests {
         let mut waiting = Waiting::default();
         waiting.note(&chunk(1, 40, 100), 0, at(0));
         waiting.note(&chunk(2, 10, 100), 0, at(0));
-        assert_eq!((waiting.due(at(9), AFTER), waiting.total()), (vec![], (2, 150)));
+        assert_eq!((due(&waiting, 9), waiting.total()), (vec![], (2, 150)));
 
         waiting.note(&chunk(1, 30, 100), 0, at(9));
         waiting.note(&chunk(2, 10, 100), 0, at(9));
-        assert_eq!(waiting.due(at(10), AFTER), ids(&[2]));
-        assert_eq!(waiting.due(at(19), AFTER), ids(&[2, 1]), "the one first that gives back more");
+        assert_eq!(due(&waiting, 10), ids(&[2]));
+        assert_eq!(due(&waiting, 19), ids(&[2, 1]), "the one first that gives back more");
         for second in 10..60 {
             waiting.note(&chunk(1, 100 - second, 1000), 0, at(second));
         }
 
-        assert_eq!(waiting.due(at(59), AFTER), ids(&[2]));
-        assert_eq!(waiting.due(at(60), AFTER), ids(&[1, 2]));
+        assert_eq!(due(&waiting, 59), ids(&[2]));
+        assert_eq!(due(&waiting, 60), ids(&[1, 2]));
         waiting.back_off(ChunkId(1), at(60), AFTER, true);
         assert!(waiting.is_suspect(ChunkId(1)) && !waiting.is_suspect(ChunkId(2)));
-        assert_eq!((waiting.due(at(60), AFTER), waiting.due(at(70), AFTER)), (ids(&[2]), ids(&[2, 1])));
+        assert_eq!((due(&waiting, 60), due(&waiting, 70)), (ids(&[2]), ids(&[2, 1])));
 
         waiting.back_off(ChunkId(1), at(70), AFTER, false);
-        assert_eq!((waiting.due(at(80), AFTER), waiting.due(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
+        assert_eq!((due(&waiting, 80), due(&waiting, 90)), (ids(&[2]), ids(&[2, 1])));
         // A chunk that needs no compaction any more leaves the queue.
         waiting.note(&chunk(2, 0, 100), 0, at(70));
         waiting.forget(ChunkId(1));

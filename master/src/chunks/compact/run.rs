@@ -94,12 +94,10 @@ impl Compactions {
     }
 
     /// The chunks that are due and not busy.
-    fn due(&self, rewrites: &Rewrites, now: Duration, after: Duration) -> Vec<ChunkId> {
+    fn due(&self, rewrites: &Rewrites, now: Duration, after: Duration) -> impl Iterator<Item = ChunkId> {
         let after = rewrites.required_idle_time(now, after);
-        let inner = self.inner();
-        let mut due = inner.waiting.due(now, after);
-        due.retain(|chunk| !rewrites.is_busy(*chunk) && !rewrites.urgent().contains(*chunk));
-        due
+        let due = self.inner().waiting.due(now, after);
+        due.filter(|chunk| !rewrites.is_busy(*chunk) && !rewrites.urgent().contains(*chunk))
     }
 
     fn finish(&self, rewrites: &Rewrites, sources: &[ChunkState], outcome: Outcome, now: Duration) {

@@ -1,6 +1,7 @@
 //! Finds fragmented files that nobody reads, from a sample of the extents of each chunk with many short ones.
 //!
-//! A new leader begins at the first chunk, so an election loses no file. Commits pay nothing for it.
+//! A new leader reads the recent chunks and the old ones side by side, so an election loses no file and delays
+//! no new one. Commits pay nothing for it.
 
 use super::FragmentedFiles;
 use crate::chunks::manager::ChunkManager;
@@ -29,10 +30,36 @@ struct Sampled {
     joined: u64,
 }
 
+/// The chunks up to `old`, and those above `boundary` up to `recent`, have been read.
+struct Cursors {
+    old: u64,
+    boundary: u64,
+    recent: u64,
+}
+
+impl Cursors {
+    fn new(next_chunk: u64) -> Self {
+        let boundary = next_chunk.saturating_sub(PAGE as u64);
+        Self { old: 0, boundary, recent: boundary }
+    }
+
+    /// The next chunks. `read_after` returns a page of them.
+    fn advance(&mut self, read_after: impl Fn(u64) -> io::Result<Vec<u64>>) -> io::Result<Vec<u64>> {
+        let mut old = if self.old < self.boundary { read_after(self.old)? } else { Vec::new() };
+        let recent = read_after(self.recent)?;
+        old.retain(|chunk| *chunk <= self.boundary);
+
+        self.old = old.last().copied().unwrap_or(self.boundary);
+        self.recent = recent.last().copied().unwrap_or(self.recent);
+        Ok([old, recent].concat())
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Finder {
-    last_chunk: u64,
-    /// The chunks up to that one which may still grow.
+    /// None before the first search.
+    cursors: Option<Cursors>,
+    /// The chunks that were read and may still grow.
     unsealed: BTreeMap<ChunkId, Sampled>,
     rest_until: Duration,
 }
@@ -44,9 +71,12 @@ impl Finder {
         }
 
         let kv = manager.kv();
-        for chunk in state::chunks(&*kv, ChunkId(self.last_chunk), PAGE)? {
-            self.last_chunk = chunk.chunk;
-            self.unsealed.insert(ChunkId(chunk.chunk), Sampled::default());
+        let next_chunk = state::cluster_row(&*kv)?.map_or(0, |cluster| cluster.next_chunk);
+        let cursors = self.cursors.get_or_insert_with(|| Cursors::new(next_chunk));
+        let read_after =
+            |after| Ok(state::chunks(&*kv, ChunkId(after), PAGE)?.iter().map(|chunk| chunk.chunk).collect());
+        for chunk in cursors.advance(read_after)? {
+            self.unsealed.insert(ChunkId(chunk), Sampled::default());
         }
 
         for (id, mut sampled) in std::mem::take(&mut self.unsealed) {
@@ -92,4 +122,24 @@ fn sample(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_reads_the_newest_chunks_first_and_every_chunk_once() {
+        let all = || (1..10_000).step_by(2);
+        let read_after = |after| Ok(all().filter(|chunk| *chunk > after).take(PAGE).collect());
+        let mut cursors = Cursors::new(10_000);
+
+        let mut read = cursors.advance(read_after).unwrap();
+        assert!(read.contains(&9_999));
+        for _ in 0..10 {
+            read.extend(cursors.advance(read_after).unwrap());
+        }
+        read.sort_unstable();
+        assert!(read.into_iter().eq(all()));
+    }
 }

@@ -4,7 +4,7 @@
 use super::forecast::Forecast;
 use super::members::Subject;
 use super::plan::{Step, Urgency};
-use super::queue::Claim;
+use super::queue::{Claim, Repairs};
 use super::targets::MoveTargets;
 use crate::chunks::host_loss;
 use crate::chunks::manager::ChunkManager;
@@ -69,7 +69,8 @@ impl BackgroundJob for Repairer {
 
             forecast.expire(manager.now());
             while running.len() < STEPS_AT_ONCE
-                && let Some((chunk, claim, step)) = next_step(&manager, &forecast)
+                && let Some((chunk, claim, step)) =
+                    next_step(repairs, || first_step(&manager, &forecast)).await
             {
                 let mut pending = None;
                 let mut involved = Vec::new();
@@ -120,15 +121,15 @@ fn forecast_copy(
 
 /// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk
 /// scanner finds them again. Chunks whose possible targets are all busy stay.
-fn next_step<'a>(manager: &'a ChunkManager, forecast: &Forecast) -> Option<(ChunkState, Claims<'a>, Step)> {
-    let repairs = &manager.repairs;
+async fn next_step<T>(repairs: &Repairs, first_step: impl Fn() -> (Option<T>, bool)) -> Option<T> {
     for _ in 0..ROUNDS {
-        let (step, forgotten) = first_step(manager, forecast);
+        let (step, forgotten) = first_step();
         if step.is_some() || !forgotten {
             return step;
         }
     }
-    // Very many chunks may need nothing. Return, so that the running copies are polled in between.
+    // Very many chunks may need nothing. Let other tasks run, and return so that the running copies are polled.
+    tokio::task::yield_now().await;
     repairs.wake.notify_one();
     None
 }
@@ -508,4 +509,20 @@ fn enqueue(manager: &ChunkManager, id: ChunkId, subject: &Subject<'_>) -> bool {
         None => {}
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn a_long_run_of_chunks_that_need_nothing_lets_other_tasks_run() {
+        let repairs = Repairs::default();
+        assert_eq!(next_step(&repairs, || (Some(7), true)).now_or_never(), Some(Some(7)));
+        assert_eq!(next_step::<u8>(&repairs, || (None, true)).now_or_never(), None);
+
+        assert_eq!(next_step::<u8>(&repairs, || (None, true)).await, None);
+        assert!(repairs.wake.notified().now_or_never().is_some());
+    }
 }

@@ -19,6 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PAGE: usize = 256;
+/// After a full page, the job pauses so many times as long as reading it took. Every directory with a quota is
+/// on the list.
+const REST_FACTOR: u32 = 10;
 
 const TAKEN: Total = Total("taken_snapshots");
 const DELETED: Total = Total("deleted_snapshots");
@@ -49,7 +52,9 @@ impl PeriodicJob for Scheduler {
         let previous = std::mem::take(&mut self.last_runs);
         let mut after = InodeNo(0);
         loop {
+            let began = self.namespace.now();
             let page = usage::policies(&Tx::new(&*kv), after, PAGE)?;
+            let rest = (page.len() == PAGE).then(|| self.namespace.now().saturating_sub(began) * REST_FACTOR);
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = *last;
 
@@ -62,7 +67,11 @@ impl PeriodicJob for Scheduler {
                 };
                 self.last_runs.insert(dir, run);
             }
-            tokio::task::yield_now().await;
+
+            match rest {
+                Some(rest) => tokio::time::sleep(rest).await,
+                None => tokio::task::yield_now().await,
+            }
         }
     }
 }
