@@ -23,6 +23,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Further unused orphans are only in the state, until the reaper reads them from there.
 const QUEUE_MAX: usize = 1 << 16;
+/// So are further orphans that a dormant session only may have open. After an election that can be every file.
+const HELD_MAX: usize = 1 << 16;
 
 /// An in-flight Create with `open`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -65,6 +67,10 @@ pub struct OpenTable {
     first_omitted: Option<InodeNo>,
     reaping: BTreeSet<InodeNo>,
     held: BTreeMap<InodeNo, Hold>,
+    /// About how many further orphans are held. Each full scan counts them again.
+    unlisted_held: usize,
+    /// Those are being read and queued again.
+    is_relisting: bool,
     /// Queued orphans that were held, and whose space is needed.
     yielding: BTreeSet<InodeNo>,
     creating: BTreeSet<Ticket>,
@@ -187,6 +193,29 @@ impl OpenTable {
         }
     }
 
+    /// Takes an orphan from a scan of the state. False: it is held and not listed, and the scan counts it.
+    pub(crate) fn found(&mut self, ino: InodeNo, hold_on: impl Fn(InodeNo) -> Option<Hold>) -> bool {
+        let has_no_room = self.held.len() >= HELD_MAX && !self.orphans.contains(&ino) && !self.is_open(ino);
+        let stays_unlisted = has_no_room && hold_on(ino) == Some(Hold::MaybeOpen);
+        if !stays_unlisted {
+            self.orphaned(ino);
+        }
+        !stays_unlisted
+    }
+
+    /// Takes the count of a scan of all orphans.
+    pub(crate) fn counted_unlisted(&mut self, held: usize) {
+        self.unlisted_held = held;
+    }
+
+    /// Has the held orphans that are only in the state read again.
+    fn rescan_unlisted(&mut self) {
+        if std::mem::take(&mut self.unlisted_held) > 0 {
+            self.first_omitted = Some(InodeNo(0));
+            self.is_relisting = true;
+        }
+    }
+
     /// Whether a later scan will begin at or before this orphan.
     pub(crate) fn has_omitted_up_to(&self, ino: InodeNo) -> bool {
         self.first_omitted.is_some_and(|first| first <= ino)
@@ -214,9 +243,9 @@ impl OpenTable {
         hold_on: impl Fn(InodeNo) -> Option<Hold>,
     ) -> Vec<InodeNo> {
         let mut taken = Vec::new();
-        let held_max = self.held.len().saturating_add(max);
+        let held_max = self.held_count().saturating_add(max);
         while taken.len() < max
-            && self.held.len() < held_max
+            && self.held_count() < held_max
             && let Some((ino, bound)) = self.queue.front().copied()
         {
             if self.creating.first().is_some_and(|oldest| *oldest < bound) {
@@ -231,39 +260,49 @@ impl OpenTable {
             if self.counts.contains_key(&ino) || !self.orphans.contains(&ino) {
                 continue;
             }
-            if let Some(hold) = hold_on(ino).filter(|_| !yields) {
-                self.held.insert(ino, hold);
-            } else {
-                self.orphans.remove(&ino);
-                self.reaping.insert(ino);
-                taken.push(ino);
+            match hold_on(ino).filter(|_| !yields) {
+                Some(Hold::MaybeOpen) if self.held.len() >= HELD_MAX => {
+                    self.orphans.remove(&ino);
+                    self.unlisted_held += 1;
+                }
+                Some(hold) => drop(self.held.insert(ino, hold)),
+                None => {
+                    self.orphans.remove(&ino);
+                    self.reaping.insert(ino);
+                    taken.push(ino);
+                }
             }
         }
 
+        self.is_relisting &= !self.queue.is_empty() || self.first_omitted.is_some();
         taken
     }
 
     /// Queues the held orphans again, because a dormant session has ended.
     pub(crate) fn review_held(&mut self) {
+        self.rescan_unlisted();
         for ino in std::mem::take(&mut self.held).into_keys() {
             self.queue_if_unused(ino);
         }
     }
 
-    /// Gives up the orphans with the weakest hold, and returns their number.
+    /// Gives up the listed orphans with the weakest hold, and returns their number. While unlisted ones
+    /// are about to take their place, it is at least 1.
     pub(crate) fn yield_held(&mut self) -> usize {
-        let weakest = self.held.values().min().copied();
+        self.rescan_unlisted();
+        let weakest =
+            if self.is_relisting { Some(Hold::MaybeOpen) } else { self.held.values().min().copied() };
         let given_up: Vec<_> = self.held.extract_if(.., |_, hold| Some(*hold) == weakest).collect();
         for (ino, _) in &given_up {
             self.queue_if_unused(*ino);
             self.yielding.extend(self.queued.get(ino));
         }
-        given_up.len()
+        given_up.len().max(usize::from(self.is_relisting))
     }
 
     /// How many orphans are held for dormant sessions.
     pub(crate) fn held_count(&self) -> usize {
-        self.held.len()
+        self.held.len() + self.unlisted_held
     }
 
     /// The inodes that a session has open, in ascending order.
@@ -378,6 +417,29 @@ mod tests {
         opens.review_held();
         assert_eq!(opens.take_unused(10), [INO]);
         assert_eq!(opens.yield_held(), 0);
+    }
+
+    #[test]
+    fn further_held_orphans_stay_in_the_state_until_there_is_room_or_their_session_ends() {
+        let mut opens = OpenTable::default();
+        let hold_on = |ino| Some(if ino == INO { Hold::Open } else { Hold::MaybeOpen });
+        for ino in (100..).take(3 * HELD_MAX).map(InodeNo).chain([INO]) {
+            opens.orphaned(ino);
+            assert!(opens.take_unheld(1, hold_on).is_empty());
+        }
+        assert_eq!((opens.orphans.len(), opens.held_count()), (HELD_MAX + 1, 3 * HELD_MAX + 1));
+
+        let unlisted = InodeNo(100 + 2 * HELD_MAX as u64);
+        assert!(!opens.found(unlisted, hold_on) && !opens.has_unused());
+        assert_eq!(opens.yield_held(), HELD_MAX);
+        assert_eq!(opens.take_unheld(HELD_MAX, hold_on).len(), HELD_MAX);
+        assert_eq!((opens.yield_held(), opens.has_unused()), (1, false), "the open one gives way last");
+        assert_eq!(opens.take_omitted(), Some(InodeNo(0)));
+        assert!(opens.found(unlisted, hold_on));
+
+        opens.counted_unlisted(1);
+        opens.review_held();
+        assert_eq!((opens.take_omitted(), opens.held_count()), (Some(InodeNo(0)), 0));
     }
 
     #[test]

@@ -126,6 +126,8 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
 
 /// Adds the orphans above `after` to the open file table, as far as it has room.
 async fn scan_orphans(namespace: &Namespace, mut after: InodeNo) {
+    let is_from_start = after == InodeNo(0);
+    let mut unlisted = 0;
     loop {
         let page = match state::orphans(&*namespace.kv(), after, ORPHAN_PAGE) {
             Ok(page) => page,
@@ -136,9 +138,12 @@ async fn scan_orphans(namespace: &Namespace, mut after: InodeNo) {
         };
 
         {
-            let mut tables = namespace.tables();
+            let tables = &mut *namespace.tables();
             for ino in &page {
-                tables.opens.orphaned(*ino);
+                unlisted += usize::from(!tables.opens.found(*ino, |ino| tables.dormant.hold_on(ino)));
+            }
+            if is_from_start {
+                tables.opens.counted_unlisted(unlisted);
             }
         }
 
