@@ -58,6 +58,12 @@ impl Context {
         Ok(self.admin()?.with_key(key))
     }
 
+    /// As [`Context::signing_admin`], for a request that reads all chunks. It never waits less than usual.
+    pub fn scanning_admin(&self, key_file: &KeyFile) -> Result<Client> {
+        let usual = Policy::Command { operation_timeout: None }.response_timeout();
+        Ok(self.signing_admin(key_file)?.with_response_timeout(scan_timeout(self.timeout_s).max(usual)))
+    }
+
     /// The leader's status, without the sessions.
     pub async fn status(&self) -> Result<StatusReply> {
         self.status_with(StatusRequest::default()).await
@@ -119,5 +125,22 @@ impl Context {
                 Err(_) => {}
             }
         }
+    }
+}
+
+/// How long the leader may take for a request that reads a whole table. Only `--timeout` limits that: the
+/// connection's keep-alive notices a leader that has stopped.
+pub fn scan_timeout(timeout_s: Option<u64>) -> Duration {
+    timeout_s.filter(|seconds| *seconds > 0).map_or(Duration::MAX, Duration::from_secs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_user_limits_a_scan() {
+        let limits = [None, Some(0), Some(7)].map(scan_timeout);
+        assert_eq!(limits, [Duration::MAX, Duration::MAX, Duration::from_secs(7)]);
     }
 }

@@ -30,7 +30,7 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let dry_run = args.dry_run;
     let progress = context.output.activity("scanning the chunks");
-    let reply = context.signing_admin(&args.key)?.call(GcRequest { dry_run, ..Default::default() }).await?;
+    let reply = context.scanning_admin(&args.key)?.call(GcRequest { dry_run, ..Default::default() }).await?;
 
     if let Some(seconds) = args.wait {
         let is_done =

@@ -40,7 +40,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
     };
 
     let request = KeysRequest { action: action.into(), ..Default::default() };
-    let reply = context.signing_admin(&key)?.call(request).await?;
+    let reply = context.scanning_admin(&key)?.call(request).await?;
 
     let KeysReply { current, wrapping_key, wrapping_key_source: source, changed, .. } = &reply;
     let outcome = match action {

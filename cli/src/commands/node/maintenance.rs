@@ -1,17 +1,13 @@
 //! `dfs node maintenance` and `dfs node ok-to-stop`.
 
 use super::names;
-use crate::admin::KeyFile;
+use crate::admin::{KeyFile, scan_timeout};
 use crate::context::Context;
 use crate::error::{CliError, print_error};
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{CheckStopReply, CheckStopRequest, OverviewRequest, SetMaintenanceRequest};
 use dfs_proto::limits::MAINTENANCE_MAX_S;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// The wait for a verdict without `--timeout`. The leader may have to read every inode.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args, Debug)]
 #[command(group(clap::ArgGroup::new("change").required(true).args(["seconds", "end"])))]
@@ -75,12 +71,7 @@ pub async fn set(context: &Context, args: Args) -> Result {
 
 pub async fn check_stop(context: &Context, args: StopArgs) -> Result {
     let request = find_servers(context, &args.names).await?;
-    let limit = match context.timeout_s {
-        None => VERDICT_TIMEOUT,
-        Some(0) => Duration::MAX,
-        Some(seconds) => Duration::from_secs(seconds),
-    };
-    let admin = context.admin()?.with_response_timeout(limit);
+    let admin = context.admin()?.with_response_timeout(scan_timeout(context.timeout_s));
 
     let CheckStopReply { obstacles, notes } = admin.call(request.clone()).await?;
     let verdict = json::StopVerdict {
