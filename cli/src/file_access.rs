@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
+const BATCH_ENTRIES: usize = 1 << 14;
 /// As Linux's MAXSYMLINKS.
 const SYMLINKS_MAX: usize = 40;
 
@@ -165,41 +166,55 @@ impl Remote {
 
     /// Everything in a directory with its attributes, sorted by name.
     pub async fn list(&self, ino: InodeNo, path: &[u8]) -> Result<Vec<DirEntry>> {
-        let mut entries: Vec<DirEntry> = Vec::new();
-        let add = |page: Vec<DirEntry>| {
-            entries.extend(page);
-            Ok(())
-        };
-        self.each_page(ino, path, add).await?;
+        let mut listing = Listing::new(ino, path);
+        let mut entries = Vec::new();
+        while listing.has_more() {
+            entries.extend(listing.next_batch(self).await?);
+        }
 
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }
+}
 
-    /// The same a page at a time, and unsorted.
-    pub async fn each_page(
-        &self,
-        ino: InodeNo,
-        path: &[u8],
-        mut each: impl FnMut(Vec<DirEntry>) -> Result,
-    ) -> Result {
-        let mut cookie = 0;
-        loop {
-            let page = self
-                .client
-                .read_dir(&self.cred, ino, cookie, limits::DIR_PAGE_MAX, true)
-                .await
-                .about(format::name(path))?;
+/// Reads a directory in batches, so that no command holds millions of entries. Entries may be removed or added between two batches.
+pub struct Listing {
+    ino: InodeNo,
+    pub path: Vec<u8>,
+    /// None: it has ended or failed.
+    cookie: Option<u64>,
+}
+
+impl Listing {
+    pub fn new(ino: InodeNo, path: &[u8]) -> Self {
+        Self { ino, path: path.to_vec(), cookie: Some(0) }
+    }
+
+    pub fn ino(&self) -> InodeNo {
+        self.ino
+    }
+
+    pub fn has_more(&self) -> bool {
+        self.cookie.is_some()
+    }
+
+    /// The next entries with their attributes, sorted by name among themselves.
+    pub async fn next_batch(&mut self, remote: &Remote) -> Result<Vec<DirEntry>> {
+        let mut entries = Vec::new();
+        while entries.len() < BATCH_ENTRIES
+            && let Some(cookie) = self.cookie.take()
+        {
+            let page =
+                remote.client.read_dir(&remote.cred, self.ino, cookie, limits::DIR_PAGE_MAX, true).await;
+            let page = page.about(format::name(&self.path))?;
 
             // A page without entries that claims not to be the end must not become a loop without end.
-            let Some(last) = page.entries.last() else { break };
-            cookie = last.cookie;
-            each(page.entries)?;
-            if page.end {
-                break;
-            }
+            self.cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+            entries.extend(page.entries);
         }
-        Ok(())
+
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(entries)
     }
 }
 

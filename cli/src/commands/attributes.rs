@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
-use crate::file_access::{Last, Remote, join};
+use crate::file_access::{Last, Listing, Remote, join};
 use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind, SetAttr};
@@ -35,7 +35,7 @@ impl Targets {
         let mut each = Each::new();
         let mut changed = 0_u64;
         let mut batch = Vec::new();
-        let mut dirs = Vec::new();
+        let mut listings = Vec::new();
         for path in &self.paths {
             batch.extend(
                 each.record(remote.existing(path.as_bytes(), last).await)?
@@ -57,14 +57,16 @@ impl Targets {
                 changed += u64::from(each.record(result)?.is_some());
             }
 
-            dirs.extend(batch.drain(..).filter(|(_, attr)| self.recursive && attr.kind() == Kind::Dir));
-            let Some((path, dir)) = dirs.pop() else { break };
-            for entry in each.record(remote.list(InodeNo(dir.ino), &path).await)?.unwrap_or_default() {
+            let dirs = batch.drain(..).filter(|(_, attr)| self.recursive && attr.kind() == Kind::Dir);
+            listings.extend(dirs.map(|(path, dir)| Listing::new(InodeNo(dir.ino), &path)));
+            let Some(listing) = listings.last_mut() else { break };
+            for entry in each.record(listing.next_batch(remote).await)?.unwrap_or_default() {
                 // A listing lacks the changes that other clients buffer, and needs no search permission.
-                let path = join(&path, &entry.name);
-                let attr = remote.client.lookup(&remote.cred, InodeNo(dir.ino), &entry.name).await;
+                let path = join(&listing.path, &entry.name);
+                let attr = remote.client.lookup(&remote.cred, listing.ino(), &entry.name).await;
                 batch.extend(each.record(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
             }
+            listings.pop_if(|listing| !listing.has_more());
         }
 
         context.output.summary(&json::Changed { changed }, &format!("changed {changed}"))?;

@@ -4,7 +4,7 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Place, Remote, base_name, ends_with_dot, join, missing};
+use crate::file_access::{Last, Listing, Place, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use dfs_client::v1::{Attr, Create, DirEntry, ErrorCode, Kind, SetAttr};
@@ -114,15 +114,16 @@ impl Copier<'_> {
         let mut copies = HashSet::new();
         while let Some(dir) = pending.pop() {
             copies.insert(dir.copy.ino);
-            let entries = each
-                .record(remote.list(InodeNo(dir.source.ino), &dir.source_path).await)?
-                .unwrap_or_default();
+            let mut listing = Listing::new(InodeNo(dir.source.ino), &dir.source_path);
+            while listing.has_more() {
+                let entries = each.record(listing.next_batch(remote).await)?.unwrap_or_default();
 
-            // A copy that another client moves into the source would be copied without end.
-            let entries = entries.iter().filter(|entry| !copies.contains(&entry.ino));
-            let copying = futures::stream::iter(entries).map(|entry| self.copy_entry(&dir, entry));
-            for result in copying.buffered(PARALLEL).collect::<Vec<_>>().await {
-                pending.extend(each.record(result)?.flatten());
+                // A copy that another client moves into the source would be copied without end.
+                let entries = entries.iter().filter(|entry| !copies.contains(&entry.ino));
+                let copying = futures::stream::iter(entries).map(|entry| self.copy_entry(&dir, entry));
+                for result in copying.buffered(PARALLEL).collect::<Vec<_>>().await {
+                    pending.extend(each.record(result)?.flatten());
+                }
             }
             filled.push(dir);
         }

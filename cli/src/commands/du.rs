@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
-use crate::file_access::{Last, Remote};
+use crate::file_access::{Last, Listing, Remote};
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
@@ -92,20 +92,24 @@ async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {
 /// Snapshots have no counters.
 async fn walk(remote: &Remote, path: &[u8], top: Attr) -> Result<Usage> {
     let mut usage = Usage::default();
-    let mut pending = vec![top];
-    while let Some(attr) = pending.pop() {
-        if attr.kind() == Kind::Dir {
-            usage.directories += u64::from(attr.ino != top.ino);
-            pending.extend(
-                remote.list(InodeNo(attr.ino), path).await?.into_iter().filter_map(|entry| entry.attr),
-            );
-        } else {
-            let size = if attr.kind() == Kind::File { attr.size } else { 0 };
-            usage.files += 1;
-            usage.bytes = usage.bytes.saturating_add(size);
-            usage.stored_bytes = usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
+    let mut batch = vec![top];
+    let mut listings = Vec::new();
+    loop {
+        for attr in batch {
+            if attr.kind() == Kind::Dir {
+                usage.directories += u64::from(attr.ino != top.ino);
+                listings.push(Listing::new(InodeNo(attr.ino), path));
+            } else {
+                let size = if attr.kind() == Kind::File { attr.size } else { 0 };
+                usage.files += 1;
+                usage.bytes = usage.bytes.saturating_add(size);
+                usage.stored_bytes =
+                    usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
+            }
         }
-    }
 
-    Ok(usage)
+        let Some(listing) = listings.last_mut() else { return Ok(usage) };
+        batch = listing.next_batch(remote).await?.into_iter().filter_map(|entry| entry.attr).collect();
+        listings.pop_if(|listing| !listing.has_more());
+    }
 }

@@ -3,11 +3,11 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, base_name, ends_with_dot, join, missing};
+use crate::file_access::{Last, Listing, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use bytes::Bytes;
-use dfs_client::v1::Kind;
+use dfs_client::v1::{DirEntry, Kind};
 use dfs_client::{FsResult, InodeNo, Removal};
 use dfs_proto::error::ErrorCode;
 use futures::StreamExt;
@@ -139,26 +139,26 @@ async fn remove_files(
     removed: &mut u64,
 ) -> Result<Level> {
     let mut results = Each::new();
-    let entries = results.record(remote.list(ino, path).await)?.unwrap_or_default();
-    let (directories, others): (Vec<_>, Vec<_>) =
-        entries.into_iter().partition(|entry| entry.kind() == Kind::Dir);
+    let mut listing = Listing::new(ino, path);
+    let mut directories = Vec::new();
+    let unlink = |entry: DirEntry| async move {
+        let result = remote.client.remove_in(removal, &remote.cred, ino, &entry.name, false).await;
+        ignore_not_found(result).about(format::name(&join(path, &entry.name)))
+    };
 
-    let mut unlinks = futures::stream::iter(others)
-        .map(|entry| async move {
-            (
-                ignore_not_found(
-                    remote.client.remove_in(removal, &remote.cred, ino, &entry.name, false).await,
-                ),
-                entry.name,
-            )
-        })
-        .buffer_unordered(AT_ONCE);
+    while listing.has_more() {
+        let mut entries = results.record(listing.next_batch(remote).await)?.unwrap_or_default();
+        let subdirectories = entries.extract_if(.., |entry| entry.kind() == Kind::Dir);
+        directories
+            .extend(subdirectories.map(|entry| (InodeNo(entry.ino), Bytes::copy_from_slice(&entry.name))));
 
-    while let Some((result, name)) = unlinks.next().await {
-        *removed += u64::from(results.record(result.about(format::name(&join(path, &name))))?.is_some());
+        let mut unlinks = futures::stream::iter(entries).map(unlink).buffer_unordered(AT_ONCE);
+        while let Some(result) = unlinks.next().await {
+            *removed += u64::from(results.record(result)?.is_some());
+        }
     }
 
-    let directories = directories.into_iter().rev().map(|entry| (InodeNo(entry.ino), entry.name)).collect();
+    directories.reverse();
     Ok(Level { ino, path_len: path.len(), directories, results })
 }
 

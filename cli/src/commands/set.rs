@@ -5,9 +5,9 @@ use super::storage;
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError, print_error};
-use crate::file_access::{Last, Remote, join};
+use crate::file_access::{Last, Listing, Remote, join};
 use crate::{Result, arguments, format, json};
-use dfs_client::v1::{ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
+use dfs_client::v1::{Attr, ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
 use dfs_client::{ErrorCode, InodeNo};
 use dfs_env::duration;
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
@@ -140,8 +140,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let Some((_, attr)) = each.record(remote.existing(path, Last::Follow).await)? else {
                     continue;
                 };
-                let mut pending = vec![(InodeNo(attr.ino), attr.kind(), path.to_vec())];
-                while let Some((ino, kind, path)) = pending.pop() {
+                let mut walk = Walk::new(&attr, path);
+                while let Some((ino, kind, path)) = walk.next(remote, &mut each).await? {
                     if matches!(kind, Kind::File | Kind::Dir) {
                         let change = SetAttr { ino: ino.get(), ..policy };
                         let is_named = ino.get() == attr.ino;
@@ -155,9 +155,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     }
 
                     if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
-                        pending.extend(
-                            each.record(list_children(remote, ino, &path).await)?.unwrap_or_default(),
-                        );
+                        walk.listings.push(Listing::new(ino, &path));
                     }
                 }
 
@@ -281,14 +279,30 @@ async fn change_inode(
     }
 }
 
-/// What is in a directory.
-async fn list_children(remote: &Remote, ino: InodeNo, path: &[u8]) -> Result<Vec<(InodeNo, Kind, Vec<u8>)>> {
-    let entries = remote.list(ino, path).await?;
-    let entries = entries.into_iter().filter_map(|entry| {
-        let attr = entry.attr?;
-        Some((InodeNo(attr.ino), attr.kind(), join(path, &entry.name)))
-    });
-    Ok(entries.collect())
+/// The inodes that are left to change, with their paths.
+struct Walk {
+    batch: Vec<(InodeNo, Kind, Vec<u8>)>,
+    listings: Vec<Listing>,
+}
+
+impl Walk {
+    fn new(top: &Attr, path: &[u8]) -> Self {
+        Self { batch: vec![(InodeNo(top.ino), top.kind(), path.to_vec())], listings: Vec::new() }
+    }
+
+    async fn next(&mut self, remote: &Remote, each: &mut Each) -> Result<Option<(InodeNo, Kind, Vec<u8>)>> {
+        while self.batch.is_empty()
+            && let Some(listing) = self.listings.last_mut()
+        {
+            let entries = each.record(listing.next_batch(remote).await)?.unwrap_or_default();
+            self.batch.extend(entries.into_iter().filter_map(|entry| {
+                let attr = entry.attr?;
+                Some((InodeNo(attr.ino), attr.kind(), join(&listing.path, &entry.name)))
+            }));
+            self.listings.pop_if(|listing| !listing.has_more());
+        }
+        Ok(self.batch.pop())
+    }
 }
 
 #[cfg(test)]

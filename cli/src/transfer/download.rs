@@ -2,7 +2,7 @@
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::error::{About, CliError};
-use crate::file_access::{Remote, join};
+use crate::file_access::{Listing, Remote, join};
 use crate::{Result, format};
 use bytes::Bytes;
 use dfs_client::v1::{Attr, Kind};
@@ -278,11 +278,13 @@ impl Download {
         jobs: mpsc::Sender<Job>,
         directories: &RefCell<Vec<(Attr, PathBuf)>>,
     ) -> Result {
-        let mut pending = vec![(*attr, path.to_vec(), local.to_owned())];
+        let mut pending = vec![(*attr, path.to_vec(), local.to_owned(), None)];
         let mut first = true;
-        while let Some((attr, path, local)) = pending.pop() {
+        while let Some((attr, path, local, rest)) = pending.pop() {
+            let is_new = rest.is_none();
+            let mut listing = rest.unwrap_or_else(|| Listing::new(InodeNo(attr.ino), &path));
             let listed = match make_directory(&local) {
-                Ok(()) => self.remote.list(InodeNo(attr.ino), &path).await,
+                Ok(()) => listing.next_batch(&self.remote).await,
                 Err(error) => Err(error),
             };
             let entries = match listed {
@@ -295,7 +297,13 @@ impl Download {
             };
 
             first = false;
-            directories.borrow_mut().push((attr, local.clone()));
+            if is_new {
+                directories.borrow_mut().push((attr, local.clone()));
+            }
+            if listing.has_more() {
+                pending.push((attr, path.clone(), local.clone(), Some(listing)));
+            }
+
             for entry in entries {
                 if self.progress.stop.is_stopped() {
                     return Err(CliError::Interrupted);
@@ -318,7 +326,7 @@ impl Download {
                     continue;
                 };
                 if attr.kind() == Kind::Dir {
-                    pending.push((attr, path, local));
+                    pending.push((attr, path, local, None));
                 } else if jobs.send(Job { attr, path, local }).await.is_err() {
                     return Ok(());
                 }

@@ -5,7 +5,7 @@ mod sorted;
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
-use crate::file_access::{Last, Remote, join};
+use crate::file_access::{Last, Listing, Remote, join};
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
@@ -51,7 +51,7 @@ struct Row {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let listing = Listing { context, remote, args: &args, owner_names: OwnerNames::load() };
+            let listing = Lister { context, remote, args: &args, owner_names: OwnerNames::load() };
             let paths = remote.current_dir.unless_given(&args.paths)?;
             let has_headings = args.recursive || paths.len() > 1;
             let mut each = Each::new();
@@ -72,14 +72,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-struct Listing<'a> {
+struct Lister<'a> {
     context: &'a Context,
     remote: &'a Remote,
     args: &'a Args,
     owner_names: OwnerNames,
 }
 
-impl Listing<'_> {
+impl Lister<'_> {
     async fn list_path(
         &self,
         path: Vec<u8>,
@@ -98,10 +98,7 @@ impl Listing<'_> {
         let mut pending = vec![(path, InodeNo(attr.ino))];
         let mut each = Each::new();
         while let Some((path, ino)) = pending.pop() {
-            let mut entries = Sorter::default();
-            let listed =
-                self.remote.each_page(ino, &path, |page| entries.add(page).about(TEMPORARY_FILE)).await;
-            let Some(()) = each.record(listed)? else { continue };
+            let Some(mut entries) = each.record(self.sorted(ino, &path).await)? else { continue };
 
             let mut heading = has_headings.then_some(&path[..]);
             let earlier = pending.len();
@@ -118,6 +115,15 @@ impl Listing<'_> {
             pending[earlier..].reverse();
         }
         each.finish()
+    }
+
+    async fn sorted(&self, ino: InodeNo, path: &[u8]) -> Result<Sorter> {
+        let mut listing = Listing::new(ino, path);
+        let mut entries = Sorter::default();
+        while listing.has_more() {
+            entries.add(listing.next_batch(self.remote).await?).about(TEMPORARY_FILE)?;
+        }
+        Ok(entries)
     }
 
     async fn next_rows(&self, path: &[u8], entries: &mut Sorter) -> Result<Vec<Row>> {
