@@ -5,6 +5,7 @@ use crate::output::table;
 use dfs_client::v1::{
     MasterStatus, NodeStatus, OverviewReply, StatusReply, TierBackup, TierStatus, Timestamp,
 };
+use dfs_proto::monitor::health::is_behind;
 use dfs_proto::time::skew_warning;
 
 /// Whether `dfs cluster upgrade` would raise the level now.
@@ -34,10 +35,17 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
                 (false, true) => "follower",
                 (false, false) => "learner",
             };
-            vec![master.id.to_string(), master.address.clone(), role.to_owned(), master.matched.to_string()]
+            let state = match (master.silent, is_behind(master, masters)) {
+                (true, _) => "down",
+                (false, true) => "behind",
+                (false, false) => "up",
+            };
+
+            let log = master.matched.to_string();
+            vec![master.id.to_string(), master.address.clone(), role.to_owned(), log, state.to_owned()]
         })
         .collect();
-    table(&[">MASTER", "ADDRESS", "ROLE", ">LOG"], &rows)
+    table(&[">MASTER", "ADDRESS", "ROLE", ">LOG", "STATE"], &rows)
 }
 
 /// The chunk daemons, for people.

@@ -50,6 +50,8 @@ pub struct ReplicaState {
     pub disk_reserve: Arc<DiskReserve>,
     /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
+    /// Set by the leader: the voters that lack disk space. A leaf lock.
+    pub full_voters: Mutex<Vec<u64>>,
     /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be
     /// applied.
     pub owed: AtomicU64,
@@ -135,6 +137,7 @@ impl ReplicaState {
             leader_lease: LeaderLease::default(),
             disk_reserve,
             crowded: AtomicBool::new(false),
+            full_voters: Mutex::default(),
             owed: AtomicU64::new(0),
             apply_time: Mutex::default(),
             cold_reads: Arc::default(),

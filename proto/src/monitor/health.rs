@@ -1,6 +1,7 @@
 //! The verdict on a cluster's status, for `dfs health` and the console.
 
-use crate::v1::{OverviewReply, StatusReply, TierStatus};
+use crate::limits::LEARNER_LAG_ENTRIES;
+use crate::v1::{MasterStatus, OverviewReply, StatusReply, TierStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -15,6 +16,7 @@ pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
     let counts = [
         (Health::Degraded, overview.faulty_key_files, "lost or changed key files of masters"),
         (Health::Degraded, overview.host_dependent_chunks, "chunks that depend on one host"),
+        (Health::Degraded, overview.full_masters.len() as u64, "masters with a full disk"),
     ];
 
     let mut found: Vec<_> = overview.status.iter().flat_map(problems).chain(describe(counts)).collect();
@@ -26,6 +28,8 @@ pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
 #[must_use]
 pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
     let up = status.nodes.iter().filter(|node| node.state == "up").count() as u64;
+    let lagging = status.masters.iter().filter(|master| master.voter && is_behind(master, &status.masters));
+    let lagging = lagging.count() as u64;
     let storage = status.storage.clone().unwrap_or_default();
     let is_sole_copy = |name: &str| {
         storage
@@ -55,6 +59,7 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
             status.masters.iter().filter(|master| master.silent).count() as u64,
             "masters down",
         ),
+        (Health::Degraded, lagging, "masters far behind"),
         (Health::Degraded, status.nodes.len() as u64 - up, "chunk daemons down"),
         (
             Health::Degraded,
@@ -70,9 +75,33 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
     describe(counts).chain(is_full.then(|| (Health::Degraded, "no free space".to_owned()))).collect()
 }
 
+/// Whether a master answers, but lacks so much of the log that commits would stall without the others.
+#[must_use]
+pub fn is_behind(master: &MasterStatus, all: &[MasterStatus]) -> bool {
+    let last = all.iter().map(|other| other.matched).max().unwrap_or(0);
+    !master.silent && master.matched.saturating_add(LEARNER_LAG_ENTRIES) < last
+}
+
 fn describe(
     counts: impl IntoIterator<Item = (Health, u64, &'static str)>,
 ) -> impl Iterator<Item = (Health, String)> {
     let found = counts.into_iter().filter(|(_, count, _)| *count > 0);
     found.map(|(health, count, what)| (health, format!("{what}: {count}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_is_far_behind_degrades_the_cluster() {
+        let is_reported = |matched, voter| {
+            let leader = MasterStatus { matched: 5_000, voter: true, ..MasterStatus::default() };
+            let masters = vec![leader, MasterStatus { matched, voter, ..MasterStatus::default() }];
+            let found = problems(&StatusReply { masters, ..StatusReply::default() });
+            found.contains(&(Health::Degraded, "masters far behind: 1".to_owned()))
+        };
+        assert!(is_reported(3_999, true));
+        assert!(!is_reported(4_000, true) && !is_reported(0, false));
+    }
 }

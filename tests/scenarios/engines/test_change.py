@@ -60,6 +60,7 @@ def test_a_group_changes_one_master_at_a_time_and_repairs_damage(sandbox):
     for name, engine in zip(cluster.masters, ["fjall", "fjall", "sled"], strict=True):
         cluster.stop(name)
         tree.grow()
+        cluster.wait_for("it is listed as down", lambda: " down" in cluster.dfs("master", "ls").stdout)
         cluster.configure(name, {"state_engine": engine})
         cluster.start(name)
         cluster.wait_replicated()

@@ -66,6 +66,16 @@ def test_masters_wait_for_space_and_go_on(sandbox, group):
     tree.verify()
 
 
+def test_one_full_master_degrades_the_cluster(sandbox):
+    cluster = on_small_disks(sandbox, ["fjall", "sled", "fjall"])
+    filler = fill(cluster, "master-3")
+    cluster.wait_for("it is reported", lambda: "masters with a full disk: 1" in cluster.dfs("health", check=False).stdout)
+    assert "the disk of master 3 is full" in cluster.dfs("status").stdout
+
+    filler.unlink()
+    cluster.wait_for("it is healthy", lambda: cluster.succeeds("health"))
+
+
 def test_a_change_without_space_keeps_the_old_store(sandbox):
     cluster = on_small_disks(sandbox, ["sled"])
     tree = Tree(cluster)

@@ -371,10 +371,14 @@ impl Node {
         let short = self.shared.disk_reserve.level() != SpaceLevel::Plenty;
         let voters = group.voters();
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
-        let answers = join_all(asked.map(|(id, address)| self.probe(*id, address, 0))).await;
-        let others = answers.iter().flatten().filter(|row| row.short).count();
+        let answers = join_all(asked.clone().map(|(id, address)| self.probe(*id, address, 0))).await;
+        let full_others =
+            asked.zip(&answers).filter(|(_, answer)| answer.as_ref().is_ok_and(|row| row.short));
+        let full: Vec<u64> = full_others.map(|((id, _), _)| *id).chain(short.then_some(self.id)).collect();
+
         let successor_has_space = answers.iter().flatten().any(|row| !row.short && !row.joining);
-        let crowded = voters.len() - others - usize::from(short) <= voters.len() / 2;
+        let crowded = voters.len() - full.len() <= voters.len() / 2;
+        *self.shared.full_voters.lock() = full;
 
         self.shared.crowded.store(crowded || (short && !successor_has_space), Ordering::Release);
         if short && successor_has_space && !crowded {
@@ -408,9 +412,15 @@ impl Node {
         self.shared.disk_reserve.level() == SpaceLevel::Plenty
     }
 
+    /// The voters that lacked disk space when this leader last asked.
+    pub fn full_voters(&self) -> Vec<u64> {
+        self.shared.full_voters.lock().clone()
+    }
+
     /// Discards the cached result of probing the other masters' free space.
     pub fn invalidate_space_probe(&self) {
         self.shared.crowded.store(false, Ordering::Release);
+        self.shared.full_voters.lock().clear();
     }
 
     /// The masters that respond now, may vote, and have nearly caught up.

@@ -26,6 +26,10 @@ pub fn add_to(
     overview.master_engines =
         status.masters.iter().map(|master| term.leader.upgrades.engine_of(master.id)).collect();
 
+    overview.full_masters = term.leader.master.node.full_voters();
+    let warning = |id| format!("the disk of master {id} is full: free space on it");
+    status.warnings.extend(overview.full_masters.iter().map(warning));
+
     let dependence = term.chunks.scanner.summary().dependence.clone();
     overview.host_dependent_chunks = dependence.chunks();
     status.warnings.extend(dependence.warnings());
