@@ -232,6 +232,13 @@ impl DiskReserve {
         self.place.as_ref().map_or(Ok(()), |place| place.require(bytes, remains))
     }
 
+    /// How much more free space [`Self::has`] needs for `bytes`.
+    pub fn shortfall(&self, bytes: u64) -> u64 {
+        let Some(place) = &self.place else { return 0 };
+        let ballast = if *place.held.lock() { 0 } else { place.reserve / 2 };
+        (bytes + place.reserve / 2 + ballast).saturating_sub((place.free)().unwrap_or(0))
+    }
+
     /// Whether `bytes` can be written without using the reserve.
     pub fn has(&self, bytes: u64) -> bool {
         let Some(place) = &self.place else { return true };
@@ -387,5 +394,13 @@ mod tests {
         let refused = disk_reserve.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
         assert!(is_full(&refused), "{refused}");
         assert_eq!(blocks(), before, "and takes nothing from others");
+    }
+
+    #[test]
+    fn the_shortfall_includes_the_reserve() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk_reserve = DiskReserve::over(dir.path(), 4 << 20, Box::new(|| Ok(10 << 20)));
+        assert!(disk_reserve.has(8 << 20) && !disk_reserve.has(9 << 20));
+        assert_eq!([8 << 20, 9 << 20].map(|bytes| disk_reserve.shortfall(bytes)), [0, 1 << 20]);
     }
 }

@@ -10,6 +10,7 @@ use crate::raft::types::Raft;
 use crate::storage::checkpoint::{self, Kept, ReadPosition};
 use crate::storage::partial_checkpoint::{PartialCheckpoint, TransferId};
 use crate::storage::raft_meta::Vote;
+use crate::storage::state_store::StateEngine;
 use dfs_proto::units::format_bytes;
 use dfs_proto::v1;
 use openraft::Snapshot;
@@ -21,8 +22,12 @@ use tonic::{Status, Streaming};
 
 /// The timeout for the next part of a checkpoint.
 const PART_TIME: Duration = Duration::from_secs(30);
-/// The space that sled needs for a byte of rows, with a margin. An LSM store is smaller than its rows.
+/// The space that sled needs for a byte of rows, with a margin.
 const SLED_FACTOR: u64 = 4;
+/// The space that an LSM store needs for 100 bytes of a compressed checkpoint, with a margin.
+const LSM_PERCENT: u64 = 250;
+
+static LACKS_SPACE: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 
 /// The checkpoint that this master is getting.
 #[derive(Default)]
@@ -70,13 +75,25 @@ fn superseded() -> io::Error {
     io::Error::other("the transfer of this checkpoint was superseded")
 }
 
-fn check_space(shared: &ReplicaState, bytes: u64) -> io::Result<()> {
+fn check_space(shared: &ReplicaState, purpose: &str, bytes: u64) -> io::Result<()> {
     if shared.disk_reserve.has(bytes) {
         return Ok(());
     }
-    let text =
-        format!("this master's disk has no free space for a checkpoint: it needs {}", format_bytes(bytes));
+
+    let lacking = format_bytes(shared.disk_reserve.shortfall(bytes));
+    let text = format!("the receiving master's disk needs {lacking} more free space for {purpose}");
+    if let Some(suppressed) = LACKS_SPACE.now() {
+        tracing::warn!(suppressed, "cannot catch up: {text}");
+    }
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
+}
+
+/// About the size of the store that is built from a checkpoint.
+fn store_bytes(engine: StateEngine, file_bytes: u64, row_bytes: u64) -> u64 {
+    match engine {
+        StateEngine::Sled => SLED_FACTOR * row_bytes,
+        StateEngine::Fjall => row_bytes.min(file_bytes * LSM_PERCENT / 100),
+    }
 }
 
 /// Picks up what an earlier process received. Blocks.
@@ -132,12 +149,12 @@ fn begin(shared: &ReplicaState, start: PartRow) -> io::Result<u64> {
         return Err(superseded());
     }
 
-    check_space(shared, start.file.length.saturating_sub(start.offset))?;
+    check_space(shared, "the checkpoint", start.file.length.saturating_sub(start.offset))?;
     Ok(inbox.stream)
 }
 
 fn write(shared: &ReplicaState, stream: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    check_space(shared, bytes.len() as u64)?;
+    check_space(shared, "the checkpoint", bytes.len() as u64)?;
     let mut inbox = shared.inbox.lock();
     let Content::Partial(partial) = inbox.content_of(stream)? else { return Err(superseded()) };
     partial.write_at(offset, bytes)
@@ -192,8 +209,8 @@ fn verify(shared: &ReplicaState, stream: u64) -> io::Result<(TransferId, Kept)> 
     };
 
     // The master builds the new state store before it deletes the old one.
-    let factor = if shared.store.is_durable() { 1 } else { SLED_FACTOR };
-    check_space(shared, factor * data.row_bytes()?)?;
+    let needed = store_bytes(shared.store.engine(), data.length()?, data.row_bytes()?);
+    check_space(shared, "the new state store", needed)?;
 
     let position = Arc::clone(&inbox.position);
     position.store(0, Ordering::Relaxed);
@@ -230,4 +247,16 @@ pub async fn finish(raft: Raft, shared: Arc<ReplicaState>, stream: u64, vote: Vo
     };
     shared.inbox.lock().content = content;
     Ok(response.map_err(io::Error::other)?.map_err(io::Error::other)?.vote)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compressed_store_needs_no_space_for_uncompressed_rows() {
+        assert_eq!(store_bytes(StateEngine::Fjall, 760, 2_580), 1_900);
+        assert_eq!(store_bytes(StateEngine::Fjall, 2_580, 2_580), 2_580);
+        assert_eq!(store_bytes(StateEngine::Sled, 760, 2_580), 10_320);
+    }
 }
