@@ -21,6 +21,11 @@ use std::time::Duration;
 const RECEIVER_LOG_BYTES: u64 = 4 << 30;
 /// The log's index is in memory, so the number of extra entries is bounded too.
 const RECEIVER_ENTRIES: u64 = 5_000_000;
+/// Beyond half of them, the leader leaves this much time between entries. Each then has more commands, and the
+/// other half lasts for three hours under any load.
+const SLOW_ENTRY_INTERVAL: Duration = Duration::from_millis(5);
+/// It does so only for a receiver that has answered this recently.
+const ACTIVE_FOR: Duration = Duration::from_secs(60);
 /// A trusted store of this size keeps entries for any follower, which is cheaper than writing a checkpoint.
 const LARGE_STATE_BYTES: u64 = 256 << 20;
 /// The limits for that, besides a quarter of the state's size. A start reads the whole log.
@@ -82,6 +87,7 @@ pub struct Retention {
     /// The last index that every follower has.
     slowest: u64,
     receivers: BTreeMap<u64, Receiver>,
+    entry_interval: Option<Duration>,
 }
 
 impl Retention {
@@ -129,8 +135,10 @@ impl Retention {
         NeedsRow { slowest: self.slowest, receivers }
     }
 
-    /// Takes over what the leader reports.
-    pub fn follow(&mut self, needs: NeedsRow) {
+    /// Takes over what the leader reports. Master `own_id` keeps nothing for itself.
+    pub fn follow(&mut self, mut needs: NeedsRow, own_id: u64) {
+        needs.receivers.remove(&own_id);
+        self.entry_interval = None;
         self.slowest = needs.slowest;
         self.receivers.retain(|id, _| needs.receivers.contains_key(id));
         for (id, matched) in needs.receivers {
@@ -156,6 +164,19 @@ impl Retention {
             let silence = now.saturating_sub(*receiver.answered.get_or_insert(now));
             matched < caught_up_at && silence < FORGET_AFTER
         });
+
+        let is_advancing = |receiver: &Receiver| {
+            receiver.error.is_none()
+                && receiver.answered.is_some_and(|at| now.saturating_sub(at) < ACTIVE_FOR)
+        };
+        let is_near_limit = self.extra_entries(target) > RECEIVER_ENTRIES / 2;
+        let slows_down = is_near_limit && self.receivers.values().any(is_advancing);
+        self.entry_interval = slows_down.then_some(SLOW_ENTRY_INTERVAL);
+    }
+
+    /// The least time between two entries, while a receiver would otherwise exceed the limit of their number.
+    pub fn entry_interval(&self) -> Option<Duration> {
+        self.entry_interval
     }
 
     /// Forgets and returns the receivers for which the log would exceed its limits.
@@ -252,7 +273,7 @@ mod tests {
             [(0, None), (300, Some(300)), (7_000, Some(TARGET)), (8_500, Some(TARGET))]
         {
             lead(&mut leader, matched, Duration::ZERO);
-            follower.follow(leader.needs());
+            follower.follow(leader.needs(), 3);
             for master in [&leader, &follower] {
                 assert_eq!(master.purgeable(TARGET, SMALL), purgeable);
                 assert_eq!(master.has_receivers(), matched < 8_000);
@@ -273,6 +294,29 @@ mod tests {
             assert_eq!(retention.abandon_receivers(target, sizes), [2]);
             assert_eq!(retention.purgeable(target, sizes), Some(target));
         }
+    }
+
+    #[test]
+    fn a_receiver_keeps_nothing_for_itself() {
+        let mut receiver = purged_to_100();
+        receiver.follow(NeedsRow { slowest: 0, receivers: [(2, 0)].into() }, 2);
+        assert!(!receiver.has_receivers());
+    }
+
+    #[test]
+    fn entries_are_spaced_near_the_limit_but_only_for_a_receiver_that_advances() {
+        let mut retention = purged_to_100();
+        retention.receiver(2);
+        let mut slows_down = |target, now, error: Option<&str>| {
+            retention.receivers.get_mut(&2).unwrap().error = error.map(str::to_owned);
+            retention.lead(&BTreeMap::from([(1, target), (2, 0)]), target, now);
+            retention.entry_interval().is_some()
+        };
+
+        assert!(!slows_down(RECEIVER_ENTRIES / 2, Duration::ZERO, None));
+        assert!(slows_down(RECEIVER_ENTRIES, Duration::ZERO, None));
+        assert!(!slows_down(RECEIVER_ENTRIES, Duration::ZERO, Some("no space")));
+        assert!(!slows_down(RECEIVER_ENTRIES, ACTIVE_FOR, None));
     }
 
     #[test]

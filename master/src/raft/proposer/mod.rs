@@ -21,7 +21,7 @@ use dfs_env::Env;
 use dfs_proto::limits;
 use entry_budget::EntryBudget;
 use fair_queue::{FairQueue, Flow};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::error::ClientWriteError;
@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 
 /// Entries in flight at a time.
 const PIPELINE: usize = 2;
@@ -90,6 +91,7 @@ impl Proposer {
         let mut under_way: FuturesUnordered<BoxFuture<'static, Flight>> = FuturesUnordered::new();
         let mut packer = Packer::new();
         let mut budget = EntryBudget::new();
+        let mut spaced_until: Option<Instant> = None;
         loop {
             while let Some((flow, proposals)) = cold.start() {
                 prefetches.push(self.prefetch(flow, &proposals));
@@ -122,6 +124,7 @@ impl Proposer {
                         waiting.push(flow, proposal);
                     }
                 }
+                Some(()) = OptionFuture::from(spaced_until.map(sleep_until)) => spaced_until = None,
                 count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX) => {
                     if count == 0 {
                         return;
@@ -136,6 +139,7 @@ impl Proposer {
             // meanwhile.
             while under_way.len() < (if budget.total() > ENTRY_WORK { 1 } else { PIPELINE })
                 && !waiting.is_empty()
+                && spaced_until.is_none()
             {
                 let refuses = self.refuses();
                 if refuses == Refuses::Nothing {
@@ -157,6 +161,9 @@ impl Proposer {
 
                 let proposed_at = self.env.clock.boot();
                 budget.begin_entry(proposed_at);
+                let interval = self.shared.retention.lock().entry_interval();
+                spaced_until = interval.map(|interval| Instant::now() + interval);
+
                 let packed =
                     self.shared.cold_reads.watch(|| self.pack(&mut waiting, &mut packer, &mut budget));
                 match packed {

@@ -156,7 +156,7 @@ async fn append(
     // A leader that sends appends has this master in its membership.
     shared.elections.lift(Bar::Removed);
     shared.elections.lift(Bar::Starting);
-    shared.retention.lock().follow(row.needs.unwrap_or_default());
+    shared.retention.lock().follow(row.needs.unwrap_or_default(), id);
 
     // A leader's log holds all that it has committed.
     shared.marks.raise(from, Mark { leader, committed: commit });
