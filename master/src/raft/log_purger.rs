@@ -54,11 +54,12 @@ pub struct LogPurger {
 }
 
 impl LogPurger {
-    /// Sets the floor of master `id`. Call it before openraft starts.
+    /// Sets the floor of master `id`. Call it before openraft starts. `synced`: the index that a durable store had
+    /// when it was opened.
     ///
     /// # Errors
     /// When the log or the checkpoints cannot be read.
-    pub fn new(id: u64, log: LogStore, shared: Arc<ReplicaState>) -> io::Result<Self> {
+    pub fn new(id: u64, log: LogStore, shared: Arc<ReplicaState>, synced: u64) -> io::Result<Self> {
         let (purged, last) = log.ends()?;
         let (applied, members) = shared.applied();
         // openraft purges a log that ends before the store.
@@ -66,7 +67,7 @@ impl LogPurger {
         shared.retention.lock().raise_floor(floor);
 
         if shared.trusts_store() {
-            shared.note_saved(floor.map_or(0, |floor| floor.index), 0);
+            shared.note_saved(floor.map_or(0, |floor| floor.index).max(synced), 0);
         }
         if shared.trusts_store() && shared.usable_checkpoint()?.is_some() {
             // Until a leader knows better, any master may be in the middle of receiving it.
@@ -76,7 +77,7 @@ impl LogPurger {
         }
 
         let saved_offset = log.span()?.start;
-        Ok(Self { log, shared, synced: 0, saved_offset })
+        Ok(Self { log, shared, synced, saved_offset })
     }
 
     /// Runs until Raft stops.
@@ -130,8 +131,11 @@ impl LogPurger {
         if applied > self.synced && (is_purge_due || frees_checkpoint) {
             match shared.blocking(|shared| shared.store.flush()).await {
                 Ok(()) => self.synced = applied,
-                // The log keeps the entries until there is space.
-                Err(error) if is_full(&error) => return Ok(()),
+                Err(error) if is_full(&error) => {
+                    // The log keeps the later entries until there is space.
+                    self.release(self.synced);
+                    return Ok(());
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -139,9 +143,18 @@ impl LogPurger {
         if is_purge_due {
             self.saved_offset = offset;
             shared.note_saved(self.synced, 0);
-            shared.purge.send_replace(Some(saved.min(self.synced)));
+            self.release(saved.min(self.synced));
         }
         Ok(())
+    }
+
+    /// Raises the index up to which this master needs no entries for itself.
+    fn release(&self, index: u64) {
+        self.shared.purge.send_if_modified(|target| {
+            let is_higher = Some(index) > *target;
+            *target = (*target).max(Some(index));
+            is_higher
+        });
     }
 
     fn observe_followers(&self, raft: &Raft, target: u64) {

@@ -123,10 +123,11 @@ impl Node {
         let shared = shared.and_then(|shared| shared.with_level(level));
         let shared = Arc::new(shared.map_err(|error| failed(&error))?);
         let committed = log.committed().map_err(|error| failed(&error))?;
+        let synced = if shared.store.is_durable() { shared.applied_index() } else { 0 };
         replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
         snapshot_what_the_log_lacks(&log, &shared).await.map_err(|error| failed(&error))?;
-        let purger =
-            LogPurger::new(config.id, log.clone(), Arc::clone(&shared)).map_err(|error| failed(&error))?;
+        let purger = LogPurger::new(config.id, log.clone(), Arc::clone(&shared), synced)
+            .map_err(|error| failed(&error))?;
         shared.blocking(checkpoint_receiver::recover).await.map_err(|error| failed(&error))?;
         let marks = MarksFile::load(&env, &config, Arc::clone(&shared.marks));
         let vote = log.clone().read_vote().await.map_err(|error| failed(&error))?.unwrap_or_default();

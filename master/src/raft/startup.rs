@@ -148,6 +148,11 @@ pub fn open_sim(
     others: bool,
 ) -> Result<Opened, StartError> {
     storage.claim(cluster, node, others)?;
+    if storage.is_durable() {
+        // All that a real one has at its start is synced.
+        storage.kv().flush().map_err(|error| StartError::Failed(error.to_string()))?;
+    }
+
     let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
     let snapshots = Checkpoints::Sim(Arc::clone(storage));
     let store = Arc::new(StateStore::Sim(Arc::clone(storage)));

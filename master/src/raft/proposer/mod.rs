@@ -234,6 +234,7 @@ impl Proposer {
         let crowded = self.shared.crowded.load(Ordering::Acquire);
         match self.shared.disk_reserve.look() {
             SpaceLevel::None => Refuses::Everything,
+            _ if self.shared.is_store_overfull() => Refuses::Everything,
             // In a group of several, another master may have free space and take over soon.
             SpaceLevel::Short if crowded || self.sole_voter.load(Ordering::Acquire) => Refuses::Changes,
             SpaceLevel::Short | SpaceLevel::Plenty if crowded => Refuses::Changes,

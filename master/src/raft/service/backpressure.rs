@@ -76,6 +76,12 @@ impl Backlog {
 
 /// Whether the backlog allows more entries, now or after a short wait.
 pub async fn has_capacity(shared: &ReplicaState, committed: Option<u64>) -> bool {
+    if shared.is_store_overfull() {
+        // The leader resends at once.
+        sleep(AGAIN * TIMES).await;
+        return false;
+    }
+
     // Usually the backlog is below the limit even if none of it has been applied.
     if shared.backlog.bytes(None, committed) < MOST_BYTES {
         return true;

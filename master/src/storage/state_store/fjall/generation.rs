@@ -145,9 +145,11 @@ impl Generation {
         self.layers.read().active.bytes() >= self.shared.limits.buffer_bytes / 2 * 3
     }
 
+    /// Waits for a flush, but not for free space: openraft purges the log, which frees some, on the task that
+    /// applies entries. The master then accepts no more of them (`ReplicaState::is_store_overfull`).
     pub fn write(&self, writes: &WriteSet) -> io::Result<()> {
         self.check_running()?;
-        while self.needs_backpressure() {
+        while self.needs_backpressure() && !self.shared.disk_reserve.is_store_waiting() {
             thread::sleep(WAIT_STEP);
             self.check_running()?;
         }

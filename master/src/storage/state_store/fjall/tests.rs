@@ -210,6 +210,21 @@ fn a_flush_waits_for_space_and_then_goes_on_by_itself() {
 }
 
 #[test]
+fn a_write_does_not_wait_for_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk_reserve = DiskReserve::over(dir.path(), RESERVE, Box::new(|| Ok(RESERVE / 8)));
+    let store = Arc::new(open_with(dir.path(), disk_reserve, SMALL).unwrap());
+
+    let writer = thread::spawn({
+        let store = Arc::clone(&store);
+        move || (0..40).for_each(|step| store.apply(&put(step * 500..step * 500 + 500, 1)).unwrap())
+    });
+    wait_until(|| writer.is_finished());
+    assert!(store.needs_backpressure());
+    assert_eq!(all(&*store).unwrap().len(), 20_000);
+}
+
+#[test]
 fn without_space_to_compact_flushes_stop_and_no_file_is_left_behind() {
     let dir = tempfile::tempdir().unwrap();
     let (store, free) = open_on_small_disk(dir.path());
@@ -259,17 +274,6 @@ fn a_flush_finds_the_gap_of_a_mass_deletion() {
     assert_eq!(crossed.unwrap(), 1);
 }
 
-#[test]
-fn a_mass_deletion_returns_its_space() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path()).unwrap();
-    commit(&store, &put(0..20_000, 1));
-    let before = store.disk_bytes();
-    commit(&store, &delete(100..20_000));
-    wait_until(|| store.disk_bytes() < before / 50 && table_files(&store).len() == 1);
-    assert_eq!(all(&store).unwrap().len(), 100);
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_scan_across_many_deleted_rows_leaves_the_worker_to_other_tasks() {
     let dir = tempfile::tempdir().unwrap();
@@ -284,6 +288,17 @@ async fn a_scan_across_many_deleted_rows_leaves_the_worker_to_other_tasks() {
         receiver.recv_timeout(Duration::from_secs(30)).is_ok()
     });
     assert!(scan.await.unwrap());
+}
+
+#[test]
+fn a_mass_deletion_returns_its_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    commit(&store, &put(0..20_000, 1));
+    let before = store.disk_bytes();
+    commit(&store, &delete(100..20_000));
+    wait_until(|| store.disk_bytes() < before / 50 && table_files(&store).len() == 1);
+    assert_eq!(all(&store).unwrap().len(), 100);
 }
 
 #[test]
