@@ -117,8 +117,10 @@ pub fn open_disk(
     let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
 
     if let Some(hole) = hole.map_err(&failed)? {
+        // A restore or a recovery begins a group of one, whatever `peers` still says.
+        let is_alone = !others || (group != 0 && !dir.join(high_water_marks::FILE).exists());
         // A master that never voted would look empty, and all masters together might form a new cluster.
-        let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
+        let vote = log.vote().map_err(&failed)?.filter(|vote| !is_alone && *vote != Vote::default());
         let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
         tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
         if let StateStore::Fjall(store) = &store {
@@ -226,7 +228,7 @@ fn reset_log(
 
 /// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches
 /// the start of the log. `damaged`: a checkpoint was already moved aside.
-fn reconcile_store(
+pub(super) fn reconcile_store(
     log: &LogStore,
     snapshots: &Checkpoints,
     store: &StateStore,
@@ -236,10 +238,12 @@ fn reconcile_store(
     let (purged, last) = log.ends()?;
     let kept = snapshots.list()?;
     let newest = kept.first().and_then(|(meta, _)| meta.last_log_id);
-    let reason = match usable.and_then(|()| store.applied().map_err(RebuildReason::Unreadable)) {
+    let applied = usable.and_then(|()| store.applied().map_err(RebuildReason::Unreadable)).map(|(id, _)| id);
+    let joins_log = applied.as_ref().is_ok_and(|id| id.is_some() && (purged..=last).contains(id));
+    let reason = match applied {
         Err(reason) => reason,
-        Ok((applied, _)) if applied < purged => RebuildReason::BehindLog,
-        Ok((applied, _)) if applied < newest => RebuildReason::BehindCheckpoint,
+        Ok(applied) if applied < purged => RebuildReason::BehindLog,
+        Ok(applied) if applied < newest => RebuildReason::BehindCheckpoint,
         Ok(_) => return Ok(None),
     };
 
@@ -251,6 +255,10 @@ fn reconcile_store(
                     snapshot = %meta.snapshot_id,
                     "rebuilding the state store from checkpoint and log"
                 );
+                if matches!(reason, RebuildReason::BehindLog) {
+                    // Its space may be what an earlier attempt lacked.
+                    store.replace(None)?;
+                }
                 return store.replace(Some(data)).map(|()| None);
             }
             Err(error) => {
@@ -263,6 +271,11 @@ fn reconcile_store(
                 damaged = true;
             }
         }
+    }
+
+    if joins_log {
+        // The damaged checkpoint was never installed.
+        return Ok(None);
     }
 
     let hole =

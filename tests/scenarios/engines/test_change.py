@@ -52,6 +52,27 @@ def test_a_single_master_changes_both_ways_and_refuses_damage(sandbox):
     tree.verify()
 
 
+def test_a_restored_master_that_still_lists_its_peers_refuses_damage(sandbox):
+    cluster = cluster_with(sandbox, ["fjall"] * 3).up()
+    Tree(cluster).grow()
+    backup = sandbox.work / "backup"
+    run(*cluster.command("master-1"), "backup", backup)
+    cluster.stop("mount", *cluster.masters)
+    cluster.wipe("master-1")
+    run(*cluster.command("master-1"), "restore", backup)
+    cluster.start("master-1")
+    cluster.wait_ready()
+
+    data = cluster.data("master-1")
+    cluster.wait_for("the store is the only copy", lambda: not any((data / "snapshots").iterdir()))
+    cluster.stop("master-1")
+    damage_tables(cluster, "master-1")
+    done = run(*cluster.command("master-1"), check=False, timeout=60)
+    assert done.returncode == 1
+    assert "its files are damaged" in done.stderr
+    assert not list(data.glob("*.old"))
+
+
 def test_a_group_changes_one_master_at_a_time_and_repairs_damage(sandbox):
     cluster = cluster_with(sandbox, ["sled", "sled", "fjall"]).up()
     tree = Tree(cluster)

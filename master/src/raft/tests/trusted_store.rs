@@ -1,9 +1,22 @@
 //! Masters with a durable state store: purging without checkpoints, and checkpoints on demand.
 
 use super::{Cluster, command, until};
+use crate::raft::log::LogStore;
+use crate::raft::log::sim::SimLog;
+use crate::raft::startup::reconcile_store;
+use crate::state::Kv;
 use crate::storage::SimStorage;
+use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, snapshot_id};
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::raft_meta::{AppliedRow, LogId, SnapshotMeta};
+use crate::storage::state_store::StateEngine;
+use crate::storage::state_store::opening::{self, StoreOptions};
 use dfs_proto::v1;
 use dfs_proto::v1::system::Op;
+use openraft::CommittedLeaderId;
+use openraft::storage::RaftLogStorage;
+use std::sync::Arc;
+use std::time::Instant;
 
 const ROWS: std::ops::Range<u64> = 1..80;
 
@@ -71,4 +84,97 @@ async fn below_level_7_checkpoints_are_kept_and_damaged_ones_are_replaced_for_a_
     wipe_follower(&mut cluster).await;
     cluster.agree(&ROWS.collect::<Vec<_>>()).await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_master_with_a_full_disk_purges_what_its_store_has() {
+    let mut cluster = purged_at_level(7).await;
+    let id = cluster.leader().await % 3 + 1;
+    let applied = cluster.nodes[&id].0.status().applied;
+    cluster.down(id).await;
+    cluster.up(id).await;
+
+    cluster.storage[&id].kv.refuse_flushes();
+    cluster.register(80..100).await;
+    until("its log is purged", || cluster.nodes[&id].0.status().purged >= applied).await;
+    cluster.stop().await;
+}
+
+fn log_id(index: u64) -> LogId {
+    LogId::new(CommittedLeaderId::new(1_000, 1), index)
+}
+
+/// Adds a checkpoint that is later than any entry of a test.
+fn add_checkpoint(snapshots: &Checkpoints, rows: &[(Vec<u8>, Vec<u8>)]) {
+    let last_log_id = Some(log_id(10_000));
+    let meta = SnapshotMeta {
+        last_log_id,
+        snapshot_id: snapshot_id(last_log_id.as_ref()),
+        ..SnapshotMeta::default()
+    };
+    let header = AppliedRow::of_snapshot(&meta, "c");
+    let mut writer = CheckpointWriter::new(snapshots.draft("received").unwrap(), &header).unwrap();
+    writer.block(rows).unwrap();
+    snapshots.keep(writer.finish().unwrap(), "c").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_checkpoint_that_was_never_installed_does_not_cost_the_store() {
+    let mut cluster = purged_at_level(7).await;
+    let id = cluster.leader().await % 3 + 1;
+    cluster.down(id).await;
+
+    let storage = Arc::clone(&cluster.storage[&id]);
+    add_checkpoint(&Checkpoints::Sim(Arc::clone(&storage)), &[(vec![2], vec![])]);
+    for (_, bytes) in &mut *storage.snapshots.lock() {
+        bytes.truncate(bytes.len() - 1);
+    }
+
+    cluster.up(id).await;
+    cluster.agree(&ROWS.collect::<Vec<_>>()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_near_the_limit_for_a_receiver_spaces_its_entries() {
+    let mut cluster = purged_at_level(7).await;
+    let leader = cluster.leader().await;
+    let receiver = leader % 3 + 1;
+    cluster.down(receiver).await;
+
+    // As after three million entries.
+    let shared = Arc::clone(&cluster.nodes[&leader].0.shared);
+    shared.retention.lock().receiver(receiver);
+    shared.purge.send_replace(Some(3_000_000));
+    until("it slows down", || shared.retention.lock().entry_interval().is_some()).await;
+
+    let began = Instant::now();
+    let applied = shared.applied_index();
+    futures::future::join_all((0..8).map(|client| cluster.register(80 + client * 50..130 + client * 50)))
+        .await;
+    let entries = u128::from(shared.applied_index() - applied);
+    assert!(entries <= 1 + began.elapsed().as_millis() / 5, "{entries} entries in {:?}", began.elapsed());
+    cluster.agree(&(1..480).collect::<Vec<_>>()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_store_that_is_behind_the_log_makes_room_for_its_replacement() {
+    let home = tempfile::tempdir().unwrap();
+    let first_store = home.path().join("state-fjall-1");
+    let free = move || Ok(if first_store.exists() { 3 << 20 } else { 1 << 30 });
+    let disk_reserve = Arc::new(DiskReserve::over(home.path(), 4 << 20, Box::new(free)));
+    let options = StoreOptions { engine: Some(StateEngine::Fjall), cache_bytes: 1 << 20 };
+    let (store, _) = opening::open(home.path(), options, &disk_reserve).unwrap();
+    store.replace(None).unwrap();
+    assert!(home.path().join("state-fjall-1").exists());
+
+    let storage = SimStorage::new();
+    let snapshots = Checkpoints::Sim(Arc::clone(&storage));
+    add_checkpoint(&snapshots, &[(vec![2], vec![7; 3 << 20])]);
+    let mut log = LogStore::Sim(SimLog::open(storage));
+    log.purge(log_id(10_000)).await.unwrap();
+
+    assert_eq!(reconcile_store(&log, &snapshots, &store, Ok(()), false).unwrap(), None);
+    assert!(store.get(&[2]).unwrap().is_some());
 }

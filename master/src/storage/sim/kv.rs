@@ -23,6 +23,7 @@ struct Seen {
     /// The index and the resulting digest of each entry applied since the digests were last taken.
     digests: Vec<(u64, u64)>,
     flushed: BTreeMap<Vec<u8>, Vec<u8>>,
+    is_disk_full: bool,
 }
 
 /// What a crash leaves of the state.
@@ -84,6 +85,12 @@ impl SimKv {
         self.change(&writes)
     }
 
+    /// From now on a flush finds the disk full.
+    #[cfg(test)]
+    pub fn refuse_flushes(&self) {
+        self.seen().is_disk_full = true;
+    }
+
     fn change(&self, writes: &WriteSet) -> io::Result<()> {
         let mut seen = self.seen();
         for (key, value) in writes.iter().filter(|(key, _)| key.first() != Some(&keys::tag::RAFT)) {
@@ -119,6 +126,10 @@ impl Kv for SimKv {
         Ok(())
     }
     fn flush(&self) -> io::Result<()> {
+        if self.seen().is_disk_full {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+
         let rows = self.all()?;
         self.seen().flushed = rows;
         Ok(())

@@ -87,6 +87,7 @@ pub fn finish_change(
         // This deletes every other store in the directory.
         let (sled, _) = open_sled(dir, options, disk_reserve)?;
         sled.replace(checkpoint.as_ref())?;
+        tracing::info!("the state engine is now sled");
         Ok(sled)
     };
     change().map_err(|error| explain(error, StateEngine::Fjall))
@@ -133,7 +134,7 @@ fn copy_from_sled(dir: &Path, options: StoreOptions, store: &FjallKv) -> io::Res
         Ok(rows) => rows.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],
     });
-    rebuild_if_damaged(store.replace(&mut rows))
+    rebuild_if_damaged(store.replace(&mut rows).inspect(|()| tracing::info!("the state engine is now fjall")))
 }
 
 fn delete_sled(dir: &Path) -> io::Result<()> {
