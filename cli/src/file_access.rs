@@ -177,7 +177,8 @@ impl Remote {
     }
 }
 
-/// Reads a directory in batches, so that no command holds millions of entries. Entries may be removed or added between two batches.
+/// Reads a directory in batches, so that no command holds millions of entries. Entries may be removed or
+/// added between two batches.
 pub struct Listing {
     ino: InodeNo,
     pub path: Vec<u8>,

@@ -23,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Further unused orphans are only in the state, until the reaper reads them from there.
 const QUEUE_MAX: usize = 1 << 16;
-/// So are further orphans that a dormant session only may have open. After an election that can be every file.
+/// So are further orphans that a dormant session only may have open. After an election that can be every
+/// file.
 const HELD_MAX: usize = 1 << 16;
 
 /// An in-flight Create with `open`.

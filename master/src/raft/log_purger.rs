@@ -54,8 +54,8 @@ pub struct LogPurger {
 }
 
 impl LogPurger {
-    /// Sets the floor of master `id`. Call it before openraft starts. `synced`: the index that a durable store had
-    /// when it was opened.
+    /// Sets the floor of master `id`. Call it before openraft starts. `synced`: the index that a durable
+    /// store had when it was opened.
     ///
     /// # Errors
     /// When the log or the checkpoints cannot be read.

@@ -190,8 +190,8 @@ impl ReplicaState {
         self.store.is_durable() && self.level() >= FeatureLevel::V7
     }
 
-    /// Whether this master must take no more entries: an LSM store that waits for free space keeps all further
-    /// rows in memory.
+    /// Whether this master must take no more entries: an LSM store that waits for free space keeps all
+    /// further rows in memory.
     pub(super) fn is_store_overfull(&self) -> bool {
         self.disk_reserve.is_store_waiting() && self.store.is_durable() && self.store.needs_backpressure()
     }

@@ -21,8 +21,8 @@ use std::time::Duration;
 const RECEIVER_LOG_BYTES: u64 = 4 << 30;
 /// The log's index is in memory, so the number of extra entries is bounded too.
 const RECEIVER_ENTRIES: u64 = 5_000_000;
-/// Beyond half of them, the leader leaves this much time between entries. Each then has more commands, and the
-/// other half lasts for three hours under any load.
+/// Beyond half of them, the leader leaves this much time between entries. Each then has more commands, and
+/// the other half lasts for three hours under any load.
 const SLOW_ENTRY_INTERVAL: Duration = Duration::from_millis(5);
 /// It does so only for a receiver that has answered this recently.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);

@@ -11,8 +11,8 @@ const COPIES: usize = 3;
 const FIRST_AFTER: Duration = Duration::from_secs(15 * 60);
 /// How long a due backup may be absent before that is a warning.
 const TOLERANCE: Duration = Duration::from_secs(3600);
-/// For each so many bytes of the newest backup it may be absent a second longer, because a large export and the
-/// rest after it outlast the interval.
+/// For each so many bytes of the newest backup it may be absent a second longer, because a large export and
+/// the rest after it outlast the interval.
 const TOLERATED_BYTES_PER_S: u64 = 2 << 20;
 /// Without a schedule: how long a backup counts as recent, and keeps its hold.
 const UNSCHEDULED_LIFE: Duration = Duration::from_secs(BACKUP_KEEP_S);

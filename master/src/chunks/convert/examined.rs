@@ -1,7 +1,7 @@
 //! Which chunks have changed since their files were examined, in bounded memory. Times are since boot.
 //!
-//! A *group* is a range of chunk ids that share one digest of their rows, and are examined together. It has one
-//! id until there are too many groups; then neighbours merge.
+//! A *group* is a range of chunk ids that share one digest of their rows, and are examined together. It has
+//! one id until there are too many groups; then neighbours merge.
 
 use dfs_proto::ChunkId;
 use dfs_proto::v1::ChunkState;
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// They take about 60 MiB.
 const GROUPS_MAX: usize = if cfg!(test) { 64 } else { 1 << 20 };
-/// How long the result of an examination is used at most. Some changes, such as the end of a clone, leave no mark
-/// in the chunk's row.
+/// How long the result of an examination is used at most. Some changes, such as the end of a clone, leave no
+/// mark in the chunk's row.
 const RESULT_TTL: Duration = Duration::from_secs(6 * 3600);
 
 struct Group {

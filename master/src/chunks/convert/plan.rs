@@ -99,8 +99,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Takes a row from the scanner, in the order of the ids. `delay`: how long small chunks wait for others to
-    /// merge with.
+    /// Takes a row from the scanner, in the order of the ids. `delay`: how long small chunks wait for others
+    /// to merge with.
     pub fn note(&mut self, chunk: &ChunkState, now: Duration, delay: Duration) {
         if chunk.live == 0 {
             return self.forget(ChunkId(chunk.chunk));

@@ -1,7 +1,7 @@
 //! Finds fragmented files that nobody reads, from a sample of the extents of each chunk with many short ones.
 //!
-//! A new leader reads the recent chunks and the old ones side by side, so an election loses no file and delays
-//! no new one. Commits pay nothing for it.
+//! A new leader reads the recent chunks and the old ones side by side, so an election loses no file and
+//! delays no new one. Commits pay nothing for it.
 
 use super::FragmentedFiles;
 use crate::chunks::manager::ChunkManager;

@@ -128,7 +128,8 @@ async fn next_step<T>(repairs: &Repairs, first_step: impl Fn() -> (Option<T>, bo
             return step;
         }
     }
-    // Very many chunks may need nothing. Let other tasks run, and return so that the running copies are polled.
+    // Very many chunks may need nothing. Let other tasks run, and return so that the running copies are
+    // polled.
     tokio::task::yield_now().await;
     repairs.wake.notify_one();
     None

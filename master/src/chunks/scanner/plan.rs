@@ -40,7 +40,8 @@ impl ScanSummary {
     pub fn caveat(&self, chunks: u64) -> Option<String> {
         let examined = self.partial?;
         Some(format!(
-            "the new leader has examined {examined} of {} chunks: its counts of damaged chunks are incomplete",
+            "the new leader has examined {examined} of {} chunks: its counts of damaged chunks are \
+             incomplete",
             chunks.max(examined)
         ))
     }

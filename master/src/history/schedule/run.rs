@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PAGE: usize = 256;
-/// After a full page, the job pauses so many times as long as reading it took. Every directory with a quota is
-/// on the list.
+/// After a full page, the job pauses so many times as long as reading it took. Every directory with a quota
+/// is on the list.
 const REST_FACTOR: u32 = 10;
 
 const TAKEN: Total = Total("taken_snapshots");

@@ -1,8 +1,8 @@
 //! Long rows in sled: a value is stored in pieces, so that every page fits into sled's main file.
 //!
-//! sled writes a page of more than 128 KiB to a file of its own (`pagecache/logger.rs: reserve_inner`). Such a
-//! file cannot be preallocated, and after a failed write sled takes no more rows. A page has about 20 rows at
-//! most.
+//! sled writes a page of more than 128 KiB to a file of its own (`pagecache/logger.rs: reserve_inner`). Such
+//! a file cannot be preallocated, and after a failed write sled takes no more rows. A page has about 20 rows
+//! at most.
 //!
 //! ```text
 //! key                                              value
@@ -78,8 +78,8 @@ impl LongRows {
         Ok(tables)
     }
 
-    /// Turns one write into those that sled needs. The row's own key comes last: the replay after a kill skips
-    /// the removal of a row that is already gone, which would leave its pieces.
+    /// Turns one write into those that sled needs. The row's own key comes last: the replay after a kill
+    /// skips the removal of a row that is already gone, which would leave its pieces.
     pub fn split(
         &self,
         db: &sled::Db,

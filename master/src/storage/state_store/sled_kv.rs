@@ -245,8 +245,8 @@ impl SledKv {
         let (opened, usable) = match opened {
             Ok(opened) => (opened, Ok(())),
             Err(reason) => {
-                // `STATE` names a new store only once it is filled, so that a crash before that leaves no empty
-                // store trusted. The old one goes first, because its space may be needed.
+                // `STATE` names a new store only once it is filled, so that a crash before that leaves no
+                // empty store trusted. The old one goes first, because its space may be needed.
                 store.remove_all_but(0)?;
                 store.mark_in_use(0)?;
                 (store.open_generation(1)?, Err(reason))

@@ -1,7 +1,7 @@
 //! The claims on one inode. Every client may wait for one directory, so no event may examine all of them.
 //!
-//! A waiting claim is *ready*, and the next event on the inode retries it. Or it is *parked* behind one of its
-//! obstacles, and becomes ready when that obstacle changes. Parking only saves retries: it never decides
+//! A waiting claim is *ready*, and the next event on the inode retries it. Or it is *parked* behind one of
+//! its obstacles, and becomes ready when that obstacle changes. Parking only saves retries: it never decides
 //! whether a claim passes.
 
 use super::{ClaimId, Intent, Kind};
@@ -116,8 +116,8 @@ impl ClaimQueue {
         intents.flat_map(move |intent| self.before(stage, intent, END)).map(|(_, session)| session)
     }
 
-    /// The latest claim of another session that goes before this one. Each claim of a long queue is then parked
-    /// behind its predecessor. A lease holder's change may have passed although it came later.
+    /// The latest claim of another session that goes before this one. Each claim of a long queue is then
+    /// parked behind its predecessor. A lease holder's change may have passed although it came later.
     pub fn predecessor(&self, id: ClaimId, session: SessionId, intent: Intent) -> Option<ClaimId> {
         self.0.as_ref()?;
         let latest = |stage, earlier, end| self.before(stage, earlier, end).rfind(|(_, of)| *of != session);

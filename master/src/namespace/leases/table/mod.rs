@@ -668,8 +668,8 @@ impl LeaseTable {
         self.others_allow(session, ino, kind, &[Stage::Passed])
     }
 
-    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims in these
-    /// stages.
+    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims in
+    /// these stages.
     fn others_allow(&self, session: SessionId, ino: InodeNo, kind: Kind, stages: &[Stage]) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
         let bars = |lease: &Lease| lease.session != session && Intent::Take(kind).conflicts_with(lease.kind);

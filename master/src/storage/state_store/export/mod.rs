@@ -142,7 +142,11 @@ impl Exports {
         if let Err(error) = run.spill(dir, bytes)
             && let Some(suppressed) = SPILL_FAILED.now()
         {
-            tracing::warn!(%error, suppressed, "cannot write a temporary file; an export uses memory instead");
+            tracing::warn!(
+                %error,
+                suppressed,
+                "cannot write a temporary file; an export uses memory instead"
+            );
         }
     }
 

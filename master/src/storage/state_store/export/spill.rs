@@ -1,7 +1,8 @@
 //! Runs: undo records in a temporary file, which an export reads back in key order.
 //!
 //! A block is a u64 length, a CRC-32C and a protobuf message. The file has no name, so the kernel frees it
-//! however the export or the process ends. It is written a few blocks at a time, because entries wait meanwhile.
+//! however the export or the process ends. It is written a few blocks at a time, because entries wait
+//! meanwhile.
 
 use super::undo::Undo;
 use crate::state::keys;
