@@ -37,6 +37,7 @@ mod key_files;
 mod leader;
 mod monitor;
 pub mod namespace;
+mod pacer;
 pub mod raft;
 mod rpc;
 mod space;

@@ -4,7 +4,7 @@ use super::file::{Backup, Formats};
 use crate::encryption::backup::Encoder;
 use crate::encryption::{WrappingKey, random_key};
 use crate::leader::context::MasterContext;
-use crate::leader::pacer::TIME_SLICE;
+use crate::pacer::TIME_SLICE;
 use bytes::Bytes;
 use dfs_env::Env;
 use std::sync::Arc;

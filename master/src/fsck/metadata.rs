@@ -3,9 +3,9 @@
 use super::progress::Figures;
 use super::scratch::{DiskScratch, Pace};
 use super::{Replies, send};
-use crate::leader::pacer::Pacer;
 use crate::leader::state::LeaderState;
 use crate::leader::{LeaderResult, store_failed};
+use crate::pacer::Pacer;
 use crate::raft::Node;
 use crate::state::{Check, Report};
 use crate::storage::state_store::export::Piece;

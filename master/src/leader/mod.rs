@@ -14,7 +14,6 @@ pub(crate) mod job;
 mod job_status;
 pub(crate) mod keyring;
 pub(crate) mod membership;
-pub(crate) mod pacer;
 pub(crate) mod refusals;
 pub(crate) mod signatures;
 pub(crate) mod state;

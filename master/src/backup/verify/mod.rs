@@ -15,7 +15,7 @@ use super::source::{Pace, Source, write_at};
 use super::state::Backups;
 use crate::StartError;
 use crate::encryption::WrappingKey;
-use crate::leader::pacer::Pacer;
+use crate::pacer::Pacer;
 use crate::state::automatic_backups;
 use crate::storage::checkpoint::RowIter;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;

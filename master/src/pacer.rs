@@ -1,6 +1,6 @@
 //! Makes a long job on a blocking thread yield to clients.
 
-use super::context::MasterContext;
+use crate::leader::context::MasterContext;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
