@@ -27,12 +27,13 @@ for version in 0 2 4294967295; do
         state "$data" | cmp - "$WORK/before" || fail "a refused $daemon changed its data directory"
         cp "$WORK/IDENTITY" "$data/IDENTITY"
     done
+    [[ $version != 2 ]] || version=3
     step "a state store of format $version: made again from snapshot and log"
     sed -i "s/^format = .*/format = $version/" "$M/STATE"
     up
     right
     grep -q "it has format $version, this program knows 1.*" "$HOME_DIR/log/master-1.log" || fail "the state store was not built again"
-    grep -q '^format = 1$' "$M/STATE" || fail "$(cat "$M/STATE")"
+    grep -q '^format = 2$' "$M/STATE" || fail "$(cat "$M/STATE")"
     down
 done
 

@@ -35,7 +35,7 @@ def test_recursive_commands_reach_every_batch_of_a_large_directory(sandbox):
     inodes = 1 + files + 100
 
     cluster.dfs("snapshot", "create", "/large", "whole")
-    (usage,) = cluster.json("du", "/large/.snapshots/whole")
+    usage = cluster.json("du", "/large/.snapshots/whole")
     assert (usage["files"], usage["directories"]) == (files + 50, 50)
     assert cluster.json("chmod", "-R", "700", "/large")["changed"] == inodes
     assert cluster.json("set", "-r", "--replicas", "1", "/large")["changed"] == inodes

@@ -181,7 +181,7 @@ pub enum RebuildReason {
     NotText(#[from] std::str::Utf8Error),
     #[error("STATE is damaged: {}", .0.message().replace('\n', " "))]
     Malformed(#[from] toml::de::Error),
-    #[error("it has format {0}, this program knows {FORMAT}")]
+    #[error("it has format {0}, this program knows {FORMAT_WITHOUT_PIECES} to {FORMAT}")]
     Format(u32),
     #[error("it failed in use")]
     Failed,
