@@ -11,15 +11,14 @@ const COPIES: usize = 3;
 const FIRST_AFTER: Duration = Duration::from_secs(15 * 60);
 /// How long a due backup may be absent before that is a warning.
 const TOLERANCE: Duration = Duration::from_secs(3600);
-/// For each so many bytes of the newest backup it may be absent a second longer, because a large export and
-/// the rest after it outlast the interval.
-const TOLERATED_BYTES_PER_S: u64 = 2 << 20;
+/// Each so many bytes of the newest backup add a second to that, and to the longest rest.
+const ALLOWANCE_BYTES_PER_S: u64 = 2 << 20;
 /// Without a schedule: how long a backup counts as recent, and keeps its hold.
 const UNSCHEDULED_LIFE: Duration = Duration::from_secs(BACKUP_KEEP_S);
 /// The least time between two backups for revocations.
 pub const REVOCATION_REST: Duration = Duration::from_secs(60);
 const REST_MIN: Duration = Duration::from_secs(5);
-const BACKOFF_MAX: Duration = Duration::from_secs(600);
+const REST_MAX: Duration = Duration::from_secs(600);
 
 /// A registered chunk daemon that is not dead.
 #[derive(Clone, Debug, Default)]
@@ -206,7 +205,7 @@ impl Situation {
     /// What to warn of. `other_ms`: when the newest explicit backup, or the newest in a tier, was taken.
     pub fn gap(&self, other_ms: Option<u64>) -> Option<Gap> {
         let bytes = self.row.newest().map_or(0, |newest| newest.bytes);
-        let tolerance = TOLERANCE + Duration::from_secs(bytes / TOLERATED_BYTES_PER_S);
+        let tolerance = TOLERANCE + allowance_for(bytes);
         let limit = if self.every.is_zero() { UNSCHEDULED_LIFE } else { self.every + tolerance };
         if other_ms.is_some_and(|taken_ms| self.age(taken_ms) <= limit) {
             return None;
@@ -234,10 +233,15 @@ pub fn abandons_export(row: &AutomaticBackupsRow) -> bool {
 }
 
 /// The pause after an attempt, so that neither failures nor a flapping daemon keep the leader exporting.
-pub fn rest(took: Duration, failures: u32) -> Duration {
-    let least = (took * 4).max(REST_MIN);
-    let backoff = least.saturating_mul(2_u32.saturating_pow(failures)).min(BACKOFF_MAX);
-    backoff.max(least)
+/// Its limit grows with the newest backup's `bytes`, and not with `took`, which a suspended machine stretches.
+pub fn rest(took: Duration, failures: u32, bytes: u64) -> Duration {
+    let most = REST_MAX + allowance_for(bytes);
+    (took * 4).max(REST_MIN).saturating_mul(2_u32.saturating_pow(failures)).min(most)
+}
+
+/// The further time that a large export and the rest after it may take.
+fn allowance_for(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / ALLOWANCE_BYTES_PER_S)
 }
 
 #[cfg(test)]
@@ -401,13 +405,14 @@ mod tests {
 
     #[test]
     fn the_rest_grows_with_failures_up_to_a_limit() {
-        assert_eq!([0, 1, 99].map(|failures| rest(Duration::ZERO, failures).as_secs()), [5, 10, 600]);
+        assert_eq!([0, 1, 99].map(|failures| rest(Duration::ZERO, failures, 0).as_secs()), [5, 10, 600]);
     }
 
     #[test]
     fn a_long_export_takes_a_fifth_of_the_time_and_is_not_overdue_meanwhile() {
         let took = Duration::from_secs(2 * 3600);
-        assert_eq!(rest(took, 0), 4 * took);
+        assert_eq!(rest(took, 0, 80 << 30), 4 * took);
+        assert_eq!(rest(took, 0, 1 << 20), REST_MAX, "the machine was suspended");
 
         let gap_after = |hours: u64, bytes| {
             let row = AutomaticBackupsRow { backups: vec![AutomaticBackup { bytes, ..backup(1) }] };

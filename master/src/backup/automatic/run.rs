@@ -209,10 +209,11 @@ impl PeriodicJob for Schedule {
         tracing::debug!(?reason, "an automatic backup is due");
         let began = leader.now();
         let result = worker.take(backups, Some(reason)).await;
-        let has_given_way =
-            automatic_backups::read(&*leader.kv())?.incomplete().is_some_and(|one| !one.is_held());
+        let row = automatic_backups::read(&*leader.kv())?;
+        let has_given_way = row.incomplete().is_some_and(|one| !one.is_held());
+        let bytes = row.newest().map_or(0, |newest| newest.bytes);
         self.failures = if result.is_ok() || has_given_way { 0 } else { self.failures + 1 };
-        self.rest_until = leader.now() + plan::rest(leader.now().saturating_sub(began), self.failures);
+        self.rest_until = leader.now() + plan::rest(leader.now().saturating_sub(began), self.failures, bytes);
         if reason == Reason::Revocation && result.is_ok() {
             self.revocations_wait_until = began + plan::REVOCATION_REST;
         }
