@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "dormant",
         "jobs",
         "overview",
+        "object_lock",
     ]
     .map(|f| format!("proto/{f}.proto"));
 

@@ -9,6 +9,7 @@ pub mod history;
 pub mod ids;
 pub mod limits;
 pub mod monitor;
+pub mod object_lock;
 pub mod operation;
 pub mod posix;
 mod prepared_commit;

@@ -100,6 +100,13 @@ const fn cost(many_rows: bool) -> Cost {
 
 const FORMS: Feature = Feature { level: FeatureLevel::V6, name: crate::storage::FEATURE };
 
+const OBJECT_LOCK: Feature = Feature { level: FeatureLevel::V7, name: crate::object_lock::FEATURE };
+
+fn conditional(expected: Option<v1::InodeVersion>) -> Execution {
+    let feature = Feature { level: FeatureLevel::V7, name: "a conditional change of a name" };
+    Execution { feature: expected.map(|_| feature), ..SMALL }
+}
+
 fn feature_of(set: &v1::SetAttr) -> Option<Feature> {
     if set.sets_form() {
         return Some(FORMS);
@@ -133,7 +140,7 @@ impl mutation::Op {
                 destructive: true,
                 write_path: false,
                 idempotent: false,
-                execution: SMALL,
+                execution: conditional(op.expected),
             },
             Self::Rename(op) => Description {
                 names: [
@@ -147,7 +154,7 @@ impl mutation::Op {
                 destructive: true,
                 write_path: false,
                 idempotent: false,
-                execution: SMALL,
+                execution: conditional(op.expected),
             },
             Self::Link(op) => Description {
                 names: [name(op.new_parent, &op.new_name, Effect::Add), None],
@@ -176,6 +183,7 @@ impl mutation::Op {
                 },
             },
             Self::SetXattr(v1::SetXattr { ino, .. }) | Self::RemoveXattr(v1::RemoveXattr { ino, .. }) => {
+                let locks = matches!(self, Self::SetXattr(v1::SetXattr { lock: Some(_), .. }));
                 Description {
                     names: [None, None],
                     changes: Some(InodeNo(*ino)),
@@ -185,7 +193,7 @@ impl mutation::Op {
                     destructive: false,
                     write_path: false,
                     idempotent: false,
-                    execution: SMALL,
+                    execution: Execution { feature: locks.then_some(OBJECT_LOCK), ..SMALL },
                 }
             }
             Self::Commit(op) => Description {
@@ -362,6 +370,7 @@ impl system::Op {
         let (cost, feature) = match self {
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),
             Self::SetMaintenance(_) => (Cost::Bounded, feature(FeatureLevel::V7, "stored maintenance")),
+            Self::SetLockGrant(_) => (Cost::Bounded, Some(OBJECT_LOCK)),
             Self::IndexParents(_) => (Cost::ManyRows, feature(FeatureLevel::V3, "access control")),
             Self::Init(v1::Init { level, .. }) | Self::RaiseLevel(v1::RaiseLevel { level }) => {
                 (Cost::Bounded, feature(FeatureLevel::of(*level), "this command"))

@@ -17,6 +17,10 @@ pub const KEEP_MAX: u32 = 1000;
 pub const HANDOVER_SECONDS: u64 = 60;
 /// The xattr in which the gateway describes an S3 object.
 pub const S3_XATTR: &[u8] = b"user.s3.v1";
+/// The tags of a stored S3 version, once they have been changed.
+pub const S3_TAGS_XATTR: &[u8] = b"user.s3.tags.v1";
+/// Level 7. How often a file was overwritten and then given a modification time. `listxattr` omits it.
+pub const EDITS_XATTR: &[u8] = b"user.dfs.edits";
 /// An unlisted xattr of the inodes of a snapshot. For each of its blocks it has the upper half of the
 /// snapshot's numbers and that of the live ones, in four big-endian bytes each.
 pub const BLOCKS_XATTR: &[u8] = b"dfs.snapshot.blocks";

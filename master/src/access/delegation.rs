@@ -1,7 +1,8 @@
 //! Delegation: access keys, and short-lived certificates with which a gateway acts as the identity of its
 //! caller.
 
-use super::{AccessControl, identity_rules};
+use super::{AccessControl, identity_rules, internal};
+use crate::state::object_lock;
 use dfs_env::tls::Subject;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest};
@@ -49,6 +50,8 @@ impl AccessControl {
         let mut reply = DelegateReply {
             identity: Some(identity),
             authorities: subject.authorities,
+            lock_grant: object_lock::grant(&*self.namespace.kv(), subject.id).map_err(internal)?,
+            is_encrypted: self.master.cluster().is_ok_and(|cluster| cluster.data_key != 0),
             ..DelegateReply::default()
         };
 

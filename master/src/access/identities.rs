@@ -115,6 +115,26 @@ impl AccessControl {
         Ok(certificates)
     }
 
+    /// Sets what an identity may lock, if a grant is given, and reports that.
+    pub async fn grant_locks(
+        &self,
+        name: &str,
+        grant: Option<v1::LockGrant>,
+    ) -> Result<v1::LockGrantReply, Status> {
+        let owner = identity_rules::access_key_owner(self.identities()?, name, self.now_ms());
+        let identity = owner.ok_or_else(|| identity_rules::IdentityError::NotFound(name.to_owned()))?.id;
+        if let Some(grant) = grant {
+            self.propose(v1::system::Op::SetLockGrant(v1::LockGrant { identity, ..grant })).await?;
+        }
+
+        let kv = self.namespace.kv();
+        Ok(v1::LockGrantReply {
+            grant: state::object_lock::grant(&*kv, identity).map_err(internal)?,
+            locked_bytes: state::object_lock::locked_bytes(&*kv, identity, self.now_ms())
+                .map_err(internal)?,
+        })
+    }
+
     /// Revokes the identities of a name, and returns how many were not revoked before. Those that were
     /// created offline may share one.
     pub async fn revoke(&self, name: &str) -> Result<u32, Status> {

@@ -58,6 +58,15 @@ impl v1::identities_server::Identities for IdentitiesService {
         Ok(Response::new(v1::ListIdentitiesReply { identities, now_ms: self.0.master.env.clock.system_ms() }))
     }
 
+    async fn grant_locks(&self, request: Request<v1::LockGrantRequest>) -> Reply<v1::LockGrantReply> {
+        let v1::LockGrantRequest { name, grant } = request.get_ref();
+        let access = match grant {
+            Some(_) => self.audited(format!("set Object Lock for identity {name}")).await?,
+            None => self.access().await?,
+        };
+        access.grant_locks(name, *grant).await.map(Response::new)
+    }
+
     async fn revoke(&self, request: Request<v1::RevokeIdentityRequest>) -> Reply<v1::RevokeIdentityReply> {
         let name = &request.get_ref().name;
         let revoked = self.audited(format!("revoke identity {name}")).await?.revoke(name).await?;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::attr::CAPABILITY;
 use dfs_proto::operation::{Effect, Name};
+use dfs_proto::tree::{EDITS_XATTR, S3_XATTR};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Answer, Cred, query};
@@ -49,6 +50,7 @@ pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeN
 #[must_use]
 pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> bool {
     match (request, &answer.body) {
+        (query::Op::GetXattr(op), _) if [S3_XATTR, EDITS_XATTR].contains(&&op.name[..]) => true,
         (query::Op::GetXattr(op), _) if op.name.starts_with(b"user.") => cred.uid != 0,
         (query::Op::GetXattr(op), Some(Body::Data(_))) => [CAPABILITY, acl::ACCESS].contains(&&op.name[..]),
         (query::Op::ListXattr(_), Some(Body::Names(list))) => {

@@ -58,6 +58,7 @@ pub use ops::dormancy;
 pub use ops::history::trim;
 pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots};
 pub use ops::namespace::{storage_policy, trash};
+pub use ops::object_lock;
 pub use query::{
     access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below,
     skip_later_names,
@@ -68,7 +69,7 @@ pub use sort::{BlockFile, Scratch};
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the
 /// replication factors of their files, and the first in which long operations run in steps. Entries of
 /// earlier versions keep their original behaviour, because another master may have applied them already.
-pub const BATCH_VERSION: u32 = 16;
+pub const BATCH_VERSION: u32 = 17;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
@@ -305,6 +306,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         // level.
         Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
         Some(system::Op::ChangeAccess(op)) => access::change(s, op),
+        Some(system::Op::SetLockGrant(op)) => Ok(object_lock::set_grant(s, op)),
         Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),

@@ -203,6 +203,11 @@ pub struct Inode {
     pub trash_entries: u64,
     /// Only its trash entries keep it.
     pub trashed: bool,
+    /// A file's lock, or a directory's pin: see `ops/object_lock/`.
+    pub object_lock: Option<v1::LockRow>,
+    /// See `ops/edits.rs`.
+    pub is_overwritten: bool,
+    pub backdated_edits: u64,
 }
 
 impl Inode {
@@ -220,6 +225,9 @@ impl Inode {
             trash_key: None,
             trash_entries: 0,
             trashed: false,
+            object_lock: None,
+            is_overwritten: false,
+            backdated_edits: 0,
         }
     }
 
@@ -239,6 +247,9 @@ impl Inode {
             trash_key: row.trash_key,
             trash_entries: row.trash_entries,
             trashed: row.trashed,
+            object_lock: row.object_lock,
+            is_overwritten: row.is_overwritten,
+            backdated_edits: row.backdated_edits,
         })
     }
 
@@ -255,6 +266,9 @@ impl Inode {
             trash_key: self.trash_key,
             trash_entries: self.trash_entries,
             trashed: self.trashed,
+            object_lock: self.object_lock,
+            is_overwritten: self.is_overwritten,
+            backdated_edits: self.backdated_edits,
         }
     }
 
@@ -278,6 +292,10 @@ impl Inode {
 
     pub fn is_file(&self) -> bool {
         self.kind() == Kind::File
+    }
+
+    pub fn file_lock(&self) -> Option<v1::LockRow> {
+        self.object_lock.filter(|_| self.is_file())
     }
 
     pub fn has_flag(&self, flag: u32) -> bool {

@@ -89,6 +89,7 @@ impl answer::Body {
             Self::Empty(_)
             | Self::Data(_)
             | Self::Names(_)
+            | Self::NameChanges(_)
             | Self::StatFs(_)
             | Self::Chunks(_)
             | Self::Lock(_)

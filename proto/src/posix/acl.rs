@@ -95,8 +95,21 @@ impl Acl {
             return Ok(None);
         }
 
+        Self::from_entries(entries).map(Some)
+    }
+
+    /// The list of these entries, which must be in order.
+    ///
+    /// # Errors
+    /// ErrorInvalid: it is no valid list.
+    pub fn from_entries(entries: Vec<AclEntry>) -> FsResult<Self> {
         let acl = Self(entries);
-        if acl.is_valid() { Ok(Some(acl)) } else { invalid("an ACL that is not valid") }
+        if acl.is_valid() { Ok(acl) } else { invalid("an ACL that is not valid") }
+    }
+
+    #[must_use]
+    pub fn entries(&self) -> &[AclEntry] {
+        &self.0
     }
 
     /// posix_acl_valid() of the kernel.

@@ -35,6 +35,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/Create", "aM"),
     ("Identities/List", "aM"),
     ("Identities/Revoke", "aM"),
+    ("Identities/GrantLocks", "aM"),
     ("Identities/CreateJoinToken", "aM"),
     ("Identities/ChangeAuthority", "aM"),
     ("Identities/Join", "amucMt"),

@@ -90,8 +90,15 @@ impl ClientState {
         };
 
         let ticket = self.cache.ticket();
-        let query =
-            v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true, recall };
+        let query = v1::ReadDir {
+            ino: dir.get(),
+            cookie,
+            max_entries: DIR_PAGE_MAX,
+            plus: true,
+            take: true,
+            recall,
+            changed_since: None,
+        };
         let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
         let Ok(answer::Body::DirPage(page)) = response.result else { return false };
 

@@ -271,6 +271,7 @@ impl ClientState {
             name: bytes::Bytes::copy_from_slice(name),
             directory,
             removal,
+            expected: None,
         };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
         let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
@@ -344,6 +345,7 @@ impl ClientState {
             no_replace,
             exchange: false,
             whiteout: false,
+            expected: None,
         };
 
         let new_name = change.new_name.clone();

@@ -8,6 +8,30 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Client {
+    pub(crate) fn feature_level(&self) -> dfs_proto::FeatureLevel {
+        self.inner.session.level()
+    }
+
+    /// The changes of a directory's names since one of its versions, if the leader knows them.
+    pub(crate) async fn name_changes(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        version: u64,
+    ) -> FsResult<Option<Vec<v1::NameChange>>> {
+        let query = v1::ReadDir {
+            ino: dir.get(),
+            cookie: u64::MAX,
+            max_entries: 1,
+            changed_since: Some(version),
+            ..v1::ReadDir::default()
+        };
+        match self.inner.master.query(cred, query::Op::ReadDir(query)).await? {
+            answer::Body::NameChanges(found) => Ok(Some(found.changes)),
+            _ => Ok(None),
+        }
+    }
+
     /// The entries that follow `cookie` (0: from the start), at most `max` of them; with `plus` each with its
     /// attributes.
     ///

@@ -263,6 +263,39 @@ impl Client {
         self.rename_sync(cred, &v1::Rename { no_replace, whiteout: true, ..change }).await
     }
 
+    /// Renames a file within a directory, if the new name refers to the expected inode.
+    pub(crate) async fn rename_over(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        name: &[u8],
+        new_name: &[u8],
+        expected: v1::InodeVersion,
+    ) -> FsResult<()> {
+        check_name(name)?;
+        check_name(new_name)?;
+        self.inner.session.before_change(&[dir], true).await?;
+        self.inner.flush_named(cred, dir, name).await?;
+        let change = rename_of((dir, name), (dir, new_name));
+        self.rename_sync(cred, &v1::Rename { expected: Some(expected), ..change }).await
+    }
+
+    /// Removes a file's name, if it refers to the expected inode.
+    pub(crate) async fn unlink_if(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        name: &[u8],
+        expected: v1::InodeVersion,
+    ) -> FsResult<()> {
+        check_name(name)?;
+        self.inner.session.before_change(&[dir], true).await?;
+        let name = Bytes::copy_from_slice(name);
+        let change =
+            v1::Unlink { parent: dir.get(), name, expected: Some(expected), ..v1::Unlink::default() };
+        self.inner.unlink_at_master(cred, change).await
+    }
+
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
         let began = self.inner.session.leases().now();
@@ -416,8 +449,18 @@ impl ClientState {
         removal: Option<v1::Removal>,
     ) -> FsResult<()> {
         self.settle_owner(cred, parent, name).await;
-        let change =
-            v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory, removal };
+        let name = Bytes::copy_from_slice(name);
+        self.unlink_at_master(
+            cred,
+            v1::Unlink { parent: parent.get(), name, directory, removal, expected: None },
+        )
+        .await
+    }
+
+    async fn unlink_at_master(&self, cred: &Cred, change: v1::Unlink) -> FsResult<()> {
+        let parent = InodeNo(change.parent);
+        let name = &change.name.clone();
+        let directory = change.directory;
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
         let (finished, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;

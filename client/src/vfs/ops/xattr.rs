@@ -73,7 +73,16 @@ impl Client {
             value: Bytes::copy_from_slice(value),
             create,
             replace,
+            lock: None,
         };
+        self.change_xattr(cred, ino, mutation::Op::SetXattr(change)).await
+    }
+
+    /// Changes a file's Object Lock, once its buffered data is committed.
+    pub(crate) async fn change_lock(&self, cred: &Cred, ino: InodeNo, lock: v1::ChangeLock) -> FsResult<()> {
+        self.inner.flush_if_dirty(ino).await?;
+        let name = Bytes::from_static(dfs_proto::object_lock::XATTR);
+        let change = v1::SetXattr { ino: ino.get(), name, lock: Some(lock), ..v1::SetXattr::default() };
         self.change_xattr(cred, ino, mutation::Op::SetXattr(change)).await
     }
 

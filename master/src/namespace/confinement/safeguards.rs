@@ -39,6 +39,10 @@ impl Confinement<'_> {
                 let result = self.bounds()?.restrict(set, &current);
                 if set.mode.is_some() { Ok(()) } else { result }
             }
+            Op::SetXattr(v1::SetXattr { lock: Some(change), .. }) => {
+                change.identity = self.rule.identity;
+                Ok(())
+            }
             Op::SetXattr(set) if is_confined => match storage_policy::set_by(set) {
                 Some(mut policy) => self.bounds()?.restrict(&mut policy, &self.attr(InodeNo(set.ino))?),
                 None => Ok(()),

@@ -54,6 +54,12 @@ pub fn check(found: &mut Found, violations: &mut Violations) {
         violations.push(&Subject::Nothing, "the next snapshot id or holder number is taken");
     }
 
+    for ((identity, _), (counted, there)) in &tally.lock_charges {
+        violations.unless(counted == there, &Subject::Nothing, || {
+            format!("identity {identity:016x} counts {counted} locked bytes, there are {there}")
+        });
+    }
+
     if let Err(problem) = audit.finish(&cluster.audit.clone().unwrap_or_default()) {
         violations.push(&Subject::Nothing, problem);
     }

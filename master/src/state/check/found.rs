@@ -146,6 +146,8 @@ pub struct Tally {
     pub last_inode: Option<u64>,
     pub last_chunk: Option<u64>,
     pub last_snapshot: Option<u64>,
+    /// By identity and end: the recorded sum, and that of the files.
+    pub lock_charges: std::collections::BTreeMap<(u64, u64), (u64, u64)>,
 }
 
 pub struct Found {
@@ -214,6 +216,10 @@ impl Found {
         tally.retained_inodes += u64::from(facts.is_retained);
         if ino < LIVE_END {
             tally.last_live_inode = Some(ino);
+        }
+        if let Some(charge) = inode.object_lock.and_then(|lock| lock.charge) {
+            let (_, sum) = tally.lock_charges.entry((charge.identity, charge.until_s)).or_default();
+            *sum = sum.saturating_add(charge.bytes);
         }
         if facts.trashed {
             tally.trash_bytes = tally.trash_bytes.wrapping_add(facts.mapped());
@@ -444,6 +450,11 @@ impl Found {
                 if decode::<v1::IdentityRow>(key, value)?.id != number(key, 0)? {
                     return Err(corrupt(key, "an identity under another key"));
                 }
+            }
+            Some(tag::LOCK_GRANT) => decode::<v1::LockGrant>(key, value).map(drop)?,
+            Some(tag::LOCK_CHARGE) => {
+                let bytes = decode::<v1::LockCharge>(key, value)?.bytes;
+                self.tally.lock_charges.entry((number(key, 0)?, number(key, 1)?)).or_default().0 = bytes;
             }
             Some(tag::HOLD) => {
                 if retention::key_of(&decode(key, value)?) != key {

@@ -1,6 +1,7 @@
 //! Attribute rules that setattr and commit share: who may change mode, owner and times, and which privileges
 //! a write clears.
 
+use super::edits;
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::kv::Tx;
 use crate::state::permissions::{self, SET_GID, WRITE, acl};
@@ -23,8 +24,7 @@ pub fn set_with_bytes(
     check_owner(by.cred, inode, op)?;
     check_times(&s.tx, by.cred, inode, op)?;
     set_mode_and_owner(s, by, inode, op)?;
-    set_times(s, inode, op);
-    Ok(())
+    set_times(s, inode, op)
 }
 
 pub(super) fn chowns(op: &v1::SetAttr) -> bool {
@@ -59,7 +59,7 @@ fn chmod(s: &mut ApplyContext<'_>, cred: &Cred, inode: &mut Inode, mode: u32) ->
     Ok(())
 }
 
-pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAttr) {
+pub(super) fn set_times(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAttr) -> OpResult<()> {
     if op.atime_now {
         inode.attr.atime = Some(s.now);
     } else if op.atime.is_some() {
@@ -69,7 +69,9 @@ pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAtt
         inode.attr.mtime = Some(s.now);
     } else if op.mtime.is_some() {
         inode.attr.mtime = op.mtime;
+        edits::note_explicit_time(s, inode)?;
     }
+    Ok(())
 }
 
 /// Clears setuid, setgid and capabilities on a write or chown. See the kernel's

@@ -271,7 +271,7 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     let end = range_end(op.offset, op.length)?;
     let changes_bytes = op.punch_hole || op.zero_range;
     let is_fixed = inode.has_flag(FLAG_IMMUTABLE) || (changes_bytes && inode.has_flag(FLAG_APPEND));
-    if is_fixed && !by.begun {
+    if (is_fixed && !by.begun) || inode.object_lock.is_some() {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
 

@@ -14,6 +14,7 @@ use super::{dead_bytes, replication_factor};
 use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::kv::Tx;
+use crate::state::ops::edits;
 use crate::state::rows::{Inode, OpResult, corrupt, decode, number, refused};
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::v1::{ChunkState, ErrorCode, ExtentRow, SliceRow};
@@ -76,6 +77,8 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
     if from.get() >= inode.attr.size {
         return Ok(());
     }
+
+    edits::note_overwrite(s, inode);
 
     let ino = inode.ino();
     let mut gone = 0;

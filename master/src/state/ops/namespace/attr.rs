@@ -8,6 +8,7 @@ use crate::state::ops::attr_rules::{
 };
 use crate::state::ops::chunks::forms;
 use crate::state::ops::data::{self, replication_factor};
+use crate::state::ops::object_lock;
 use crate::state::permissions::{self, WRITE};
 use crate::state::rows::{FLAGS_MODIFIABLE, Inode, OpResult, refused};
 use dfs_proto::InodeNo;
@@ -18,6 +19,7 @@ use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 
 pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> OpResult<Body> {
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
+    object_lock::before_set_attr(s, by, &mut inode, op)?;
     if !by.begun {
         by.expects_unchanged(&inode)?;
         check_flags(&inode, op)?;
@@ -38,7 +40,7 @@ pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> 
         drop_privileges_unless_root(s, by, &mut inode)?;
     }
     set_mode_and_owner(s, by, &mut inode, op)?;
-    set_times(s, &mut inode, op);
+    set_times(s, &mut inode, op)?;
     inode.attr.flags = op.flags.unwrap_or(inode.attr.flags);
     inode.attr.replicas = op.replicas.unwrap_or(inode.attr.replicas);
     inode.attr.min_replicas = op.min_replicas.unwrap_or(inode.attr.min_replicas);

@@ -163,7 +163,9 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
     }
 
     permissions::may_add(&s.tx, by.cred, &parent)?;
-    if inode.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) || inode.is_dir() {
+    // An upload is locked before it gets its name.
+    let is_locked_upload = inode.attr.nlink == 0 && inode.object_lock.is_some();
+    if (inode.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) && !is_locked_upload) || inode.is_dir() {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
 

@@ -6,6 +6,7 @@ use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
 use crate::state::ops::history::versions;
 use crate::state::ops::namespace::trash;
+use crate::state::ops::object_lock;
 use crate::state::preallocation::Preallocation;
 use crate::state::rows::{OpResult, corrupt, refused};
 use crate::state::usage::{charges, owner_quotas};
@@ -80,6 +81,11 @@ pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
 /// Returns the number of rows freed, at least one.
 fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
     let mut inode = s.tx.inode(ino)?;
+    if inode.file_lock().is_some() {
+        // An upload that was locked, and then abandoned.
+        object_lock::release(s, &mut inode)?;
+        s.tx.put_inode(&inode);
+    }
     if inode.trash_entries > 0 {
         trash::retain(s, inode);
         return Ok(1);

@@ -5,8 +5,9 @@ use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
 use crate::state::ops::history::alert_snapshots;
 use crate::state::ops::namespace::trash;
+use crate::state::ops::object_lock;
 use crate::state::permissions::{self, EXEC};
-use crate::state::rows::{Inode, OpResult};
+use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
@@ -29,6 +30,8 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
 
     let mut victim = s.named(&dentry)?;
     by.expects_unchanged(&victim)?;
+    check_expected(op.expected, Some(&victim))?;
+    object_lock::before_removal(s, &mut victim)?;
     permissions::may_remove(&s.tx, by.cred, &parent, &victim)?;
 
     match (op.directory, victim.is_dir()) {
@@ -48,6 +51,15 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
     lose_name(s, &mut victim, parent.ino(), &op.name, &deletion)?;
     s.tx.put_inode(&victim);
     Ok(Body::Unlinked(v1::Unlinked { attr: Some(victim.attr) }))
+}
+
+/// Checks the condition of a removal or a replacement against what has the name.
+pub fn check_expected(expected: Option<v1::InodeVersion>, found: Option<&Inode>) -> OpResult<()> {
+    let found = found.map(|inode| v1::InodeVersion { ino: inode.attr.ino, version: inode.attr.version });
+    if expected.is_some() && expected != found {
+        return refused(ErrorCode::ErrorConflict, "the file has been changed or replaced");
+    }
+    Ok(())
 }
 
 /// Drops one link of the inode. The caller writes the inode.

@@ -2,11 +2,12 @@
 //! vfs_rename() of the kernel.
 
 use super::create;
-use super::remove::lose_name;
+use super::remove::{check_expected, lose_name};
 use super::trash::Deletion;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
 use crate::state::kv::Tx;
 use crate::state::ops::history::{placement, succession};
+use crate::state::ops::object_lock;
 use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
 use crate::state::usage::depth;
@@ -64,6 +65,7 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     if let Some(target) = &target {
         by.expects_unchanged(target)?;
     }
+    check_expected(op.expected, target.as_ref())?;
 
     let ends = Ends { from: from.ino(), to: to.ino(), moved, target };
     check_loops(&s.tx, &ends, op.exchange)?;
@@ -73,6 +75,9 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     }
 
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
+    for moving in std::iter::once(&ends.moved).chain(ends.target.as_ref().filter(|_| op.exchange)) {
+        object_lock::before_move(moving)?;
+    }
     if ends.moved.is_dir() {
         depth::check_move(s, ends.moved.ino(), ends.from, ends.to)?;
     }

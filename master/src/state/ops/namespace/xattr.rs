@@ -5,6 +5,7 @@ use super::storage_policy::Policy;
 use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::keys;
 use crate::state::kv::Tx;
+use crate::state::ops::{edits, object_lock};
 use crate::state::permissions::acl::{self, Acl};
 use crate::state::permissions::{self, READ, SET_GID, STICKY, WRITE};
 use crate::state::rows::{Inode, OpResult, corrupt, refused};
@@ -12,6 +13,7 @@ use dfs_proto::InodeNo;
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
 use dfs_proto::posix::capabilities::Capability;
+use dfs_proto::tree::EDITS_XATTR;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 use std::io;
@@ -64,12 +66,14 @@ pub fn may_read(tx: &Tx<'_>, cred: &Cred, inode: &Inode, name: &[u8]) -> OpResul
 }
 
 fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space, name: &[u8]) -> OpResult<()> {
-    if inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
+    let is_spared = object_lock::spares_xattr(inode, name);
+    if inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) && !is_spared {
         return refused(ErrorCode::ErrorNotPermitted, "the immutable or append-only flag is set");
     }
 
     let forbidden = match space {
         Space::User if !carries_user_attributes(inode) => true,
+        Space::User if is_spared => !permissions::permits(tx, cred, inode, WRITE)?,
         Space::User => {
             let sticky_dir = inode.is_dir() && inode.attr.mode & STICKY != 0;
             if sticky_dir && !permissions::owns(cred, &inode.attr) {
@@ -88,6 +92,10 @@ fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space, name: &[u8])
 }
 
 pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
+    if let Some(change) = &op.lock {
+        return object_lock::change(s, by, InodeNo(op.ino), change);
+    }
+
     let space = space_of(&op.name)?;
     if op.value.len() > XATTR_VALUE_MAX {
         return Err(ErrorCode::ErrorTooBig.into());
@@ -207,9 +215,13 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
 
 /// The value of an attribute.
 pub fn value(tx: &Tx<'_>, inode: &Inode, name: &[u8]) -> OpResult<Option<Vec<u8>>> {
-    match Policy::named(name)? {
-        Some(policy) => Ok(policy.value(&inode.attr)),
-        None => Ok(tx.xattr(inode.ino(), name)?),
+    match name {
+        dfs_proto::object_lock::XATTR => Ok(object_lock::shown(inode)),
+        EDITS_XATTR => Ok(edits::shown(inode)),
+        _ => match Policy::named(name)? {
+            Some(policy) => Ok(policy.value(&inode.attr)),
+            None => Ok(tx.xattr(inode.ino(), name)?),
+        },
     }
 }
 
