@@ -36,6 +36,7 @@ mod history;
 mod key_files;
 mod leader;
 mod monitor;
+mod name_journal;
 pub mod namespace;
 mod pacer;
 pub mod raft;

@@ -461,6 +461,14 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
                 link.namespace.fragmented.note_layout(layout, || link.namespace.now());
             }
 
+            if let (Some(query::Op::ReadDir(op)), Some(Body::DirPage(_))) = (&query.op, &answer.body)
+                && let Some(version) = op.changed_since.filter(|_| InodeNo(op.ino).is_live())
+                && let Some(changes) =
+                    link.namespace.leader.master.node.name_journal().changes_since(InodeNo(op.ino), version)
+            {
+                answer.body = Some(Body::NameChanges(v1::NameChanges { changes }));
+            }
+
             // A write-only open may see the file's layout (for lseek), but gets no token to read it.
             if reads {
                 add_tokens(link, query, &mut answer);

@@ -366,6 +366,10 @@ impl Node {
         Arc::clone(&self.shared.store) as Arc<dyn Kv>
     }
 
+    pub(crate) fn name_journal(&self) -> &crate::name_journal::NameJournal {
+        &self.shared.name_journal
+    }
+
     /// Watches who leads.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {

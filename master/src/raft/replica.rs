@@ -13,6 +13,7 @@ use super::voter::joining::Joining;
 use super::voter::rollback_check::RollbackCheck;
 use crate::cold_reads::ColdReads;
 use crate::commands::{self, Decoded};
+use crate::name_journal::NameJournal;
 use crate::state::WriteSet;
 use crate::storage::checkpoint::{self, CheckpointData, Checkpoints, Kept};
 use crate::storage::disk_reserve::DiskReserve;
@@ -68,6 +69,7 @@ pub struct ReplicaState {
     level: Arc<KnownLevel>,
     pub(crate) history: Arc<KnownHistory>,
     pub(crate) exports: Exports,
+    pub(super) name_journal: NameJournal,
     export_number: AtomicU64,
     pub(super) applied: Mutex<(Option<LogId>, StoredMembership)>,
     /// Up to where this master itself no longer needs the log.
@@ -141,6 +143,7 @@ impl ReplicaState {
             owed: AtomicU64::new(0),
             apply_time: Mutex::default(),
             cold_reads: Arc::default(),
+            name_journal: NameJournal::default(),
             elections: Arc::default(),
             backlog: Backlog::default(),
             appending: tokio::sync::Mutex::default(),
@@ -247,6 +250,7 @@ impl ReplicaState {
 
         let row = raft_meta::applied_row(Some(&entry.log_id), &members);
         writes.insert(applied_key().into(), Some(row.encode_to_vec()));
+        self.name_journal.record(&*self.store, &writes)?;
         self.exports.apply(&*self.store, writes)?;
         self.history.read_from(&*self.store)?;
         *self.applied.lock() = (Some(entry.log_id), members);
@@ -293,6 +297,7 @@ impl ReplicaState {
 
     pub(crate) fn install(&self, data: &CheckpointData) -> io::Result<()> {
         let _installing = self.installing.lock();
+        self.name_journal.clear();
         self.exports.cancel();
         if !self.snapshots.holds(data) {
             let mut draft = self.snapshots.draft("install")?;
