@@ -68,7 +68,8 @@ pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use facade::{
-    Admin, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage, OpenOptions, TEMPORARY_PREFIX,
+    Admin, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage, OpenOptions, Replacing,
+    TEMPORARY_PREFIX,
 };
 
 pub use cache::Edition;

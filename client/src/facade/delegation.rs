@@ -8,7 +8,7 @@ use dfs_env::Env;
 use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::FsResult;
-use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow};
+use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow, LockGrant};
 use tokio::sync::watch;
 
 /// The right to act as an identity. It lasts an hour, unless [`Delegation::refresh`] extends it.
@@ -20,6 +20,20 @@ pub struct Delegation {
     delegator: Admin,
     tls: MutualTls,
     access_key: watch::Sender<AccessKey>,
+    terms: watch::Sender<Terms>,
+}
+
+/// What the leader said at the last refresh.
+#[derive(Clone, Copy)]
+struct Terms {
+    lock_grant: Option<LockGrant>,
+    is_encrypted: bool,
+}
+
+impl Terms {
+    fn of(reply: &DelegateReply) -> Self {
+        Self { lock_grant: reply.lock_grant, is_encrypted: reply.is_encrypted }
+    }
 }
 
 impl Admin {
@@ -28,7 +42,8 @@ impl Admin {
     /// # Errors
     /// `ErrorNotFound`: the identity is unknown, revoked or expired.
     pub async fn delegate(&self, identity: u64) -> FsResult<Delegation> {
-        let (identity, access_key, credential) = self.certify(identity, PrivateKey::generate()?).await?;
+        let (identity, access_key, credential, terms) =
+            self.certify(identity, PrivateKey::generate()?).await?;
         let tls = MutualTls::new(&Env::real(), credential, None)?;
         let admin = Self::over(
             tls.clone().into_env(Env::real()),
@@ -40,6 +55,7 @@ impl Admin {
             delegator: self.clone(),
             tls,
             access_key: watch::Sender::new(access_key),
+            terms: watch::Sender::new(terms),
         })
     }
 
@@ -51,14 +67,16 @@ impl Admin {
         &self,
         identity: u64,
         key: PrivateKey,
-    ) -> FsResult<(IdentityRow, AccessKey, Credential)> {
-        match self.ask_delegation(identity, key.public().to_vec().into()).await? {
+    ) -> FsResult<(IdentityRow, AccessKey, Credential, Terms)> {
+        let reply = self.ask_delegation(identity, key.public().to_vec().into()).await?;
+        let terms = Terms::of(&reply);
+        match reply {
             DelegateReply {
                 identity: Some(identity),
                 key: Some(access_key),
                 certificates: Some(issued),
                 ..
-            } => Ok((identity, access_key, Credential::new(issued, key)?)),
+            } => Ok((identity, access_key, Credential::new(issued, key)?, terms)),
             _ => Err(invalid("the leader's delegation is incomplete")),
         }
     }
@@ -71,15 +89,29 @@ impl Delegation {
         self.access_key.borrow().clone()
     }
 
+    /// What the identity may protect with Object Lock, as of the last refresh.
+    #[must_use]
+    pub fn lock_grant(&self) -> Option<LockGrant> {
+        self.terms.borrow().lock_grant
+    }
+
+    /// Whether the cluster encrypts new data, as of the last refresh.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.terms.borrow().is_encrypted
+    }
+
     /// Checks that both identities are still valid, and renews the certificate if it is due.
     ///
     /// # Errors
     /// As [`Admin::delegate`].
     pub async fn refresh(&self) -> FsResult<()> {
         let current = self.delegator.ask_delegation(self.identity.id, Bytes::new()).await?;
+        self.terms.send_replace(Terms::of(&current));
+
         let Credential { subject, key, .. } = self.tls.credential();
         if current.authorities != subject.authorities || subject.is_due(self.admin.env.clock.system_ms()) {
-            let (_, access_key, credential) = self.delegator.certify(self.identity.id, key).await?;
+            let (_, access_key, credential, _) = self.delegator.certify(self.identity.id, key).await?;
             self.tls.replace(credential)?;
             self.access_key.send_replace(access_key);
         }

@@ -25,6 +25,14 @@ impl FileSystem {
     pub async fn inode(&self, path: impl AsRef<[u8]>) -> FsResult<Inode> {
         Ok(Inode { fs: self.clone(), attr: self.resolve(path.as_ref()).await.map_err(at(path.as_ref()))? })
     }
+
+    /// The inode with a number. As with a file handle, the directories above it need not be searchable.
+    ///
+    /// # Errors
+    /// `ErrorStale` if it does not exist, or the session's identity cannot reach it.
+    pub async fn inode_by_number(&self, ino: InodeNo) -> FsResult<Inode> {
+        Ok(Inode { fs: self.clone(), attr: self.client.getattr(ino).await? })
+    }
 }
 
 impl File {

@@ -6,15 +6,18 @@
 
 mod admin;
 mod delegation;
+mod entries;
 mod file;
 mod inode;
 mod lock;
+mod object_lock;
 mod path;
 mod publish;
 mod restore;
 
 pub use admin::Admin;
 pub use delegation::Delegation;
+pub use entries::Replacing;
 pub use file::{File, OpenOptions};
 pub use inode::Inode;
 pub use lock::FileLock;
@@ -136,6 +139,12 @@ impl FileSystem {
     #[must_use]
     pub fn now(&self) -> dfs_proto::v1::Timestamp {
         self.client.master().now()
+    }
+
+    /// The cluster's feature level, as this session knows it.
+    #[must_use]
+    pub fn feature_level(&self) -> dfs_proto::FeatureLevel {
+        self.client.feature_level()
     }
 
     /// The user on whose behalf calls are made.

@@ -38,7 +38,7 @@ impl Inode {
     }
 
     /// Gives this new file the owner and the permissions of the one that it replaces, or narrower ones.
-    async fn inherit(&self, old: &Self) -> FsResult<()> {
+    pub async fn inherit(&self, old: &Self) -> FsResult<()> {
         let new = &self.attr;
         let Attr { uid, gid, mode, replicas, min_replicas, versions, .. } = old.attr;
         let may_set = async |uid, gid| match self.set(SetAttr { uid, gid, ..SetAttr::default() }).await {
@@ -136,7 +136,11 @@ impl File {
         self.keep_version().await
     }
 
-    async fn keep_version(&self) -> FsResult<()> {
+    /// Keeps the content as a version, if the file's policy asks for versions. [`File::publish`] does that.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn keep_version(&self) -> FsResult<()> {
         let inode = self.inode().await?;
         if inode.attr.versions == 0 {
             Ok(())

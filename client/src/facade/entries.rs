@@ -1,0 +1,117 @@
+//! Changes of a directory's entries by its handle, some of them conditional.
+
+use super::path::{self, READ, SEARCH, Target};
+use super::{FileLock, Inode, to_completion};
+use dfs_proto::v1::{ErrorCode, InodeVersion, Kind, NameChange};
+use dfs_proto::{FeatureLevel, FsError, FsResult};
+
+/// What a rename may replace.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub enum Replacing<'i> {
+    /// `ErrorExists` if the name exists.
+    Nothing,
+    /// Whatever has the name.
+    Anything,
+    /// `ErrorConflict` unless the name refers to this file, as it was when its handle was made. Below feature
+    /// level 7 that is atomic only against other conditional changes.
+    Unchanged(&'i Inode),
+}
+
+impl Inode {
+    /// Fails unless the user may list this directory.
+    pub async fn check_listable(&self) -> FsResult<()> {
+        self.fs.require(&self.attr, READ | SEARCH).await
+    }
+
+    /// The entries that were added, replaced or removed since this directory had an earlier `version`, oldest
+    /// first. None: the leader does not know them, but it begins to record them.
+    pub async fn changes_since(&self, version: u64) -> FsResult<Option<Vec<NameChange>>> {
+        self.check_listable().await?;
+        self.fs.client.name_changes(&self.fs.cred, self.ino(), version).await
+    }
+
+    /// Creates a directory in this one. The `umask` applies unless this one has a default ACL.
+    pub async fn make_dir(&self, name: &[u8], umask: u32) -> FsResult<Self> {
+        self.create_dir(name, 0o777, umask).await
+    }
+
+    /// Creates a directory in this one with at most the permission bits `mode`, whatever the default ACL says.
+    pub async fn make_dir_with_mode(&self, name: &[u8], mode: u32) -> FsResult<Self> {
+        self.create_dir(name, mode, 0).await
+    }
+
+    async fn create_dir(&self, name: &[u8], mode: u32, umask: u32) -> FsResult<Self> {
+        let fs = self.fs.clone();
+        let target = Target { dir: self.ino(), name, wants_dir: true };
+        let create = dfs_proto::v1::Create { umask, ..target.create(Kind::Dir, mode, true) };
+        to_completion(async move { Ok(Self { attr: fs.client.create(&fs.cred, create).await?.attr, fs }) })
+            .await
+    }
+
+    /// Removes an empty directory from this one.
+    pub async fn remove_dir(&self, name: &[u8]) -> FsResult<()> {
+        let Self { fs, .. } = self.clone();
+        let dir = self.ino();
+        let name = name.to_vec();
+        to_completion(async move { fs.client.remove_in(fs.removal, &fs.cred, dir, &name, true).await }).await
+    }
+
+    /// Gives a file a name in this directory. `ErrorExists`: the name is taken.
+    pub async fn link(&self, file: &Self, name: &[u8]) -> FsResult<Self> {
+        let fs = self.fs.clone();
+        let dir = self.ino();
+        let ino = file.ino();
+        let name = name.to_vec();
+        to_completion(async move { Ok(Self { attr: fs.client.link(&fs.cred, ino, dir, &name).await?, fs }) })
+            .await
+    }
+
+    /// Renames an entry within this directory.
+    pub async fn rename(&self, from: &[u8], to: &[u8], replacing: Replacing<'_>) -> FsResult<()> {
+        let no_replace = matches!(replacing, Replacing::Nothing);
+        let (expected, _lock) = match replacing {
+            Replacing::Unchanged(old) => self.expect(to, old).await?,
+            Replacing::Nothing | Replacing::Anything => (None, None),
+        };
+
+        let fs = self.fs.clone();
+        let dir = self.ino();
+        let from = from.to_vec();
+        let to = to.to_vec();
+        to_completion(async move {
+            match expected {
+                Some(expected) => fs.client.rename_over(&fs.cred, dir, &from, &to, expected).await,
+                None => fs.client.rename(&fs.cred, dir, &from, dir, &to, no_replace, false).await,
+            }
+        })
+        .await
+    }
+
+    /// Removes a file's name from this directory, under the condition of [`Replacing::Unchanged`].
+    pub async fn unlink_unchanged(&self, name: &[u8], file: &Self) -> FsResult<()> {
+        let (expected, _lock) = self.expect(name, file).await?;
+        let Some(expected) = expected else { return self.unlink(name).await };
+
+        let fs = self.fs.clone();
+        let dir = self.ino();
+        let name = name.to_vec();
+        to_completion(async move { fs.client.unlink_if(&fs.cred, dir, &name, expected).await }).await
+    }
+
+    /// The condition for the masters, or else a lock under which it has been checked.
+    async fn expect(&self, name: &[u8], file: &Self) -> FsResult<(Option<InodeVersion>, Option<FileLock>)> {
+        let version_of = |inode: &Self| InodeVersion { ino: inode.attr.ino, version: inode.attr.version };
+        if self.fs.feature_level() >= FeatureLevel::V7 {
+            return Ok((Some(version_of(file)), None));
+        }
+
+        let lock = file.try_lock(false).await?;
+        if version_of(&self.child(name).await?) != version_of(file) {
+            lock.unlock().await?;
+            let changed = FsError::new(ErrorCode::ErrorConflict, "the file has been changed or replaced");
+            return Err(path::at(name)(changed));
+        }
+        Ok((None, Some(lock)))
+    }
+}
