@@ -22,7 +22,7 @@ use tonic::{Code, Status, Streaming};
 
 /// Enough for the list of all identities.
 const IDENTITIES_REPLY_MAX: usize = 512 << 20;
-const NO_MAINTENANCE: &str = "the leader is too old for this command: upgrade dfs-master to 0.3.0 or later";
+const BEFORE_0_3: &str = "the leader is too old for this command: upgrade dfs-master to 0.3.0 or later";
 const NO_IDENTITIES: &str = "this master does not support identities: upgrade dfs-master";
 
 /// A message that the leader answers. Callers leave its `now_ms` and `proof` at their defaults.
@@ -139,8 +139,8 @@ request!(ChangeNodeRequest => v1::ChangeNodeReply, admin.change_node,
     signed |request| (node_purpose(request.change()), request.node));
 request!(SetMaintenanceRequest => v1::SetMaintenanceReply, maintenance.set,
     signed |request| (format!("maintenance of node {:016x} for {} s", request.node, request.seconds), 0),
-    too_old NO_MAINTENANCE);
-request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop, too_old NO_MAINTENANCE);
+    too_old BEFORE_0_3);
+request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop, too_old BEFORE_0_3);
 request!(EvictRequest => v1::EvictReply, admin.evict, signed |request| ("evict", request.session));
 request!(UpgradeRequest => v1::UpgradeReply, admin.upgrade, signed |_| ("upgrade cluster", 0));
 
@@ -203,6 +203,7 @@ fn alert_purpose(request: &v1::ClearAlertRequest) -> &'static str {
 request!(CreateIdentityRequest => v1::Certificates, identities.create, too_old NO_IDENTITIES);
 request!(ListIdentitiesRequest => v1::ListIdentitiesReply, identities.list, too_old NO_IDENTITIES);
 request!(RevokeIdentityRequest => v1::RevokeIdentityReply, identities.revoke, too_old NO_IDENTITIES);
+request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks, too_old BEFORE_0_3);
 request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key, too_old NO_IDENTITIES);
 request!(DelegateRequest => v1::DelegateReply, identities.delegate, too_old NO_IDENTITIES);
 request!(CreateJoinTokenRequest => v1::CreateJoinTokenReply, identities.create_join_token,

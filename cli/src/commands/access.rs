@@ -13,6 +13,7 @@ use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::private_file::PrivateFile;
 use dfs_env::tls::renewal::Renewer;
 use dfs_proto::access::check_name;
+use dfs_proto::units::parse_bytes;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 /// How long another command waits for the renewal of its credential.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+const RETENTION_MAX_S: u64 = 200 * 366 * 86_400;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -34,6 +36,8 @@ pub enum Command {
         #[arg(value_parser = check_name)]
         name: String,
     },
+    /// Show or set what an identity may protect with S3 Object Lock
+    Lock(Lock),
     /// End an identity's sessions, and refuse its credential from now on
     Revoke {
         /// The identity's name
@@ -80,6 +84,26 @@ pub struct Create {
     out: PathBuf,
 }
 
+#[derive(clap::Args, Debug)]
+pub struct Lock {
+    /// The identity's name
+    #[arg(value_parser = check_name)]
+    name: String,
+    /// The longest retention, as in 90d. Nobody can remove a file before its retention in compliance mode ends
+    #[arg(long, value_name = "DURATION", requires = "max_bytes")]
+    #[arg(value_parser = arguments::seconds::<1, RETENTION_MAX_S>)]
+    max_retention: Option<u64>,
+    /// The most data that it may have locked at a time, as in 2TiB
+    #[arg(long, value_name = "SIZE", requires = "max_retention", value_parser = parse_bytes)]
+    max_bytes: Option<u64>,
+    /// Refuse its requests that bypass a retention in governance mode
+    #[arg(long, requires = "max_retention")]
+    no_bypass: bool,
+    /// Refuse all its changes of locks. Existing locks stay
+    #[arg(long, conflicts_with = "max_retention")]
+    off: bool,
+}
+
 fn parse_user(text: &str) -> Result<Cred, &'static str> {
     let id = |text: &str| text.trim().parse().ok().filter(|id| *id != u32::MAX);
     let parse = || {
@@ -102,6 +126,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
             }
             context.output.text(&format!("access_key = {access_key}\nsecret_key = {secret_key}\n"))
         }
+        Command::Lock(args) => lock(context, args).await,
         Command::Revoke { name } => {
             let request = v1::RevokeIdentityRequest { name: name.clone() };
             let revoked = context.admin()?.call(request).await?.revoked > 0;
@@ -170,6 +195,41 @@ async fn create(context: &Context, args: Create) -> Result {
     context
         .output
         .summary(&json::NewIdentity { name, role: role.name(), credential: out.display().to_string() }, &line)
+}
+
+async fn lock(context: &Context, args: Lock) -> Result {
+    let Lock { name, max_retention, max_bytes, no_bypass, off } = args;
+    let wanted = (off || max_retention.is_some()).then(|| v1::LockGrant {
+        identity: 0,
+        retention_max_s: max_retention.unwrap_or(0),
+        bytes_max: max_bytes.unwrap_or(0),
+        may_bypass_governance: !no_bypass,
+    });
+
+    let request = v1::LockGrantRequest { name: name.clone(), grant: wanted };
+    let v1::LockGrantReply { grant, locked_bytes } = context.admin()?.call(request).await?;
+
+    let allowed = grant.map_or_else(
+        || "may lock nothing".to_owned(),
+        |grant| {
+            let size = format::size(grant.bytes_max);
+            let time = format::duration(grant.retention_max_s);
+            let bypass = if grant.may_bypass_governance { "may" } else { "may not" };
+            format!("may lock {size} for up to {time}, and {bypass} bypass governance")
+        },
+    );
+    let line = format!("{name} {allowed}; it has locked {}\n", format::size(locked_bytes));
+    if !context.output.json {
+        return context.output.text(&line);
+    }
+
+    context.output.value(&json::LockGrant {
+        name,
+        max_retention_s: grant.map(|grant| grant.retention_max_s),
+        max_bytes: grant.map(|grant| grant.bytes_max),
+        may_bypass_governance: grant.is_some_and(|grant| grant.may_bypass_governance),
+        locked_bytes,
+    })
 }
 
 async fn list(context: &Context) -> Result {

@@ -67,6 +67,21 @@ pub struct AccessKey {
     pub secret_key: String,
 }
 
+/// What an identity may protect with Object Lock.
+#[derive(Serialize, JsonSchema)]
+pub struct LockGrant {
+    /// The identity's name.
+    pub name: String,
+    /// The longest retention in seconds. Null if it may lock nothing.
+    pub max_retention_s: Option<u64>,
+    /// The most bytes that it may have locked. Null if it may lock nothing.
+    pub max_bytes: Option<u64>,
+    /// Whether it may shorten a retention in governance mode.
+    pub may_bypass_governance: bool,
+    /// The bytes that count towards `max_bytes`.
+    pub locked_bytes: u64,
+}
+
 /// The identity that was revoked.
 #[derive(Serialize, JsonSchema)]
 pub struct Revoked {

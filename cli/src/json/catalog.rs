@@ -14,6 +14,7 @@ type Describe = fn(&mut SchemaGenerator) -> Printed;
 const COMMANDS: &[(&str, Describe)] = &[
     ("access create", one::<NewIdentity>),
     ("access key", one::<AccessKey>),
+    ("access lock", one::<LockGrant>),
     ("access ls", one::<Vec<Identity>>),
     ("access renew", one::<Renewed>),
     ("access retire-ca", one::<Authorities>),
