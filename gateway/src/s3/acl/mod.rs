@@ -1,0 +1,293 @@
+//! ACLs. They are stored as modes and POSIX ACLs, so the masters enforce them, also for mounts and WebDAV.
+//!
+//! Some clients send `private` with every request. It therefore means nothing beyond the default ACL, and a
+//! bucket keeps its modes until its owner sets its ACL ([`directories`]).
+
+mod directories;
+mod grants;
+mod posix;
+mod public;
+mod users;
+
+pub use grants::WRITE;
+pub use posix::{ALL, Access, SEARCH};
+pub use users::Users;
+
+use super::Store;
+use super::bucket::Bucket;
+use super::errors::{Result, refuse};
+use super::object::Object;
+use super::record::Record;
+use super::slot::Slot;
+use crate::files::Draft;
+use crate::http::text_header;
+use dfs_client::Inode;
+use directories::Management;
+use grants::{Grantee, Grants, READ};
+use hyper::HeaderMap;
+use s3s::{S3Request, S3Response, dto};
+
+const GRANT_HEADERS: [(&str, &str); 5] = [
+    ("x-amz-grant-read", dto::Permission::READ),
+    ("x-amz-grant-write", dto::Permission::WRITE),
+    ("x-amz-grant-full-control", dto::Permission::FULL_CONTROL),
+    ("x-amz-grant-read-acp", dto::Permission::READ_ACP),
+    ("x-amz-grant-write-acp", dto::Permission::WRITE_ACP),
+];
+
+/// The ACL that a request names.
+#[derive(Clone, Debug, Default)]
+pub struct AclRequest {
+    grants: Grants,
+    /// False for no ACL, and for those that clients send by default.
+    is_deliberate: bool,
+    is_given: bool,
+}
+
+impl AclRequest {
+    pub fn is_given(&self) -> bool {
+        self.is_given
+    }
+
+    pub fn is_deliberate(&self) -> bool {
+        self.is_deliberate
+    }
+}
+
+impl Store<'_> {
+    /// From a request's headers or its document. `owner`: of what gets the ACL.
+    async fn read_acl(
+        &self,
+        headers: &HeaderMap,
+        document: Option<&dto::AccessControlPolicy>,
+        (owner, bucket_owner): (u32, u32),
+    ) -> Result<AclRequest> {
+        let canned = text_header(headers, "x-amz-acl").filter(|name| !name.is_empty());
+        let mut listed = document.and_then(|document| document.grants.clone()).unwrap_or_default();
+        let has_grant_headers = GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name));
+        let forms =
+            [canned.is_some(), document.is_some(), has_grant_headers].into_iter().filter(|has| *has).count();
+        if forms > 1 {
+            refuse!(InvalidRequest, "An ACL is either canned, or in grant headers, or in the body.");
+        }
+
+        for (name, permission) in GRANT_HEADERS {
+            for list in headers.get_all(name) {
+                let grantees = grants::parse_grantees(&String::from_utf8_lossy(list.as_bytes()))?;
+                let permission = Some(dto::Permission::from_static(permission));
+                listed.extend(
+                    grantees
+                        .into_iter()
+                        .map(|one| dto::Grant { grantee: Some(one), permission: permission.clone() }),
+                );
+            }
+        }
+
+        let mut grants = match canned {
+            Some(name) => Grants::canned(name, bucket_owner)?,
+            None if forms == 0 => Grants::default(),
+            None => {
+                self.resolve_grants(&listed, document.and_then(|document| document.owner.as_ref()), owner)
+                    .await?
+            }
+        };
+        // Root needs no grant.
+        grants.0.retain(|grantee, _| ![Grantee::User(owner), Grantee::User(0)].contains(grantee));
+
+        let is_default = matches!(canned, Some("private" | "bucket-owner-full-control"));
+        Ok(AclRequest { grants, is_deliberate: forms > 0 && !is_default, is_given: forms > 0 })
+    }
+
+    async fn resolve_grants(
+        &self,
+        listed: &[dto::Grant],
+        named_owner: Option<&dto::Owner>,
+        owner: u32,
+    ) -> Result<Grants> {
+        let users = self.users().await?;
+        let named_owner = named_owner.and_then(|owner| owner.id.as_deref());
+        if named_owner.is_some_and(|id| users.find(id) != Some(Grantee::User(owner))) {
+            refuse!(AccessDenied, "An ACL cannot change the owner.");
+        }
+
+        let mut grants = Grants::default();
+        for grant in listed {
+            let (Some(grantee), Some(permission)) = (&grant.grantee, &grant.permission) else {
+                refuse!(MalformedACLError)
+            };
+            match users.resolve(grantee)? {
+                Grantee::User(uid) if uid == owner => {}
+                grantee => grants.add(grantee, grants::parse_permission(permission.as_str())?),
+            }
+        }
+        Ok(grants)
+    }
+
+    /// The ACL of a new object.
+    pub async fn object_acl(&self, bucket: &Bucket, headers: &HeaderMap) -> Result<AclRequest> {
+        let mut request = self.read_acl(headers, None, (self.uid(), bucket.owner())).await?;
+        public::screen(bucket, &mut request.grants)?;
+        Ok(request)
+    }
+
+    /// The ACL of a new bucket.
+    pub async fn bucket_acl(&self, headers: &HeaderMap) -> Result<AclRequest> {
+        self.read_acl(headers, None, (self.uid(), self.uid())).await
+    }
+
+    pub async fn set_new_bucket_acl(&self, bucket: &Bucket, request: &AclRequest) -> Result<()> {
+        self.set_bucket_grants(bucket, &request.grants, false).await
+    }
+
+    pub async fn has_acl(&self, inode: &Inode, request: &AclRequest) -> Result<bool> {
+        Ok(Access::load(inode).await?.to_grants(inode.attr()) == request.grants)
+    }
+
+    async fn describe_acl(&self, inode: &Inode) -> Result<(Option<dto::Owner>, Option<Vec<dto::Grant>>)> {
+        let access = Access::load(inode).await?;
+        let has_full_control =
+            access.users.get(&self.uid()).is_some_and(|permission| permission | SEARCH == ALL);
+        if !self.owns(inode) && !has_full_control {
+            refuse!(AccessDenied, "Only the owner may read an ACL.");
+        }
+
+        let attr = inode.attr();
+        let users = self.users().await?;
+        Ok((Some(users.owner(attr.uid)), Some(users.describe(&access.to_grants(attr), attr.uid))))
+    }
+
+    pub async fn get_bucket_acl(&self, input: dto::GetBucketAclInput) -> Result<dto::GetBucketAclOutput> {
+        let (owner, grants) = self.describe_acl(&self.bucket_dir(&input.bucket).await?).await?;
+        Ok(dto::GetBucketAclOutput { grants, owner })
+    }
+
+    pub async fn put_bucket_acl(
+        &self,
+        S3Request { input, headers, .. }: S3Request<dto::PutBucketAclInput>,
+    ) -> Result<S3Response<dto::PutBucketAclOutput>> {
+        let bucket = self.own_bucket(&input.bucket).await?;
+        let owners = (bucket.owner(), bucket.owner());
+        let mut request = self.read_acl(&headers, input.access_control_policy.as_ref(), owners).await?;
+        if !request.is_given {
+            refuse!(MissingSecurityHeader, "The request has no ACL.");
+        }
+
+        public::screen(&bucket, &mut request.grants)?;
+        self.set_bucket_grants(&bucket, &request.grants, false).await?;
+        self.refresh_archive(&input.bucket).await?;
+        Ok(S3Response::new(dto::PutBucketAclOutput {}))
+    }
+
+    pub async fn get_object_acl(&self, input: dto::GetObjectAclInput) -> Result<dto::GetObjectAclOutput> {
+        let bucket = self.bucket(&input.bucket).await?;
+        let selected = self.select(&bucket, &input.key, input.version_id.as_deref()).await?;
+        let (owner, grants) = self.describe_acl(&selected.object.inode).await?;
+        Ok(dto::GetObjectAclOutput { grants, owner, ..Default::default() })
+    }
+
+    pub async fn put_object_acl(
+        &self,
+        S3Request { input, headers, .. }: S3Request<dto::PutObjectAclInput>,
+    ) -> Result<S3Response<dto::PutObjectAclOutput>> {
+        let bucket = self.bucket(&input.bucket).await?;
+        let copies = self.copies(&bucket, &input.key, input.version_id.as_deref()).await?;
+        let first = &copies.first().inode;
+        if !self.owns(first) {
+            refuse!(AccessDenied, "Only the object's owner may change its ACL.");
+        }
+
+        let document = input.access_control_policy.as_ref();
+        let mut request = self.read_acl(&headers, document, (first.attr().uid, bucket.owner())).await?;
+        if !request.is_given {
+            refuse!(MissingSecurityHeader, "The request has no ACL.");
+        }
+        public::screen(&bucket, &mut request.grants)?;
+
+        let slot = self.slot(&bucket, &input.key)?;
+        if slot.is_dir() {
+            // An ACL of its own would govern the keys below it.
+            refuse!(NotImplemented, "A key that ends with '/' has the ACL of its bucket.");
+        }
+        self.open_for_object_grants(&bucket, &request.grants).await?;
+
+        // A document lists all grants, also those that came from the default ACL.
+        let base =
+            if document.is_some() { private() } else { slot.default_access().await?.unwrap_or_else(private) };
+        for copy in copies.all() {
+            base.clone().with_grants(&request.grants, copy.inode.attr()).store(&copy.inode).await?;
+        }
+        if let Some(visible) = &copies.visible {
+            Record { granted: true, ..visible.record.clone() }.store(&visible.inode).await?;
+        }
+        Ok(S3Response::new(dto::PutObjectAclOutput::default()))
+    }
+}
+
+fn private() -> Access {
+    Access::of_mode(0o600)
+}
+
+impl Slot<'_> {
+    /// What the nearest directory's default ACL gives a new file.
+    async fn default_access(&self) -> Result<Option<Access>> {
+        let dir = crate::files::found(self.store.fs.inode(self.deepest_dir()).await)?;
+        Ok(Access::load_default(dir.as_ref().unwrap_or(&self.bucket.dir)).await?.map(Access::for_file))
+    }
+
+    /// Gives a draft its owner and its permissions. Returns whether it has grants from S3.
+    ///
+    /// As on a mount, replacing a file needs the permission to write it, and keeps its permissions. In a
+    /// managed bucket the bucket's ACL decides, and each object starts anew.
+    pub async fn set_permissions(
+        &self,
+        draft: &Draft,
+        old: Option<&Object>,
+        request: &AclRequest,
+    ) -> Result<bool> {
+        // Tools that upload a tree send the files' ACL with its directories. Those have no content to read.
+        if self.is_dir() {
+            return Ok(false);
+        }
+
+        let mut starts_anew = request.is_deliberate;
+        if let Some(old) = old {
+            let is_managed = Management::of(&self.bucket.dir).await?.is_managed();
+            let is_plainly_writable = self.store.owns(&old.inode) && old.inode.attr().mode >> 6 & WRITE != 0;
+            if !is_managed && !is_plainly_writable {
+                old.inode.check_writable().await?;
+            }
+            draft.file.inode().await?.inherit(&old.inode).await?;
+            starts_anew |= is_managed || (old.record.granted && old.inode.attr().has_acl);
+        }
+        if !starts_anew && request.grants.0.is_empty() {
+            return Ok(false);
+        }
+
+        self.store.open_for_object_grants(self.bucket, &request.grants).await?;
+        let file = draft.file.inode().await?;
+        let base = if starts_anew {
+            self.default_access().await?.unwrap_or_else(private)
+        } else {
+            Access::load(&file).await?
+        };
+        base.with_grants(&request.grants, file.attr()).store(&file).await?;
+        Ok(!request.grants.0.is_empty())
+    }
+}
+
+impl Access {
+    fn lets_search(&self, grantee: Grantee, dir: &Inode) -> bool {
+        let permission = match grantee {
+            Grantee::User(uid) if uid == dir.attr().uid => Some(&self.owner),
+            Grantee::Group(gid) if gid == dir.attr().gid => Some(&self.group),
+            Grantee::User(uid) => self.users.get(&uid),
+            Grantee::Group(gid) => self.groups.get(&gid),
+            Grantee::Everyone | Grantee::Authenticated => None,
+        };
+        permission.unwrap_or(&self.other) & SEARCH != 0
+    }
+
+    fn lets_anonymous_read(&self) -> bool {
+        self.anonymous() & READ != 0
+    }
+}
