@@ -1,0 +1,185 @@
+//! Deleting in a versioned bucket: adding a marker, and deleting one version.
+//!
+//! When the latest version goes, its predecessor takes the key. Another request may delete that one at the
+//! same time. Each of the two changes its own side first, the key or the archive, and then looks at the other
+//! side, so at least one of them notices.
+
+use super::history::History;
+use super::label::{Label, nanos};
+use crate::files::found;
+use crate::s3::bucket::Versioning;
+use crate::s3::conditions::Preconditions;
+use crate::s3::errors::Result;
+use crate::s3::placement::Placement;
+use crate::s3::slot::{Attempts, Slot};
+use dfs_client::Replacing;
+use dfs_client::v1::retention::Mode;
+use dfs_client::v1::{ChangeLock, Retention};
+
+impl Slot<'_> {
+    pub fn next_label(&self, history: &History, is_marker: bool) -> Label {
+        let is_null = self.bucket.versioning == Versioning::Suspended;
+        history.labels.next(nanos(self.store.fs.now()), is_marker, is_null)
+    }
+
+    /// Archives the current object before another version follows it. While versioning is suspended, the
+    /// version `null` is replaced instead.
+    pub async fn retire(&self, history: &History) -> Result<()> {
+        let is_replaced = self.bucket.versioning == Versioning::Suspended
+            && history.labels.current.is_some_and(|label| label.is_null);
+        if is_replaced { Ok(()) } else { self.preserve(history).await }
+    }
+
+    /// Returns the new marker. None: the request has conditions, and the key has no object.
+    pub async fn delete_latest(&self, conditions: &Preconditions) -> Result<Option<Label>> {
+        let mut attempts = Attempts::new();
+        let history = loop {
+            if let Some(history) = attempts.outcome(self.vacate(conditions).await).await? {
+                break history;
+            }
+        };
+        if history.current.is_none() && !conditions.is_empty() {
+            return Ok(None);
+        }
+
+        let marker = self.next_label(&history, true);
+        while attempts.outcome(self.mark(marker).await).await?.is_none() {}
+        self.prune().await;
+        Ok(Some(marker))
+    }
+
+    /// Takes the key from its object. Returns the history before that.
+    async fn vacate(&self, conditions: &Preconditions) -> Result<History> {
+        let history = self.history().await?;
+        if let Some(current) = &history.current {
+            conditions.check(current).await?;
+            self.retire(&history).await?;
+            self.remove(current, true).await?;
+        }
+        Ok(history)
+    }
+
+    async fn mark(&self, marker: Label) -> Result<()> {
+        let history = self.history().await?;
+        if !history.labels.is_archived(marker) {
+            self.add_marker(&history, marker).await?;
+        }
+
+        // The deletion of an earlier marker may have brought an older version back.
+        let history = self.history().await?;
+        let is_older = |label: &Label| *label < marker && history.labels.is_archived(*label);
+        match (&history.current, history.labels.current.filter(is_older)) {
+            (Some(current), Some(_)) => self.remove(current, true).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a removal that has left no marker, so that its time is known.
+    pub async fn confirm_removal(&self, history: &History) -> Result<()> {
+        let marker = Label { is_null: false, ..self.next_label(history, true) };
+        self.add_marker(history, marker).await
+    }
+
+    /// Returns its label, if the key had such a version.
+    pub async fn delete_version(
+        &self,
+        id: &str,
+        conditions: &Preconditions,
+        bypasses: bool,
+    ) -> Result<Option<Label>> {
+        let history = self.history().await?;
+        let Some(label) = history.labels.find(id) else { return Ok(None) };
+        if !label.is_marker && !conditions.is_empty() {
+            let Some(object) = self.version(&history, label).await? else { return Ok(None) };
+            conditions.check(&object).await?;
+        }
+        self.check_may_change().await?;
+
+        // An archived version `null` that the current one has replaced must not come back.
+        let stale_null = history.labels.archived.iter().find(|archived| archived.is_null && label.is_null);
+        self.delete_archived(&history, stale_null.copied().unwrap_or(label), bypasses).await?;
+        self.settle(label).await?;
+
+        self.prune_archive().await;
+        self.prune().await;
+        Ok(Some(label))
+    }
+
+    /// The archive admits all who may write the bucket, but the key's own directory may not.
+    async fn check_may_change(&self) -> Result<()> {
+        let dir = found(self.store.fs.inode(crate::files::parent(self.path.as_bytes())).await)?;
+        match dir {
+            Some(dir) if dir.is_dir() => Ok(dir.check_writable().await?),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes only the archive. The masters refuse if a lock is in force.
+    pub async fn delete_archived(&self, history: &History, label: Label, bypasses: bool) -> Result<()> {
+        let (Some(dir), Some(twin)) = (&history.dir, self.archived(history, label).await?) else {
+            return Ok(());
+        };
+        let name = self.version_name(label);
+
+        if bypasses {
+            let lock = twin.inode.object_lock().await?;
+            let is_governed = lock.retention.is_some_and(|retention| retention.mode() == Mode::Governance);
+            if is_governed && !lock.legal_hold {
+                let retention = Some(Retention::default());
+                let change = ChangeLock { retention, bypasses_governance: true, ..ChangeLock::default() };
+                twin.inode.change_object_lock(change).await?;
+            }
+        }
+
+        // Only the name of the version `null` can pass to another file.
+        let removal = if label.is_null && !bypasses {
+            dir.unlink_unchanged(&name, &twin.inode).await
+        } else {
+            dir.unlink(&name).await
+        };
+        Ok(found(removal).map(drop)?)
+    }
+
+    /// Gives the key to the version that is the latest now that one is deleted.
+    async fn settle(&self, deleted: Label) -> Result<()> {
+        let mut attempts = Attempts::new();
+        // What this request has last put at the key: a version, or nothing.
+        let mut installed: Option<Option<Label>> = None;
+        loop {
+            let history = self.history().await?;
+            let newest = history.labels.archived.first().copied().filter(|label| !label.is_marker);
+            let is_due = match (installed, history.labels.current) {
+                (Some(installed), current) if installed == current => installed != newest,
+                (_, Some(current)) => current.is_same(deleted),
+                (_, None) => deleted.is_marker && newest.is_some_and(|newest| newest < deleted),
+            };
+            if !is_due {
+                return Ok(());
+            }
+
+            if attempts.outcome(self.install(&history, newest).await).await?.is_some() {
+                installed = Some(newest);
+            }
+        }
+    }
+
+    async fn install(&self, history: &History, version: Option<Label>) -> Result<()> {
+        let Some(label) = version else {
+            let Some(current) = &history.current else { return Ok(()) };
+            return self.remove(current, true).await;
+        };
+        let Some(twin) = self.archived(history, label).await? else {
+            return Err(dfs_client::FsError::from(dfs_client::ErrorCode::ErrorStale).into());
+        };
+
+        let dir = self.make_dirs().await?;
+        let (draft, record) = self.duplicate(&twin, label).await?;
+        let replacing =
+            history.current.as_ref().map_or(Replacing::Nothing, |old| Replacing::Unchanged(&old.inode));
+
+        let mut placement = Placement::new(&draft);
+        let published = self.publish(&dir, &mut placement, &record, replacing).await;
+        placement.finish().await;
+        published
+    }
+}

@@ -1,0 +1,134 @@
+//! Twins: the archived copies of versions. A twin shares its data with the file that has the key.
+
+use super::history::History;
+use super::label::Label;
+use crate::files::{Draft, found};
+use crate::s3::acl::{Access, SEARCH};
+use crate::s3::errors::Result;
+use crate::s3::object::Object;
+use crate::s3::placement::Placement;
+use crate::s3::record::{Content, Record};
+use crate::s3::slot::{Attempts, Slot};
+use dfs_client::v1::ChangeLock;
+use dfs_client::{ErrorCode, Replacing};
+
+/// A twin that has no name yet.
+pub struct Twin {
+    draft: Draft,
+    label: Label,
+    lock: Option<ChangeLock>,
+}
+
+impl Slot<'_> {
+    /// A copy by reference, with the source's permissions, time and record.
+    pub(super) async fn duplicate(&self, source: &Object, label: Label) -> Result<(Draft, Record)> {
+        let mut draft = self.create_draft().await?;
+        if source.inode.is_file() {
+            draft.append_range(&source.inode.read().await?, 0..source.size()).await?;
+            draft.file.inode().await?.inherit(&source.inode).await?;
+        }
+
+        let mut record = source.record.clone();
+        let content = Content { version: label.to_string(), ..source.content() };
+        record.attach(&draft, content, source.mtime().unwrap_or_default()).await?;
+        Ok((draft, record))
+    }
+
+    /// The lock comes first, so that a refused one leaves no version behind.
+    pub async fn make_twin(&self, source: &Object, label: Label, lock: Option<ChangeLock>) -> Result<Twin> {
+        let (draft, _) = self.duplicate(source, label).await?;
+        let file = draft.file.inode().await?;
+        if self.is_behind_closed_dir().await? {
+            Access::of_mode(0o600).store(&file).await?;
+        }
+
+        draft.file.sync().await?;
+        if let Some(lock) = lock {
+            file.change_object_lock(lock).await?;
+        }
+        Ok(Twin { draft, label, lock })
+    }
+
+    /// Whether a directory on the key's path keeps out users whom the archive would admit.
+    async fn is_behind_closed_dir(&self) -> Result<bool> {
+        let mut parent = self.bucket.dir.clone();
+        for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
+            let Some(dir) = found(parent.child(name.as_bytes()).await)? else { break };
+            let for_all = SEARCH << 3 | SEARCH;
+            let is_open = dir.attr().mode & for_all == for_all && !dir.attr().has_acl;
+            if !is_open && !self.store.has_default_access(self.bucket, &dir, &parent).await? {
+                return Ok(true);
+            }
+            parent = dir;
+        }
+        Ok(false)
+    }
+
+    /// A delete may remove the key's empty directory at any time, so this tries until the twin has its name.
+    pub async fn archive_twin(&self, twin: &Twin) -> Result<()> {
+        let mut attempts = Attempts::new();
+        while attempts.outcome(self.link_twin(twin).await).await?.is_none() {}
+        Ok(())
+    }
+
+    async fn link_twin(&self, twin: &Twin) -> Result<()> {
+        let dir = self.ensure_archive_dir(twin.lock.is_some()).await?;
+        let name = self.version_name(twin.label);
+        match (dir.link(&twin.draft.file.inode().await?, &name).await, twin.lock) {
+            // The next put has archived this version already, but not with its lock.
+            (Err(error), Some(lock)) if error.code == ErrorCode::ErrorExists => {
+                Ok(dir.child(&name).await?.change_object_lock(lock).await?)
+            }
+            (Err(error), None) if error.code == ErrorCode::ErrorExists => Ok(()),
+            (linked, _) => Ok(linked.map(drop)?),
+        }
+    }
+
+    /// Archives the current object, unless it has a twin.
+    pub async fn preserve(&self, history: &History) -> Result<()> {
+        let (Some(current), Some(label)) = (&history.current, history.labels.current) else { return Ok(()) };
+        if history.labels.is_archived(label) {
+            return Ok(());
+        }
+
+        let twin = self.make_twin(current, label, None).await?;
+        // The copy must be of the content that the label stands for.
+        if self.store.fs.stat(&self.path).await?.version != current.inode.attr().version {
+            return Err(dfs_client::FsError::from(ErrorCode::ErrorConflict).into());
+        }
+        self.store_entry(history, &twin.draft, label).await
+    }
+
+    /// Archives a marker.
+    pub(super) async fn add_marker(&self, history: &History, label: Label) -> Result<()> {
+        let draft = Draft::new(self.ensure_archive_dir(false).await?).await?;
+        if label.is_null {
+            let content = Content { version: label.to_string(), ..Content::default() };
+            Record::default().attach(&draft, content, label.time()).await?;
+        }
+        self.store_entry(history, &draft, label).await
+    }
+
+    /// A new version `null` takes the place of the archived one.
+    async fn store_entry(&self, history: &History, draft: &Draft, label: Label) -> Result<()> {
+        let dir = self.ensure_archive_dir(false).await?;
+        let replaced = history.null.as_ref().filter(|_| label.is_null);
+
+        let mut placement = Placement::new(draft);
+        let replacing = replaced.map_or(Replacing::Nothing, Replacing::Unchanged);
+        let placed = placement.place(&dir, &self.version_name(label), replacing).await;
+        placement.finish().await;
+        Ok(placed?)
+    }
+
+    /// Removes the archived version `null`, which a newer one has replaced.
+    pub async fn drop_null(&self, history: &History) -> Result<()> {
+        let (Some(dir), Some(null)) = (&history.dir, &history.null) else { return Ok(()) };
+        let name = self.version_name(Label { is_null: true, ..Label::default() });
+        match found(dir.unlink_unchanged(&name, null).await) {
+            Err(error) if error.code != ErrorCode::ErrorConflict => return Err(error.into()),
+            _ => self.prune_archive().await,
+        }
+        Ok(())
+    }
+}
