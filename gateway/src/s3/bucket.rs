@@ -1,0 +1,263 @@
+//! A bucket with its settings (docs/formats/gateway.md).
+//!
+//! The settings are an attribute of a hidden file in the bucket. Whoever may write the bucket could change an
+//! attribute of the directory itself, and every upload would make a cached copy of it outdated.
+
+use super::errors::{Result, refuse};
+use super::slot::Attempts;
+use super::{Store, key};
+use crate::attributes::Attributes;
+use crate::files::{Draft, FILE_MODE, found};
+use bytes::Bytes;
+use dfs_client::v1::SetAttr;
+use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
+use dfs_proto::FeatureLevel;
+use dfs_proto::limits::XATTR_VALUE_MAX;
+use s3s::{dto, xml};
+use std::collections::BTreeMap;
+
+pub const SETTINGS_NAME: &[u8] = b".dfs-upload-settings";
+/// The directory that has the bucket's versions.
+pub const ARCHIVE_NAME: &[u8] = b".dfs-uploaded";
+/// Marks that directory. The numbers are the formats' versions.
+pub const ARCHIVE_XATTR: &[u8] = b"user.s3.archive.v1";
+const XATTR: &[u8] = b"user.s3.bucket.v1";
+/// How often the settings are looked up again because they were replaced meanwhile.
+const READS_MAX: usize = 16;
+
+/// A setting, which is stored as its XML document.
+pub trait Document: xml::Serialize + for<'x> xml::Deserialize<'x> + Sync {
+    const NAME: &'static str;
+}
+
+macro_rules! documents {
+    ($($name:literal: $type:ident,)*) => {
+        $(impl Document for dto::$type {
+            const NAME: &'static str = $name;
+        })*
+    };
+}
+
+documents! {
+    "cors": CORSConfiguration,
+    "encryption": ServerSideEncryptionConfiguration,
+    "lifecycle": BucketLifecycleConfiguration,
+    "object-lock": ObjectLockConfiguration,
+    "ownershipControls": OwnershipControls,
+    "publicAccessBlock": PublicAccessBlockConfiguration,
+    "tagging": Tagging,
+    "versioning": VersioningConfiguration,
+}
+
+pub fn parse_xml<T: for<'x> xml::Deserialize<'x>>(text: &str) -> Option<T> {
+    T::deserialize(&mut xml::Deserializer::new(text.as_bytes())).ok()
+}
+
+fn format_xml(document: &impl Document) -> String {
+    let mut text = Vec::new();
+    document.serialize(&mut xml::Serializer::new(&mut text)).expect("written to memory");
+    String::from_utf8_lossy(&text).into_owned()
+}
+
+/// Documents by their names. Those of a later release are kept.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Settings(BTreeMap<String, String>);
+
+impl Settings {
+    pub fn decode(json: &[u8]) -> Self {
+        Self(serde_json::from_slice(json).unwrap_or_default())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.0).expect("only strings")
+    }
+
+    pub fn get<D: Document>(&self) -> Option<D> {
+        parse_xml(self.0.get(D::NAME)?)
+    }
+
+    pub fn set<D: Document>(&mut self, document: Option<&D>) {
+        match document {
+            Some(document) => self.0.insert(D::NAME.to_owned(), format_xml(document)),
+            None => self.0.remove(D::NAME),
+        };
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Versioning {
+    /// It was never enabled.
+    Off,
+    Enabled,
+    Suspended,
+}
+
+pub struct Bucket {
+    pub name: String,
+    pub dir: Inode,
+    pub settings: Settings,
+    /// Also if it is not trusted.
+    pub settings_file: Option<Inode>,
+    pub versioning: Versioning,
+}
+
+fn is_from_owner(entry: &Inode, bucket: &Inode) -> bool {
+    [bucket.attr().uid, 0].contains(&entry.attr().uid)
+}
+
+async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Option<Inode>, Option<Bytes>)> {
+    for _ in 0..READS_MAX {
+        let file = found(bucket.child(SETTINGS_NAME).await)?;
+        let Some(trusted) = file.as_ref().filter(|file| is_from_owner(file, bucket)) else {
+            return Ok((file, None));
+        };
+        if let Some(json) = found(attributes.get(trusted, XATTR).await)? {
+            return Ok((file, json));
+        }
+    }
+    Err(ErrorCode::ErrorBusy.into())
+}
+
+async fn has_archive(bucket: &Inode, attributes: &Attributes) -> FsResult<bool> {
+    let Some(top) = found(bucket.child(ARCHIVE_NAME).await)?.filter(Inode::is_dir) else { return Ok(false) };
+    Ok(is_from_owner(&top, bucket) || attributes.get(&top, ARCHIVE_XATTR).await?.is_some())
+}
+
+impl Bucket {
+    pub async fn load(name: &str, dir: Inode, attributes: &Attributes) -> FsResult<Self> {
+        let (settings_file, json) = read_settings(&dir, attributes).await?;
+        let settings = json.map(|json| Settings::decode(&json)).unwrap_or_default();
+
+        // Losing the settings must not make the next delete final.
+        let status = settings.get::<dto::VersioningConfiguration>().and_then(|document| document.status);
+        let versioning = match status {
+            _ if dir.is_pinned() => Versioning::Enabled,
+            Some(status) if status.as_str() == dto::BucketVersioningStatus::SUSPENDED => {
+                Versioning::Suspended
+            }
+            Some(_) => Versioning::Enabled,
+            None if has_archive(&dir, attributes).await? => Versioning::Enabled,
+            None => Versioning::Off,
+        };
+        Ok(Self { name: name.to_owned(), dir, settings, settings_file, versioning })
+    }
+
+    pub fn has_object_lock(&self) -> bool {
+        self.dir.is_pinned() || self.settings.0.contains_key(dto::ObjectLockConfiguration::NAME)
+    }
+
+    pub fn owner(&self) -> u32 {
+        self.dir.attr().uid
+    }
+
+    /// Fails if they have changed since the bucket was loaded.
+    pub async fn replace_settings(&self, settings: &Settings) -> Result<()> {
+        if settings.0.is_empty() {
+            let Some(old) = &self.settings_file else { return Ok(()) };
+            return Ok(self.dir.unlink_unchanged(SETTINGS_NAME, old).await?);
+        }
+
+        let json = settings.encode();
+        if json.len() > XATTR_VALUE_MAX {
+            refuse!(InvalidRequest, "A bucket's settings may have at most 64 KiB together.");
+        }
+
+        let draft = Draft::new(self.dir.clone()).await?;
+        let file = draft.file.inode().await?;
+        file.set_xattr(XATTR, Some(json.into())).await?;
+        // Every user of the bucket must obey them, whatever its default ACL is.
+        file.set_xattr(dfs_proto::acl::ACCESS, None).await?;
+        file.set(SetAttr { mode: Some(FILE_MODE), ..SetAttr::default() }).await?;
+
+        let mut placement = super::placement::Placement::new(&draft);
+        let replacing = self.settings_file.as_ref().map_or(Replacing::Nothing, Replacing::Unchanged);
+        let placed = placement.place(&self.dir, SETTINGS_NAME, replacing).await;
+        placement.finish().await;
+        Ok(placed?)
+    }
+}
+
+impl Store<'_> {
+    pub async fn bucket_dir(&self, name: &str) -> Result<Inode> {
+        key::check_name(name)?;
+        let Some(dir) = found(self.fs.inode(format!("/{name}/")).await)? else {
+            refuse!(NoSuchBucket, "The specified bucket does not exist.")
+        };
+        Ok(dir)
+    }
+
+    pub async fn bucket(&self, name: &str) -> Result<Bucket> {
+        Ok(Bucket::load(name, self.bucket_dir(name).await?, &self.tenant.attributes).await?)
+    }
+
+    pub fn owns(&self, inode: &Inode) -> bool {
+        [inode.attr().uid, 0].contains(&self.uid())
+    }
+
+    pub async fn own_bucket(&self, name: &str) -> Result<Bucket> {
+        let bucket = self.bucket(name).await?;
+        if !self.owns(&bucket.dir) {
+            refuse!(AccessDenied, "Only the bucket's owner may do this.");
+        }
+        Ok(bucket)
+    }
+
+    /// The gateways of earlier releases would ignore what this one stores.
+    pub fn require_level_7(&self) -> Result<()> {
+        if self.fs.feature_level() < FeatureLevel::V7 {
+            refuse!(NotImplemented, "This needs feature level 7: see `dfs cluster upgrade`.");
+        }
+        Ok(())
+    }
+
+    /// Stores or removes one setting. `check` sees the bucket that it is applied to.
+    pub async fn configure_if<D: Document>(
+        &self,
+        name: &str,
+        document: Option<&D>,
+        check: impl Fn(&Bucket) -> Result<()> + Sync,
+    ) -> Result<()> {
+        let mut attempts = Attempts::new();
+        loop {
+            let bucket = self.own_bucket(name).await?;
+            check(&bucket)?;
+            let mut settings = bucket.settings.clone();
+            settings.set(document);
+            if settings == bucket.settings {
+                return Ok(());
+            }
+
+            self.require_level_7()?;
+            if attempts.outcome(bucket.replace_settings(&settings).await).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub async fn configure<D: Document>(&self, name: &str, document: Option<&D>) -> Result<()> {
+        self.configure_if(name, document, |_| Ok(())).await
+    }
+
+    /// One setting, for the bucket's owner.
+    pub async fn setting<D: Document>(&self, name: &str) -> Result<Option<D>> {
+        Ok(self.own_bucket(name).await?.settings.get())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_unknown_documents_are_kept() {
+        let stored = r#"{"later":"<A/>","versioning":"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"}"#;
+        let mut settings = Settings::decode(stored.as_bytes());
+        let versioning: dto::VersioningConfiguration = settings.get().unwrap();
+        assert_eq!(versioning.status.as_ref().unwrap().as_str(), "Enabled");
+
+        settings.set(Some(&versioning));
+        assert_eq!(settings.encode(), stored.as_bytes());
+        settings.set::<dto::VersioningConfiguration>(None);
+        assert_eq!(settings.encode(), br#"{"later":"<A/>"}"#);
+    }
+}

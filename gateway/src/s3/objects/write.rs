@@ -1,0 +1,229 @@
+//! Putting an object.
+//!
+//! A put fills a draft, stores the record on it, creates the missing directories, and then gives it its key in
+//! one step. Readers see the old object or the new one, each with its own record. With a condition or with
+//! versioning, that step succeeds only if the key still has the object that the put has seen.
+
+use crate::files::Draft;
+use crate::http::text_header;
+use crate::s3::acl::AclRequest;
+use crate::s3::bucket::{Bucket, Versioning};
+use crate::s3::conditions::Preconditions;
+use crate::s3::errors::{Result, refuse};
+use crate::s3::object::Object;
+use crate::s3::placement::Placement;
+use crate::s3::record::{Content, Record};
+use crate::s3::slot::{Attempts, Slot};
+use crate::s3::{Store, payload};
+use dfs_client::v1::{ChangeLock, Timestamp};
+use dfs_client::{Inode, Replacing};
+use hyper::HeaderMap;
+use s3s::{S3Request, S3Response, dto};
+use std::time::SystemTime;
+
+/// A complete upload.
+pub struct NewObject {
+    pub draft: Draft,
+    pub record: Record,
+    pub content: Content,
+}
+
+/// What a request says about its object, besides the record.
+pub struct WriteOptions {
+    pub conditions: Preconditions,
+    pub acl: AclRequest,
+    pub lock: Option<ChangeLock>,
+    pub is_encrypted: bool,
+}
+
+pub struct Stored {
+    pub object: Object,
+    /// Of its version.
+    pub id: Option<String>,
+}
+
+impl Store<'_> {
+    /// Whether the request asks for encryption. Only a cluster that encrypts all its data can promise that.
+    pub fn check_encryption(&self, headers: &HeaderMap) -> Result<bool> {
+        if !headers.contains_key("x-amz-server-side-encryption") {
+            return Ok(false);
+        }
+        self.require_encryption(text_header(headers, "x-amz-server-side-encryption").unwrap_or_default())?;
+        Ok(true)
+    }
+
+    pub fn require_encryption(&self, algorithm: &str) -> Result<()> {
+        if algorithm != dto::ServerSideEncryption::AES256 {
+            refuse!(NotImplemented, "The only server-side encryption is AES256.");
+        }
+        if !self.tenant.delegation.is_encrypted() {
+            refuse!(NotImplemented, "Server-side encryption needs a cluster that encrypts its data.");
+        }
+        Ok(())
+    }
+
+    /// Refuses before the body is read whatever it can.
+    pub async fn write_options(&self, bucket: &Bucket, headers: &HeaderMap) -> Result<WriteOptions> {
+        let is_default = bucket.settings.get::<dto::ServerSideEncryptionConfiguration>().is_some();
+        if is_default {
+            self.require_encryption(dto::ServerSideEncryption::AES256)?;
+        }
+
+        Ok(WriteOptions {
+            conditions: Preconditions::of_request(headers),
+            acl: self.object_acl(bucket, headers).await?,
+            lock: self.requested_lock(bucket, headers)?,
+            is_encrypted: self.check_encryption(headers)? || is_default,
+        })
+    }
+
+    /// Gives a complete draft its key, if the request's conditions hold.
+    pub async fn commit(
+        &self,
+        bucket: &str,
+        key: &str,
+        new: NewObject,
+        options: &WriteOptions,
+    ) -> Result<Stored> {
+        if key.ends_with('/') && new.draft.size > 0 {
+            refuse!(InvalidArgument, "A key that ends with '/' is a directory, and cannot have content.");
+        }
+
+        let mut placement = Placement::new(&new.draft);
+        let mut attempts = Attempts::new();
+        let stored = loop {
+            // The bucket's settings may have changed during the upload.
+            let bucket = match self.bucket(bucket).await {
+                Ok(bucket) => bucket,
+                Err(error) => break Err(error),
+            };
+            let slot = self.slot(&bucket, key)?;
+            match attempts.outcome(slot.try_commit(&new, options, &mut placement).await).await {
+                Ok(None) => {}
+                Ok(Some(stored)) => break Ok(stored),
+                Err(error) => {
+                    placement.finish().await;
+                    slot.prune().await;
+                    slot.prune_archive().await;
+                    break Err(error);
+                }
+            }
+        };
+
+        placement.finish().await;
+        stored
+    }
+
+    pub async fn put_object(
+        &self,
+        request: S3Request<dto::PutObjectInput>,
+    ) -> Result<S3Response<dto::PutObjectOutput>> {
+        let S3Request { input, headers, trailing_headers, .. } = request;
+        let record = Record::from_request(&headers)?;
+        let bucket = self.bucket(&input.bucket).await?;
+        let options = self.write_options(&bucket, &headers).await?;
+        let mut draft = self.slot(&bucket, &input.key)?.create_draft().await?;
+
+        let content = payload::receive(&mut draft, input.body, &headers, trailing_headers.as_ref()).await?;
+        let stored =
+            self.commit(&bucket.name, &input.key, NewObject { draft, record, content }, &options).await?;
+
+        let mut headers = super::describe_stored(&stored.object, stored.id.as_deref());
+        headers.extend(payload::confirmation(stored.object.checksum()));
+        headers.extend(self.expiration_header(&bucket, &input.key, &stored.object));
+        let output = dto::PutObjectOutput { e_tag: Some(stored.object.etag()), ..Default::default() };
+        Ok(S3Response::with_headers(output, headers))
+    }
+}
+
+async fn check_conditions(conditions: &Preconditions, old: Option<&Object>) -> Result<()> {
+    match old {
+        Some(old) => conditions.check(old).await,
+        None if conditions.if_match.is_some() => refuse!(NoSuchKey, "The specified key does not exist."),
+        None => Ok(()),
+    }
+}
+
+fn replacing(old: Option<&Object>, is_exact: bool) -> Replacing<'_> {
+    match old {
+        None => Replacing::Nothing,
+        Some(old) if is_exact => Replacing::Unchanged(&old.inode),
+        Some(_) => Replacing::Anything,
+    }
+}
+
+impl Slot<'_> {
+    async fn try_commit(
+        &self,
+        new: &NewObject,
+        options: &WriteOptions,
+        placement: &mut Placement<'_>,
+    ) -> Result<Stored> {
+        if self.bucket.versioning != Versioning::Off {
+            return self.try_commit_version(new, options, placement).await;
+        }
+
+        let old = self.current().await?;
+        check_conditions(&options.conditions, old.as_ref()).await?;
+        let (dir, object) = self.prepare(new, options, old.as_ref(), String::new()).await?;
+        let replacing = replacing(old.as_ref(), !options.conditions.is_empty());
+        self.publish(&dir, placement, &object.record, replacing).await?;
+
+        if self.is_dir() || object.inode.attr().versions == 0 {
+            return Ok(Stored { object, id: None });
+        }
+        new.draft.file.keep_version().await?;
+        let id = crate::files::found(object.file_version_id().await)?.flatten();
+        Ok(Stored { object, id })
+    }
+
+    async fn try_commit_version(
+        &self,
+        new: &NewObject,
+        options: &WriteOptions,
+        placement: &mut Placement<'_>,
+    ) -> Result<Stored> {
+        let _turn = self.wait_for_turn().await;
+        let history = self.history().await?;
+        let old = history.current.as_ref();
+        check_conditions(&options.conditions, old).await?;
+
+        let label = self.next_label(&history, false);
+        let (dir, object) = self.prepare(new, options, old, label.to_string()).await?;
+        self.retire(&history).await?;
+
+        // The version `null` needs no twin until another follows it.
+        if label.is_null {
+            self.publish(&dir, placement, &object.record, replacing(old, true)).await?;
+            self.drop_null(&history).await?;
+            return Ok(Stored { object, id: None });
+        }
+
+        let lock = self.store.lock_for_new_version(self.bucket, options.lock);
+        self.ensure_archive_dir(lock.is_some()).await?;
+        let twin = self.make_twin(&object, label, lock).await?;
+        self.publish(&dir, placement, &object.record, replacing(old, true)).await?;
+        self.archive_twin(&twin).await?;
+        Ok(Stored { object, id: Some(label.id()) })
+    }
+
+    /// Does all but give the draft its name. Returns the directory for that, and the object that it will be.
+    async fn prepare(
+        &self,
+        new: &NewObject,
+        options: &WriteOptions,
+        old: Option<&Object>,
+        version: String,
+    ) -> Result<(Inode, Object)> {
+        let dir = self.make_dirs().await?;
+        let granted = self.set_permissions(&new.draft, old, &options.acl).await?;
+
+        let mut record = Record { granted, ..new.record.clone() };
+        let content = Content { version, encrypted: options.is_encrypted, ..new.content.clone() };
+        record.attach(&new.draft, content, Timestamp::from_system(SystemTime::now())).await?;
+        new.draft.file.sync().await?;
+
+        let inode = new.draft.file.inode().await?;
+        Ok((dir, Object::new(inode, record, &self.store.tenant.attributes).await?))
+    }
+}
