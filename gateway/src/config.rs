@@ -1,5 +1,7 @@
 //! The settings in `gateway.toml`, documented in `deploy/gateway.toml`.
 
+use crate::certificate::{Certificate, Unusable};
+use crate::http::proxy::TrustedProxies;
 use dfs_client::v1::Role;
 use dfs_client::{ClientConfig, Cred};
 use dfs_env::Env;
@@ -9,15 +11,13 @@ use dfs_proto::address;
 use dfs_proto::units::ByteSize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{self, ServerConfig};
+use tokio_rustls::rustls;
+use tokio_rustls::rustls::pki_types::pem;
 
 /// In place of an address: the protocol is not served.
 pub const OFF: &str = "off";
-const UPLOAD_EXPIRY_S_MAX: u64 = 365 * 86_400;
+const UPLOAD_EXPIRY_S_MAX: u64 = 365 * DAY_S;
+const DAY_S: u64 = 86_400;
 const WRITE_MEMORY_MIN: u64 = 1 << 20;
 
 /// Why the settings are unusable.
@@ -46,6 +46,21 @@ pub enum ConfigError {
     Pem { path: PathBuf, source: pem::Error },
     #[error("{}: {source}", path.display())]
     Certificate { path: PathBuf, source: rustls::Error },
+    #[error("lifecycle_day_s must be between 1 and {DAY_S}")]
+    LifecycleDay,
+    #[error("s3_domains: {0:?} is not a domain name")]
+    Domain(String),
+    #[error("trusted_proxies: {0:?} is neither an IP address nor a network such as 10.0.0.0/8")]
+    Proxy(String),
+}
+
+impl From<Unusable> for ConfigError {
+    fn from(cause: Unusable) -> Self {
+        match cause {
+            Unusable::Pem { path, source } => Self::Pem { path, source },
+            Unusable::Certificate { path, source } => Self::Certificate { path, source },
+        }
+    }
 }
 
 /// The settings, and what was read from the files that they name.
@@ -63,6 +78,12 @@ pub struct Config {
     uid: u32,
     gid: u32,
     pub(crate) upload_expiry_s: u64,
+    pub(crate) lifecycle_day_s: u64,
+    #[serde(deserialize_with = "words")]
+    pub(crate) s3_domains: Vec<String>,
+    pub(crate) anonymous: Option<String>,
+    #[serde(deserialize_with = "words")]
+    trusted_proxies: Vec<String>,
     pub(crate) connections: usize,
     pub(crate) connections_per_address: usize,
     write_memory: ByteSize,
@@ -71,7 +92,9 @@ pub struct Config {
     #[serde(skip)]
     pub(crate) cluster: String,
     #[serde(skip)]
-    pub(crate) tls: Option<TlsAcceptor>,
+    pub(crate) tls: Option<Arc<Certificate>>,
+    #[serde(skip)]
+    pub(crate) proxies: TrustedProxies,
 }
 
 impl Default for Config {
@@ -87,7 +110,11 @@ impl Default for Config {
             tls_key: None,
             uid: 0,
             gid: 0,
-            upload_expiry_s: 7 * 86_400,
+            upload_expiry_s: 7 * DAY_S,
+            lifecycle_day_s: DAY_S,
+            s3_domains: Vec::new(),
+            anonymous: None,
+            trusted_proxies: Vec::new(),
             connections: 900,
             connections_per_address: 256,
             write_memory: ByteSize(64 << 20),
@@ -95,6 +122,7 @@ impl Default for Config {
             telemetry: dfs_telemetry::Settings::default(),
             cluster: String::new(),
             tls: None,
+            proxies: TrustedProxies::default(),
         }
     }
 }
@@ -124,6 +152,7 @@ impl Config {
 
         config.complete_addresses()?;
         config.check_limits()?;
+        config.read_names()?;
         config.tls = config.load_tls()?;
         Ok(config)
     }
@@ -147,9 +176,31 @@ impl Config {
         Ok(())
     }
 
+    fn read_names(&mut self) -> Result<(), ConfigError> {
+        self.proxies =
+            TrustedProxies::parse(&self.trusted_proxies).map_err(|text| ConfigError::Proxy(text.into()))?;
+        self.anonymous.take_if(|name| name.is_empty());
+
+        for domain in &mut self.s3_domains {
+            let name = domain.trim_start_matches("*.").trim_matches('.').to_ascii_lowercase();
+            let is_label = |label: &str| {
+                !label.is_empty()
+                    && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            };
+            if !name.split('.').all(is_label) {
+                return Err(ConfigError::Domain(domain.clone()));
+            }
+            *domain = name;
+        }
+        Ok(())
+    }
+
     fn check_limits(&self) -> Result<(), ConfigError> {
         if !(1..=UPLOAD_EXPIRY_S_MAX).contains(&self.upload_expiry_s) {
             return Err(ConfigError::UploadExpiry);
+        }
+        if !(1..=DAY_S).contains(&self.lifecycle_day_s) {
+            return Err(ConfigError::LifecycleDay);
         }
 
         let admits_nobody = self.connections == 0 || self.connections_per_address == 0;
@@ -159,9 +210,9 @@ impl Config {
         Ok(())
     }
 
-    fn load_tls(&self) -> Result<Option<TlsAcceptor>, ConfigError> {
+    fn load_tls(&self) -> Result<Option<Arc<Certificate>>, ConfigError> {
         match (&self.tls_certificate, &self.tls_key) {
-            (Some(certificate), Some(key)) => load_acceptor(certificate, key).map(Some),
+            (Some(certificate), Some(key)) => Ok(Some(Arc::new(Certificate::load(certificate, key)?))),
             (None, None) => Ok(None),
             _ => Err(ConfigError::IncompleteTls),
         }
@@ -187,18 +238,11 @@ impl Config {
     }
 }
 
-fn load_acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, ConfigError> {
-    let chain = CertificateDer::pem_file_iter(certificate)
-        .and_then(Iterator::collect)
-        .map_err(|source| ConfigError::Pem { path: certificate.into(), source })?;
-    let key =
-        PrivateKeyDer::from_pem_file(key).map_err(|source| ConfigError::Pem { path: key.into(), source })?;
-
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-        .map_err(|source| ConfigError::Certificate { path: certificate.into(), source })?;
-    Ok(Arc::new(config).into())
+/// A list, or one string with commas or spaces between the items.
+fn words<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let lists = settings::one_or_many::<D, String>(deserializer)?;
+    let items = lists.iter().flat_map(|list| list.split([',', ' ']));
+    Ok(items.filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
 #[cfg(test)]
@@ -240,5 +284,18 @@ mod tests {
 
         let empty = parse("tls_certificate = '/dev/null'\ntls_key = '/dev/null'");
         assert!(matches!(empty.load_tls(), Err(ConfigError::Pem { .. })));
+    }
+
+    #[test]
+    fn domains_and_proxies_are_read_as_people_type_them() {
+        let mut config =
+            parse("s3_domains = '*.S3.example.net., localhost'\ntrusted_proxies = ['10.0.0.0/8']");
+        config.read_names().unwrap();
+        assert_eq!(config.s3_domains, ["s3.example.net", "localhost"]);
+        assert!(config.proxies.contains([10, 1, 2, 3].into()));
+
+        assert!(matches!(parse("s3_domains = 'https://a.b'").read_names(), Err(ConfigError::Domain(_))));
+        assert!(matches!(parse("trusted_proxies = 'nginx'").read_names(), Err(ConfigError::Proxy(_))));
+        assert!(matches!(parse("lifecycle_day_s = 0").check_limits(), Err(ConfigError::LifecycleDay)));
     }
 }

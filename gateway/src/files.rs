@@ -58,12 +58,26 @@ pub fn is_reserved(path: &[u8]) -> bool {
 }
 
 /// An ETag that changes with the content. Its suffix tells S3 clients that it is no MD5 of the data.
-pub fn etag(attr: &Attr) -> String {
+///
+/// `backdated_edits` counts the changes that the size and the times do not show.
+pub fn etag(attr: &Attr, backdated_edits: Option<&[u8]>) -> String {
     let born = attr.btime.unwrap_or_default();
     let modified = attr.mtime.unwrap_or_default();
-    let state =
+    let mut state =
         format!("{}.{} {}.{} {}", born.seconds, born.nanos, modified.seconds, modified.nanos, attr.size);
+    if let Some(count) = backdated_edits {
+        state = format!("{state} {}", String::from_utf8_lossy(count));
+    }
     hex::encode(Md5::checksum(state.as_bytes())) + "-1"
+}
+
+/// Creates a directory as `mkdir` does on a mount: with [`DIR_MODE`], unless a default ACL applies.
+pub async fn make_dir(fs: &FileSystem, path: &[u8]) -> FsResult<Inode> {
+    let (dir, name) = split(path);
+    if name.is_empty() {
+        return Err(ErrorCode::ErrorExists.into());
+    }
+    fs.inode(join(dir, b"")).await?.make_dir(name, !DIR_MODE & 0o777).await
 }
 
 /// Creates a directory and those above it. Returns the new ones.
@@ -75,10 +89,9 @@ pub async fn make_dirs(fs: &FileSystem, mut dir: &[u8]) -> FsResult<Vec<Inode>> 
         dir = parent(dir);
     }
     for dir in missing.into_iter().rev() {
-        match fs.mkdir(dir, DIR_MODE).await {
+        match make_dir(fs, dir).await {
             Err(error) if error.code == ErrorCode::ErrorExists => {}
-            Err(error) => return Err(error),
-            Ok(_) => created.push(fs.inode(dir).await?),
+            made => created.push(made?),
         }
     }
     Ok(created)
@@ -173,10 +186,25 @@ impl Draft {
         self.dir.space().await.is_ok_and(|space| space.is_quota && size > space.total_bytes)
     }
 
-    pub async fn append_body(&mut self, mut body: Body) -> Result<(), Failure> {
+    /// `observe` sees each piece.
+    pub async fn append_body(
+        &mut self,
+        mut body: Body,
+        mut observe: impl FnMut(&[u8]),
+    ) -> Result<(), Failure> {
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(|cause| Failure::UploadInterrupted(Some(cause)))?;
+            observe(&piece);
             self.append(&piece).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends a copy, which is stored as all new data is.
+    pub async fn append_copy(&mut self, source: &File, range: Range<u64>) -> FsResult<()> {
+        for offset in range.clone().step_by(READ_STEP) {
+            let len = (range.end - offset).min(READ_STEP as u64);
+            self.append(&read_exact(source, offset, len as usize).await?).await?;
         }
         Ok(())
     }
@@ -224,6 +252,9 @@ mod tests {
     #[test]
     fn an_etag_follows_the_content_alone() {
         let old = Attr::default();
+        assert_ne!(etag(&old, Some(b"1")), etag(&old, None));
+
+        let etag = |attr: &Attr| etag(attr, None);
         let later = Some(Timestamp { seconds: 0, nanos: 1 });
         for changed in [Attr { size: 1, ..old }, Attr { mtime: later, ..old }, Attr { btime: later, ..old }] {
             assert_ne!(etag(&changed), etag(&old));

@@ -11,12 +11,15 @@
 //!
 //! This library serves the program `dfs-gateway` and the fuzz targets. It is not a stable interface.
 
+mod attributes;
+mod certificate;
 mod config;
 mod console;
 mod files;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod http;
+mod identities;
 mod metrics;
 mod request_body;
 mod s3;
@@ -89,7 +92,7 @@ async fn serve(config: Config) -> Result<(), StartError> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         () = gateway.tenants.maintain() => {}
-        () = s3::expire_uploads(&gateway) => {}
+        () = s3::sweep(&gateway) => {}
     }
 
     tracing::info!("stopping");

@@ -11,6 +11,8 @@ pub struct Metrics {
     pub sent_bytes: Counter,
     pub refused_connections: Counter,
     pub failed_authentications: Counter,
+    pub expired_objects: Counter,
+    pub failed_expiries: Counter,
 }
 
 impl Metrics {
@@ -39,6 +41,16 @@ impl Source for Gateway {
             "gateway_failed_authentications",
             "Requests with a wrong key, signature or link",
             metrics.failed_authentications.get(),
+        );
+        scrape.counter(
+            "gateway_expired_objects",
+            "Objects and versions that lifecycle rules have deleted",
+            metrics.expired_objects.get(),
+        );
+        scrape.counter(
+            "gateway_failed_expiries",
+            "Keys to which a lifecycle rule could not be applied",
+            metrics.failed_expiries.get(),
         );
         scrape.gauge("gateway_identities", "Identities that were used recently", self.tenants.count());
     }

@@ -4,6 +4,7 @@
 //! request is a task. On a stop the listeners close, and each connection ends after its current response.
 
 use crate::config::{Config, OFF};
+use crate::http::proxy::Sender;
 use crate::http::{Failure, Request, Response};
 use crate::tenants::Caller;
 use crate::{Gateway, StartError, console, request_body, s3, webdav};
@@ -52,7 +53,8 @@ struct OpenConnections(HashMap<IpAddr, usize>);
 impl OpenConnections {
     fn try_add(&mut self, address: IpAddr, config: &Config) -> bool {
         let gateway_is_full = self.0.values().sum::<usize>() >= config.connections;
-        let address_is_full = self.0.get(&address) >= Some(&config.connections_per_address);
+        let address_is_full = self.0.get(&address) >= Some(&config.connections_per_address)
+            && !config.proxies.contains(address);
         if gateway_is_full || address_is_full {
             return false;
         }
@@ -93,6 +95,8 @@ pub struct Server {
 /// An admitted connection. It counts until its last request has ended.
 struct Connection {
     server: Arc<Server>,
+    peer: IpAddr,
+    /// As counted.
     address: IpAddr,
     protocol: Protocol,
 }
@@ -135,6 +139,9 @@ impl Server {
             tokio::spawn(Arc::clone(&server).listen(listener, protocol));
         }
 
+        if let Some(certificate) = &config.tls {
+            tokio::spawn(Arc::clone(certificate).watch());
+        }
         Ok(server)
     }
 
@@ -168,9 +175,10 @@ impl Server {
     }
 
     fn admit(self: &Arc<Self>, peer: IpAddr, protocol: Protocol) -> Option<Arc<Connection>> {
-        let address = counted_address(peer);
-        let is_admitted = self.connections.lock().try_add(address, &self.gateway.config);
-        is_admitted.then(|| Arc::new(Connection { server: Arc::clone(self), address, protocol }))
+        let config = &self.gateway.config;
+        let address = if config.proxies.contains(peer) { peer } else { counted_address(peer) };
+        let is_admitted = self.connections.lock().try_add(address, config);
+        is_admitted.then(|| Arc::new(Connection { server: Arc::clone(self), peer, address, protocol }))
     }
 }
 
@@ -183,7 +191,7 @@ impl Connection {
         setsockopt(&stream, sockopt::TcpUserTimeout, &SEND_TIMEOUT_MS)?;
         let mut stopping = self.server.stopping.subscribe();
         let stream: Box<dyn Transport> = match &self.server.gateway.config.tls {
-            Some(tls) => Box::new(timeout(HEADER_TIMEOUT, tls.accept(stream)).await??),
+            Some(tls) => Box::new(timeout(HEADER_TIMEOUT, tls.acceptor().accept(stream)).await??),
             None => Box::new(stream),
         };
 
@@ -203,13 +211,16 @@ impl Connection {
         serving.await.map_err(io::Error::other)
     }
 
-    async fn respond(self: Arc<Self>, request: hyper::Request<Incoming>) -> Response {
+    async fn respond(self: Arc<Self>, mut request: hyper::Request<Incoming>) -> Response {
         let gateway = &self.server.gateway;
         let is_head = request.method() == Method::HEAD;
         let awaits_continue = request.headers().contains_key(header::EXPECT);
         let is_empty = request.body().is_end_stream();
 
-        let caller = Arc::new(Caller::new(Arc::clone(gateway), self.address));
+        let peer = Sender { address: self.peer, uses_tls: gateway.config.tls.is_some() };
+        let sender = gateway.config.proxies.resolve(peer, request.headers_mut());
+        let caller =
+            Arc::new(Caller::new(Arc::clone(gateway), counted_address(sender.address), sender.uses_tls));
         let request = request.map(|body| request_body::watch(body, gateway, awaits_continue));
         let (mut head, body) = self.dispatch(&caller, request).await.into_parts();
         gateway.metrics.count_response(head.status);

@@ -1,12 +1,13 @@
-//! Sorted directory listings. The masters list in hash order, so a listing is read whole, sorted, and cached
-//! until the directory changes.
+//! Sorted directory listings. The masters list in hash order, so a listing is read whole, sorted and cached.
+//! When a large directory has changed, the leader says which names have.
 
 use crate::files::found;
-use dfs_client::v1::Kind;
-use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode, TEMPORARY_PREFIX};
+use dfs_client::v1::{Kind, NameChange};
+use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode, InodeNo, TEMPORARY_PREFIX};
 use futures::{StreamExt, TryStreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The most memory for one tenant's listings, and so for one listing. A name and a listing each cost
@@ -14,12 +15,46 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 128 << 20;
 const OVERHEAD: usize = 32;
 const DIRS_MAX: usize = 4096;
+/// A listing with fewer names is read again in one request.
+const UPDATED_NAMES_MIN: usize = 256;
+/// More changes than these are merged in one pass.
+const SINGLE_CHANGES_MAX: usize = 32;
 /// The requests in flight for the entries of one page.
 pub const PARALLEL: usize = 256;
 
+type Name = Box<[u8]>;
+
 /// The files and directories of a directory, in byte order. A directory's name ends with a slash, as in an S3
 /// key.
-pub type Names = Arc<[Box<[u8]>]>;
+pub type Names = Arc<Vec<Name>>;
+
+/// Which names a listing has. None has symlinks or special files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum View {
+    /// No reserved names.
+    Files,
+    /// For an S3 version archive: only the files with reserved names, and each directory both with and without
+    /// its slash, because it stands for both keys.
+    Archive,
+}
+
+impl View {
+    fn names(self, name: &[u8], kind: Kind) -> impl Iterator<Item = Name> + use<> {
+        let is_reserved = name.starts_with(TEMPORARY_PREFIX.as_bytes());
+        let is_listed_dir = kind == Kind::Dir && !is_reserved;
+        let is_listed_plain = match self {
+            Self::Files => kind == Kind::File && !is_reserved,
+            Self::Archive => is_listed_dir || (kind == Kind::File && is_reserved),
+        };
+
+        let plain = is_listed_plain.then(|| name.into());
+        plain.into_iter().chain(is_listed_dir.then(|| [name, b"/"].concat().into()))
+    }
+}
+
+fn cost(name: &[u8]) -> usize {
+    name.len() + OVERHEAD
+}
 
 struct Listing {
     /// The directory before it was read.
@@ -28,23 +63,73 @@ struct Listing {
     bytes: usize,
 }
 
+impl Listing {
+    fn apply(&mut self, view: View, changes: &[NameChange]) {
+        let mut is_listed = BTreeMap::new();
+        for change in changes {
+            let possible = view.names(&change.name, Kind::File).chain(view.names(&change.name, Kind::Dir));
+            is_listed.extend(possible.map(|name| (name, false)));
+            is_listed.extend(view.names(&change.name, change.kind()).map(|name| (name, true)));
+        }
+        is_listed.retain(|name, is_listed| self.names.binary_search(name).is_ok() != *is_listed);
+        if is_listed.is_empty() {
+            return;
+        }
+
+        for (name, is_added) in &is_listed {
+            self.bytes = if *is_added { self.bytes + cost(name) } else { self.bytes - cost(name) };
+        }
+        toggle(Arc::make_mut(&mut self.names), is_listed);
+    }
+}
+
+/// Adds (true) and removes (false) names.
+fn toggle(names: &mut Vec<Name>, changes: BTreeMap<Name, bool>) {
+    if changes.len() > SINGLE_CHANGES_MAX {
+        names.retain(|name| !changes.contains_key(name));
+        names.extend(changes.into_iter().filter_map(|(name, is_added)| is_added.then_some(name)));
+        // This sort merges the two sorted runs in linear time.
+        names.sort();
+        return;
+    }
+
+    for name in changes.into_keys() {
+        match names.binary_search(&name) {
+            Ok(at) => drop(names.remove(at)),
+            Err(at) => names.insert(at, name),
+        }
+    }
+}
+
+enum Cached {
+    Current(Names),
+    /// A large listing, of this version of the directory.
+    Outdated(u64),
+    Missing,
+}
+
 /// Listings by inode number. The least recently used ones make room.
 struct Cache {
-    listings: LruCache<u64, Listing>,
+    listings: LruCache<(u64, View), Listing>,
     bytes: usize,
 }
 
 impl Cache {
-    fn get(&mut self, attr: &Attr) -> Option<Names> {
-        let listing = self.listings.get(&attr.ino)?;
+    fn get(&mut self, attr: &Attr, view: View) -> Cached {
         // The attributes of `.snapshots` do not show its changes.
-        let is_current = listing.attr == *attr && dfs_client::InodeNo(attr.ino).is_live();
-        is_current.then(|| Arc::clone(&listing.names))
+        match self.listings.get(&(attr.ino, view)).filter(|_| InodeNo(attr.ino).is_live()) {
+            Some(listing) if listing.attr == *attr => Cached::Current(Arc::clone(&listing.names)),
+            Some(listing) if listing.names.len() >= UPDATED_NAMES_MIN => {
+                Cached::Outdated(listing.attr.version)
+            }
+            _ => Cached::Missing,
+        }
     }
 
-    fn insert(&mut self, listing: Listing) {
+    fn insert(&mut self, view: View, listing: Listing) -> Names {
+        let names = Arc::clone(&listing.names);
         self.bytes += listing.bytes;
-        if let Some(replaced) = self.listings.put(listing.attr.ino, listing) {
+        if let Some(replaced) = self.listings.put((listing.attr.ino, view), listing) {
             self.bytes -= replaced.bytes;
         }
 
@@ -53,6 +138,22 @@ impl Cache {
         {
             self.bytes -= evicted.bytes;
         }
+        names
+    }
+
+    /// Applies the changes since a version. Other requests may have updated the listing meanwhile.
+    fn update(&mut self, attr: &Attr, view: View, since: u64, changes: &[NameChange]) -> Option<Names> {
+        let mut listing = self.listings.pop(&(attr.ino, view))?;
+        self.bytes -= listing.bytes;
+        if listing.attr.version < since {
+            return None;
+        }
+
+        if listing.attr.version <= attr.version {
+            listing.apply(view, changes);
+            listing.attr = *attr;
+        }
+        Some(self.insert(view, listing))
     }
 
     fn is_overfull(&self) -> bool {
@@ -69,35 +170,45 @@ impl SortedDirs {
     }
 
     pub async fn names(&self, dir: &Inode) -> FsResult<Names> {
+        self.view(dir, View::Files).await
+    }
+
+    pub async fn view(&self, dir: &Inode, view: View) -> FsResult<Names> {
         let attr = Attr { atime: None, ..*dir.attr() };
-        if let Some(names) = self.0.lock().get(&attr) {
-            return Ok(names);
+        let cached = self.0.lock().get(&attr, view);
+        match cached {
+            Cached::Current(names) => return Ok(names),
+            Cached::Missing => {}
+            Cached::Outdated(since) => {
+                let changes = dir.changes_since(since).await?;
+                let updated = changes.and_then(|changes| self.0.lock().update(&attr, view, since, &changes));
+                if let Some(names) = updated {
+                    return Ok(names);
+                }
+            }
         }
 
-        let listing = read_sorted(dir, attr).await?;
-        let names = Arc::clone(&listing.names);
-        self.0.lock().insert(listing);
-        Ok(names)
+        let listing = read_sorted(dir, attr, view).await?;
+        Ok(self.0.lock().insert(view, listing))
     }
 }
 
-/// Leaves out unfinished uploads, symlinks and special files.
-async fn read_sorted(dir: &Inode, attr: Attr) -> FsResult<Listing> {
-    let mut names = Vec::<Box<[u8]>>::new();
+async fn read_sorted(dir: &Inode, attr: Attr, view: View) -> FsResult<Listing> {
+    let mut names = Vec::new();
     let mut bytes = OVERHEAD;
     let mut cookie = Some(0);
     while let Some(after) = cookie {
         let page = dir.entries(after).await?;
         cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
 
-        for entry in page.entries.iter().filter(|entry| !entry.name.starts_with(TEMPORARY_PREFIX.as_bytes()))
-        {
-            match entry.kind() {
-                Kind::File => names.push(entry.name[..].into()),
-                Kind::Dir => names.push([&entry.name[..], b"/"].concat().into()),
-                _ => {}
-            }
-            bytes += entry.name.len() + OVERHEAD;
+        // The question makes the leader record the changes from now on.
+        if after == 0 && page.entries.len() >= UPDATED_NAMES_MIN {
+            dir.changes_since(attr.version).await?;
+        }
+
+        for name in page.entries.iter().flat_map(|entry| view.names(&entry.name, entry.kind())) {
+            bytes += cost(&name);
+            names.push(name);
         }
         if bytes > BYTES_MAX {
             return Err(FsError::new(ErrorCode::ErrorTooBig, "the directory has too many entries to sort"));
@@ -130,6 +241,7 @@ pub async fn children(dir: &Inode, names: Vec<Box<[u8]>>) -> FsResult<Vec<(Vec<u
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     fn dir(ino: u64) -> Attr {
         Attr { ino, ..Attr::default() }
@@ -138,24 +250,60 @@ mod tests {
     fn cache_of(sizes: impl IntoIterator<Item = (u64, usize)>) -> Cache {
         let mut cache = SortedDirs::new().0.into_inner();
         for (ino, bytes) in sizes {
-            cache.insert(Listing { attr: dir(ino), names: Names::default(), bytes });
+            cache.insert(View::Files, Listing { attr: dir(ino), names: Names::default(), bytes });
         }
         cache
+    }
+
+    fn is_current(cache: &mut Cache, attr: &Attr) -> bool {
+        matches!(cache.get(attr, View::Files), Cached::Current(_))
     }
 
     #[test]
     fn a_changed_directory_is_read_again() {
         let mut cache = cache_of([(1, 10), (1, 20)]);
         assert_eq!(cache.bytes, 20);
-        assert!(cache.get(&dir(1)).is_some());
-        assert!(cache.get(&Attr { version: 1, ..dir(1) }).is_none());
+        assert!(is_current(&mut cache, &dir(1)));
+        assert!(!is_current(&mut cache, &Attr { version: 1, ..dir(1) }));
     }
 
     #[test]
     fn the_cache_is_bounded_in_bytes_and_in_listings() {
         let mut cache = cache_of([(1, 1), (2, BYTES_MAX - 1), (3, 1)]);
-        assert_eq!([1, 2, 3].map(|ino| cache.get(&dir(ino)).is_some()), [false, true, true]);
+        assert_eq!([1, 2, 3].map(|ino| is_current(&mut cache, &dir(ino))), [false, true, true]);
 
         assert_eq!(cache_of((1..).map(|ino| (ino, 1)).take(DIRS_MAX + 1)).bytes, DIRS_MAX);
+    }
+
+    #[test]
+    fn changes_do_not_update_a_listing_that_is_older_than_they() {
+        let later = Attr { version: 9, ..dir(1) };
+        assert!(cache_of([(1, 1)]).update(&later, View::Files, 0, &[]).is_some());
+        assert!(cache_of([(1, 1)]).update(&later, View::Files, 1, &[]).is_none());
+    }
+
+    fn any_changes() -> impl Strategy<Value = Vec<NameChange>> {
+        let kinds = proptest::sample::select(vec![Kind::Unspecified, Kind::File, Kind::Dir, Kind::Symlink]);
+        let change = (r"(\.dfs-upload)?[a0-][a-z]?", kinds)
+            .prop_map(|(name, kind)| NameChange { name: name.into(), kind: kind.into() });
+        proptest::collection::vec(change, 0..120)
+    }
+
+    proptest! {
+        #[test]
+        fn an_updated_listing_equals_a_new_one(first in any_changes(), second in any_changes()) {
+            for view in [View::Files, View::Archive] {
+                let mut listing = Listing { attr: dir(1), names: Names::default(), bytes: 0 };
+                listing.apply(view, &first);
+                listing.apply(view, &second);
+
+                let all = first.iter().chain(&second);
+                let entries: BTreeMap<_, _> = all.map(|change| (&change.name, change.kind())).collect();
+                let mut expected: Vec<_> = entries.iter().flat_map(|(name, kind)| view.names(name, *kind)).collect();
+                expected.sort();
+                prop_assert_eq!(listing.bytes, expected.iter().map(|name| cost(name)).sum::<usize>());
+                prop_assert_eq!(&*listing.names, &expected);
+            }
+        }
     }
 }

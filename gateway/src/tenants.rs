@@ -12,14 +12,16 @@
 //! older than [`CONFIRMATION_TTL`], so a revocation takes effect within that time.
 
 use crate::Gateway;
+use crate::attributes::Attributes;
 use crate::config::Config;
 use crate::http::Refusal;
-use crate::s3::key_walk::listed_etags::ListedEtags;
+use crate::identities::{Identities, Identity};
+use crate::s3::Turns;
 use crate::sorted_dirs::SortedDirs;
 use crate::throttle::Throttle;
 use crate::webdav::LockTable;
 use dfs_client::v1::AccessKey;
-use dfs_client::{Admin, Cred, Delegation, ErrorCode, FileSystem, FsError, FsResult};
+use dfs_client::{Admin, ClientConfig, Cred, Delegation, ErrorCode, FileSystem, FsError, FsResult};
 use dfs_env::LogRateLimit;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -40,7 +42,8 @@ const TENANTS_MAX: usize = 256;
 pub struct Tenant {
     pub delegation: Delegation,
     pub dirs: SortedDirs,
-    pub etags: Arc<ListedEtags>,
+    pub attributes: Arc<Attributes>,
+    pub turns: Turns,
     pub locks: LockTable,
     user: Cred,
     /// Connected only for a caller who has proved the secret key.
@@ -54,7 +57,8 @@ impl Tenant {
         Self {
             delegation,
             dirs: SortedDirs::new(),
-            etags: ListedEtags::new(),
+            attributes: Attributes::new(),
+            turns: Turns::default(),
             locks: LockTable::default(),
             user,
             session: OnceCell::new(),
@@ -64,6 +68,10 @@ impl Tenant {
 
     pub async fn fs(&self) -> FsResult<&FileSystem> {
         self.session.get_or_try_init(|| self.delegation.connect(&self.user)).await
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.session.initialized()
     }
 
     async fn close(self: Arc<Self>) {
@@ -77,6 +85,11 @@ impl Tenant {
 pub struct Tenants {
     /// The gateway's own identity.
     pub admin: Admin,
+    /// For what the gateway does on its own account: see [`Tenants::own_fs`].
+    pub own_attributes: Arc<Attributes>,
+    own_config: ClientConfig,
+    own_session: OnceCell<FileSystem>,
+    identities: Identities,
     user: Cred,
     /// Locked before a tenant's `confirmed_at`.
     by_identity: Mutex<HashMap<u64, Arc<Tenant>>>,
@@ -88,6 +101,10 @@ impl Tenants {
     pub fn new(config: &Config) -> FsResult<Self> {
         Ok(Self {
             admin: Admin::new(config.client())?,
+            own_attributes: Attributes::new(),
+            own_config: config.client(),
+            own_session: OnceCell::new(),
+            identities: Identities::default(),
             user: config.user(),
             by_identity: Mutex::default(),
             throttle: Throttle::new(),
@@ -103,8 +120,25 @@ impl Tenants {
         self.reaches_leader.load(Ordering::Relaxed)
     }
 
-    /// `ErrorNotFound`: the identity is not valid, or is new and may not be looked up.
-    async fn get(&self, identity: u64, may_look_up: bool) -> FsResult<Arc<Tenant>> {
+    pub async fn identities(&self) -> FsResult<Arc<[Identity]>> {
+        self.identities.get(&self.admin, &self.user).await
+    }
+
+    /// The whole namespace, as root. The masters check nothing here, so no caller's request may read or
+    /// write a file's data through it.
+    pub async fn own_fs(&self) -> FsResult<&FileSystem> {
+        let connect =
+            async { Ok(FileSystem::connect(self.own_config.clone()).await?.as_user(Cred::default())) };
+        self.own_session.get_or_try_init(|| connect).await
+    }
+
+    /// `ErrorNotFound`: the identity is not valid.
+    pub async fn get(&self, identity: u64) -> FsResult<Arc<Tenant>> {
+        self.get_for(identity, false).await
+    }
+
+    /// A sender that keeps failing cannot make the gateway ask the leader about each key that it tries.
+    async fn get_for(&self, identity: u64, is_throttled: bool) -> FsResult<Arc<Tenant>> {
         let known = self.by_identity.lock().get(&identity).cloned();
         // A confirmation counts from the question, because its answer may be delayed.
         let asked_at = Instant::now();
@@ -116,7 +150,7 @@ impl Tenants {
             return Ok(tenant);
         }
 
-        if !may_look_up {
+        if is_throttled && !self.identities().await?.iter().any(|valid| valid.id == identity) {
             return Err(ErrorCode::ErrorNotFound.into());
         }
         let delegation = self.admin.delegate(identity).await?;
@@ -174,20 +208,46 @@ impl Tenants {
     pub async fn close(&self) {
         let tenants = std::mem::take(&mut *self.by_identity.lock());
         join_all(tenants.into_values().map(Tenant::close)).await;
+        if let Some(fs) = self.own_session.get() {
+            let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
+        }
     }
 }
 
 /// The sender of one request. It lives until the response is sent.
 pub struct Caller {
     pub gateway: Arc<Gateway>,
+    pub uses_tls: bool,
     address: IpAddr,
     /// Keeps the session open during a long download.
     tenant: OnceLock<Arc<Tenant>>,
 }
 
 impl Caller {
-    pub fn new(gateway: Arc<Gateway>, address: IpAddr) -> Self {
-        Self { gateway, address, tenant: OnceLock::new() }
+    pub fn new(gateway: Arc<Gateway>, address: IpAddr, uses_tls: bool) -> Self {
+        Self { gateway, uses_tls, address, tenant: OnceLock::new() }
+    }
+
+    /// The tenant whose key the request has named.
+    pub fn tenant(&self) -> Option<&Arc<Tenant>> {
+        self.tenant.get()
+    }
+
+    /// The tenant that serves unsigned S3 requests.
+    pub async fn anonymous(&self) -> FsResult<Option<Arc<Tenant>>> {
+        let Some(name) = &self.gateway.config.anonymous else { return Ok(None) };
+        let tenants = &self.gateway.tenants;
+        let identities = tenants.identities().await?;
+        let Some(identity) = identities.iter().find(|identity| identity.name == *name) else {
+            static MISSING: LogRateLimit = LogRateLimit::new();
+            if let Some(suppressed) = MISSING.now() {
+                tracing::warn!(name, suppressed, "the setting `anonymous` names no valid identity");
+            }
+            return Ok(None);
+        };
+
+        let tenant = crate::files::found(tenants.get(identity.id).await)?;
+        Ok(tenant.map(|tenant| Arc::clone(self.tenant.get_or_init(|| tenant))))
     }
 
     /// The tenant of an access key, if `proves` accepts what the caller has sent.
@@ -199,9 +259,8 @@ impl Caller {
         let tenants = &self.gateway.tenants;
         let identity = AccessKey::identity(access_key).ok_or_else(|| self.record_failure())?;
 
-        // An address that keeps failing cannot make the gateway ask the leader about further keys.
-        let may_look_up = !tenants.throttle.is_exhausted(self.address, Instant::now());
-        match tenants.get(identity, may_look_up).await {
+        let is_throttled = tenants.throttle.is_exhausted(self.address, Instant::now());
+        match tenants.get_for(identity, is_throttled).await {
             Ok(tenant) if proves(&tenant.delegation.access_key()) => {
                 self.tenant.get_or_init(|| Arc::clone(&tenant));
                 Ok(tenant)

@@ -1,5 +1,5 @@
-//! The rate limit on failed authentications. It never refuses a valid key that is in use, because many users
-//! may share an address.
+//! The rate limit on failed authentications. It never refuses a valid key, because many users may share an
+//! address.
 
 use lru::LruCache;
 use parking_lot::Mutex;

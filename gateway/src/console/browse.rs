@@ -190,7 +190,7 @@ pub async fn mkdir(user: User, Form(request): Form<MkdirRequest>) -> Reply {
     if request.parents {
         files::make_dirs(&user.fs, &request.path).await?;
     } else {
-        user.fs.mkdir(&request.path, files::DIR_MODE).await?;
+        files::make_dir(&user.fs, &request.path).await?;
     }
     Ok(Json(()))
 }

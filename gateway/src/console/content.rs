@@ -8,7 +8,7 @@ use super::{browse, history, session};
 use crate::files::{self, Draft};
 use crate::http::{self, Failure, Field, Parameters, Response, text_header};
 use crate::now_ms;
-use crate::tenants::Caller;
+use crate::tenants::{Caller, Tenant};
 use axum::Extension;
 use dfs_client::Inode;
 use dfs_env::settings::seconds;
@@ -39,11 +39,11 @@ fn media_type(name: &str) -> &'static str {
 
 /// Always an attachment, so that no navigation renders it. An `<img>` ignores that, and runs no script of an
 /// SVG.
-async fn send(inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Response, Failure> {
+async fn send(tenant: &Tenant, inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Response, Failure> {
     let file = inode.read().await?;
     let size = inode.attr().size;
     let name = text(files::split(path).1);
-    let etag = format!("\"{}\"", files::etag(inode.attr()));
+    let etag = format!("\"{}\"", tenant.attributes.etag(inode).await?);
 
     let part = requested_range(request, &etag, size);
     let range = part.clone().unwrap_or(0..size);
@@ -83,7 +83,7 @@ pub async fn download(
     if let Some(id) = &request.id {
         inode = history::find_earlier(&inode, id).await?;
     }
-    send(&inode, &request.path, &headers).await
+    send(&user.tenant, &inode, &request.path, &headers).await
 }
 
 pub struct UploadRequest {
@@ -118,7 +118,7 @@ pub async fn upload(
     files::make_dirs(&user.fs, dir).await?;
 
     let mut draft = Draft::new(user.fs.inode(dir).await?).await?;
-    draft.append_body(s3s::Body::http_body_unsync(body)).await?;
+    draft.append_body(s3s::Body::http_body_unsync(body), |_| {}).await?;
     draft.file.publish(&path, replace).await?;
     Ok(Json(Uploaded { size: draft.size }))
 }
@@ -175,7 +175,7 @@ pub async fn download_shared(
 ) -> Result<Response, Failure> {
     let (signer, _) = session::verify_ticket(&caller, &request.ticket, Grant::Share(&request.path)).await?;
     let inode = signer.fs().await?.inode(&request.path).await?;
-    send(&inode, &request.path, &headers).await
+    send(&signer, &inode, &request.path, &headers).await
 }
 
 #[cfg(test)]

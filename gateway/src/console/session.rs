@@ -99,7 +99,7 @@ fn format_cookie(cluster: &str, ticket: Option<&str>, uses_tls: bool) -> String 
 
 fn send_cookie(caller: &Caller, ticket: Option<&str>) -> Response {
     let config = &caller.gateway.config;
-    let cookie = format_cookie(&config.cluster, ticket, config.tls.is_some());
+    let cookie = format_cookie(&config.cluster, ticket, caller.uses_tls);
 
     let mut response = Response::from(Json(()));
     http::set(response.headers_mut(), header::SET_COOKIE, &cookie);

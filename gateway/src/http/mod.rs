@@ -2,8 +2,10 @@
 
 mod failure;
 mod parameters;
+pub mod proxy;
 #[cfg(any(test, fuzzing))]
 pub mod testing;
+pub mod xml_text;
 
 pub use failure::{Failure, Refusal, explain, status_of};
 pub use parameters::{Field, InvalidParameter, Parameters};
@@ -14,6 +16,7 @@ use dfs_client::v1::Timestamp;
 use futures::{Stream, TryStreamExt};
 use hyper::HeaderMap;
 use hyper::header::{self, AsHeaderName, HeaderValue, IntoHeaderName};
+use hyper::http::uri::Authority;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use s3s::Body;
 use std::io;
@@ -44,6 +47,12 @@ pub fn encode(path: impl AsRef<[u8]>) -> String {
 /// A header's first value, if that is printable ASCII.
 pub fn text_header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
+}
+
+/// The Host header in lowercase, without its port. Empty if there is none.
+pub fn host_name(headers: &HeaderMap) -> String {
+    let authority = text_header(headers, header::HOST).and_then(|host| host.parse::<Authority>().ok());
+    authority.map(|authority| authority.host().to_ascii_lowercase()).unwrap_or_default()
 }
 
 /// Sets a header, unless the value has control characters.

@@ -2,7 +2,10 @@
 //! the request served only if the object is still the same, or only if it has changed.
 
 use super::errors::{Result, refuse};
+use super::object::Object;
+use super::slot::explain_lock;
 use crate::http::{self, text_header};
+use dfs_client::ErrorCode;
 use hyper::{HeaderMap, header};
 use s3s::dto::{ETag, Timestamp, TimestampFormat};
 
@@ -11,6 +14,12 @@ pub fn lists_etag(list: &str, etag: &ETag) -> bool {
     list.split(',')
         .map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"'))
         .any(|tag| tag == "*" || tag == etag.value())
+}
+
+/// All values of a header with ETags. One that is not ASCII matches nothing, but still counts.
+fn etags(request: &HeaderMap, name: &str) -> Option<String> {
+    let lists = request.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    request.contains_key(name).then(|| lists.collect::<Vec<_>>().join(","))
 }
 
 /// What identifies an object's content to a client.
@@ -25,7 +34,7 @@ impl Validators {
     /// A date counts only without its ETag counterpart, and an invalid date does not count.
     pub fn is_wanted(&self, request: &HeaderMap, prefix: &str) -> Result<bool> {
         let header = |name| text_header(request, format!("{prefix}{name}"));
-        let is_listed = |name| Some(lists_etag(header(name)?, &self.etag));
+        let is_listed = |name| Some(lists_etag(&etags(request, &format!("{prefix}{name}"))?, &self.etag));
         let is_unmodified_since = |name| {
             let date = Timestamp::parse(TimestampFormat::HttpDate, header(name)?).ok()?;
             Some(self.modified <= date)
@@ -49,6 +58,61 @@ impl Validators {
             http::set(&mut headers, header::LAST_MODIFIED, &String::from_utf8_lossy(&date));
         }
         headers
+    }
+}
+
+/// The conditions of a put or a delete.
+#[derive(Default)]
+pub struct Preconditions {
+    pub if_match: Option<String>,
+    pub if_none_match: Option<String>,
+    pub unmodified_since: Option<Timestamp>,
+    pub modified_at: Option<Timestamp>,
+    pub size: Option<i64>,
+    /// The inode's number and version.
+    pub inode: Option<(u64, u64)>,
+}
+
+impl Preconditions {
+    pub fn of_request(request: &HeaderMap) -> Self {
+        let date = text_header(request, header::IF_UNMODIFIED_SINCE);
+        Self {
+            if_match: etags(request, "if-match"),
+            if_none_match: etags(request, "if-none-match"),
+            unmodified_since: date.and_then(|date| Timestamp::parse(TimestampFormat::HttpDate, date).ok()),
+            ..Self::default()
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        let has_etags = self.if_match.is_some() || self.if_none_match.is_some();
+        let has_dates = self.unmodified_since.is_some() || self.modified_at.is_some();
+        !has_etags && !has_dates && self.size.is_none() && self.inode.is_none()
+    }
+
+    fn hold_for(&self, object: &Validators, size: u64) -> bool {
+        let is_as_expected = match &self.if_match {
+            Some(list) => lists_etag(list, &object.etag),
+            None => self.unmodified_since.as_ref().is_none_or(|date| object.modified <= *date),
+        };
+        is_as_expected
+            && self.if_none_match.as_ref().is_none_or(|list| !lists_etag(list, &object.etag))
+            && self.modified_at.as_ref().is_none_or(|date| object.modified == *date)
+            && self.size.is_none_or(|expected| expected.try_into() == Ok(size))
+    }
+
+    /// A file that a mount or a WebDAV client has locked may be about to change.
+    pub async fn check(&self, object: &Object) -> Result<()> {
+        let attr = object.inode.attr();
+        let is_same_inode = self.inode.is_none_or(|inode| inode == (attr.ino, attr.version));
+        if !is_same_inode || !self.hold_for(&object.validators(), object.size()) {
+            refuse!(PreconditionFailed);
+        }
+
+        if self.if_match.is_some() && object.inode.is_file() && object.inode.is_locked().await? {
+            return Err(explain_lock(ErrorCode::ErrorWouldBlock.into()));
+        }
+        Ok(())
     }
 }
 
@@ -93,5 +157,23 @@ mod tests {
     #[test]
     fn validators_are_sent_in_the_forms_of_http() {
         assert_eq!(object().to_headers(), headers(format!("etag: \"ab\"\nlast-modified: {MODIFIED}")));
+    }
+
+    #[test]
+    fn every_condition_of_a_change_counts() {
+        for (text, holds) in [
+            ("", true),
+            ("if-match: x\nif-match: ab", true),
+            ("if-match: é", false),
+            ("if-none-match: *", false),
+            (&format!("if-unmodified-since: {MODIFIED}"), true),
+            (&format!("if-unmodified-since: {BEFORE}"), false),
+        ] {
+            assert_eq!(Preconditions::of_request(&headers(text)).hold_for(&object(), 3), holds, "{text}");
+        }
+
+        let sized =
+            Preconditions { size: Some(3), modified_at: Some(object().modified), ..Default::default() };
+        assert_eq!([3, 4].map(|size| sized.hold_for(&object(), size)), [true, false]);
     }
 }

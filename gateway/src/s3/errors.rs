@@ -15,6 +15,16 @@ pub enum Error {
 
 pub type Result<T> = std::result::Result<T, Error>;
 
+impl Error {
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::FileSystem(error) if error.code == ErrorCode::ErrorAccess)
+    }
+
+    pub fn has_code(&self, code: &S3ErrorCode) -> bool {
+        matches!(self, Self::Protocol(error) if error.code() == code)
+    }
+}
+
 /// Returns an S3 error, with an optional message.
 macro_rules! refuse {
     ($($arguments:tt)+) => {

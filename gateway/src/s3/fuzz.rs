@@ -1,11 +1,14 @@
 //! Properties of the S3 parsers.
 
-use super::chunked::{ChunkError, Rechunker};
 use super::conditions::{Validators, lists_etag};
 use super::key_walk::Selection;
-use super::read::{Portion, add_metadata};
+use super::objects::read::{Portion, add_metadata};
 use super::record::{Record, STORED_HEADERS};
-use super::{guard, key, listing, multipart, object, payload};
+use super::request::chunked::{ChunkError, Rechunker};
+use super::request::signature;
+use super::versions::file_versions;
+use super::versions::label::Label;
+use super::{key, listing, multipart, payload};
 use crate::files;
 use crate::fuzz::assert_plain_path;
 use crate::http::{Parameters, testing, text_header};
@@ -35,16 +38,19 @@ pub fn s3_request(input: &[u8]) {
         assert!(lists_etag(&format!("{list}, \"e\""), &object.etag));
     }
 
-    if let Some(refusal) = guard::refuse_invalid_region(&request) {
+    if let Some(refusal) = signature::refuse_invalid_region(&request) {
         assert!(refusal.status().is_client_error());
     }
-    if let Ok(access_key) = guard::access_key(&request) {
-        assert!(!access_key.contains('/'));
+    // A signature of version 2 covers every header `x-amz-*` without listing it.
+    if let Ok(Some(claim)) = signature::claim(&request)
+        && !claim.is_version_2
+    {
+        assert!(!claim.access_key.contains('/'));
 
         // Nobody can add a header to an accepted request. This name is too long to be listed in it.
         let Ok(name) = format!("x-amz-{}", "a".repeat(input.len())).parse::<HeaderName>() else { return };
         request.headers_mut().insert(name, 1.into());
-        assert!(guard::access_key(&request).is_err());
+        assert!(signature::claim(&request).is_err());
     }
 }
 
@@ -74,8 +80,11 @@ pub fn s3_key(input: &[u8]) {
         assert_eq!(listing::encode_token(&key), text);
     }
 
-    let number = object::version_number(&text);
-    assert_eq!(object::version_number(&object::format_version_id(number, &Attr::default())), number);
+    let number = file_versions::number(&text);
+    assert_eq!(file_versions::number(&file_versions::format_id(number, &Attr::default())), number);
+    if let Some(label) = Label::parse(&text) {
+        assert_eq!(label.to_string(), text);
+    }
 }
 
 /// The input is a stored record. It yields only an object's own headers, and parts within the file.
@@ -83,7 +92,8 @@ pub fn s3_record(input: &[u8]) {
     let record = Record::decode(input, &Attr::default());
     assert_eq!(Record::decode(&record.encode(), &Attr::default()), record);
 
-    let mut headers = payload::confirmation(record.content.as_ref());
+    let mut headers =
+        payload::confirmation(record.content.as_ref().and_then(|content| content.checksum.as_ref()));
     add_metadata(&mut headers, "key", &record, &Parameters::parse(""));
     for name in headers.keys().map(HeaderName::as_str) {
         assert!(name.starts_with("x-amz-") || STORED_HEADERS.contains(&name), "{name}");

@@ -37,6 +37,11 @@ pub fn path(bucket: &str, key: &str) -> Result<String> {
     Ok(format!("/{bucket}/{key}"))
 }
 
+/// How the names of a key's archived versions begin. The keys `a` and `a/` share a directory.
+pub const fn version_prefix(is_dir: bool) -> &'static str {
+    if is_dir { ".dfs-upload-d-" } else { ".dfs-upload-f-" }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,7 +57,9 @@ mod tests {
 
     #[test]
     fn no_key_or_bucket_names_another_path() {
-        for name in ["", "/", "/a", "a//", "a//b", ".", "..", "a/../b", "a\0", ".dfs-uploads-0"] {
+        for name in
+            ["", "/", "/a", "a//", "a//b", ".", "..", "a/../b", "a\0", ".dfs-uploads-0", version_prefix(true)]
+        {
             assert_eq!(outcome(path("b", name)), "InvalidArgument", "{name}");
             assert_eq!(outcome(path(name, "k")), "InvalidArgument", "{name}");
         }

@@ -1,23 +1,20 @@
-//! The three calls that list keys. They share one walk, and differ in how a client asks for the next page:
+//! The two calls that list keys. They share one walk, and differ in how a client asks for the next page:
 //!
 //! | call | continues after |
 //! |---|---|
 //! | `ListObjects` | `marker`, a key |
 //! | `ListObjectsV2` | `continuation-token`, which is opaque to clients and here a key in Base64 |
-//! | `ListObjectVersions` | `key-marker` and `version-id-marker`, so a page can end within a key |
 
 use super::Store;
+use super::acl::Users;
 use super::errors::{Result, refuse};
 use super::key_walk::{Page, Selection};
-use super::object::{Object, version_number};
-use crate::files::found;
-use crate::http;
+use crate::http::{self, xml_text};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use dfs_client::Inode;
 use s3s::dto;
 
-const PAGE_MAX: i32 = 1000;
+pub const PAGE_MAX: i32 = 1000;
 
 pub fn page_size(requested: Option<i32>) -> Result<usize> {
     let Ok(limit) = requested.unwrap_or(PAGE_MAX).min(PAGE_MAX).try_into() else {
@@ -65,7 +62,7 @@ impl Encoding {
     fn split(
         self,
         page: &Page,
-        owner: Option<&dto::Owner>,
+        users: Option<&Users>,
     ) -> (Option<Vec<dto::Object>>, Option<Vec<dto::CommonPrefix>>) {
         let mut objects = Vec::new();
         let mut prefixes = Vec::new();
@@ -77,7 +74,7 @@ impl Encoding {
                     e_tag: Some(object.etag()),
                     last_modified: Some(object.modified()),
                     size: object.size().try_into().ok(),
-                    owner: owner.cloned(),
+                    owner: users.map(|users| users.owner(object.inode.attr().uid)),
                     storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
                     ..Default::default()
                 }),
@@ -96,8 +93,11 @@ impl Store<'_> {
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size(input.max_keys)?;
 
-        let page = self.list_page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
-        let (contents, common_prefixes) = encoding.split(&page, Some(&self.owner()));
+        let mut page = self.list_page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
+        if !encoding.is_url {
+            end_at_expressible_key(&mut page);
+        }
+        let (contents, common_prefixes) = encoding.split(&page, Some(&self.owners_of(&page).await?));
 
         Ok(dto::ListObjectsOutput {
             contents,
@@ -129,8 +129,8 @@ impl Store<'_> {
         let limit = page_size(input.max_keys)?;
 
         let page = self.list_page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
-        let (contents, common_prefixes) =
-            encoding.split(&page, Some(&self.owner()).filter(|_| input.fetch_owner == Some(true)));
+        let users = if input.fetch_owner == Some(true) { Some(self.owners_of(&page).await?) } else { None };
+        let (contents, common_prefixes) = encoding.split(&page, users.as_ref());
 
         Ok(dto::ListObjectsV2Output {
             contents,
@@ -149,109 +149,22 @@ impl Store<'_> {
         })
     }
 
-    pub async fn list_object_versions(
-        &self,
-        input: dto::ListObjectVersionsInput,
-    ) -> Result<dto::ListObjectVersionsOutput> {
-        let prefix = input.prefix.as_deref().unwrap_or_default();
-        let delimiter = input.delimiter.as_deref().unwrap_or_default();
-        let after = input.key_marker.as_deref().unwrap_or_default();
-        let after_id = input.version_id_marker.as_deref().unwrap_or_default();
-        let encoding = Encoding::of(input.encoding_type.as_ref())?;
-        let limit = page_size(input.max_keys)?;
-
-        let mut page = self.list_page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
-
-        let resumes_within_key = !after_id.is_empty() && after.starts_with(prefix);
-        if resumes_within_key && let Some(object) = self.find(&input.bucket, after).await? {
-            page.entries.insert(0, (after.to_owned(), Some(object)));
-        }
-
-        let mut rows = expand_versions(&page, after, after_id, limit).await?;
-        let is_truncated = limit > 0 && (rows.len() > limit || page.next.is_some());
-        rows.truncate(limit);
-
-        let last = rows.last().filter(|_| is_truncated);
-        let mut output = dto::ListObjectVersionsOutput {
-            is_truncated: Some(is_truncated),
-            next_key_marker: last.map(|row| row.key).or(page.next.as_ref()).and_then(|key| encoding.key(key)),
-            next_version_id_marker: last.and_then(|row| Some(row.version.as_ref()?.id.clone())),
-            prefix: encoding.key(prefix),
-            delimiter: encoding.unless_empty(delimiter),
-            key_marker: encoding.key(after),
-            version_id_marker: Some(after_id.to_owned()),
-            max_keys: input.max_keys.or(Some(PAGE_MAX)),
-            name: Some(input.bucket),
-            encoding_type: input.encoding_type,
-            ..Default::default()
-        };
-
-        for Row { key, version } in rows {
-            let Some(Version { id, inode, is_latest }) = version else {
-                output
-                    .common_prefixes
-                    .get_or_insert_default()
-                    .push(dto::CommonPrefix { prefix: encoding.key(key) });
-                continue;
-            };
-
-            let version = Object::load(inode).await?.map(|object| dto::ObjectVersion {
-                key: encoding.key(key),
-                version_id: Some(id),
-                is_latest: Some(is_latest),
-                e_tag: Some(object.etag()),
-                last_modified: Some(object.modified()),
-                size: object.size().try_into().ok(),
-                owner: Some(self.owner()),
-                storage_class: Some(dto::ObjectVersionStorageClass::from_static("STANDARD")),
-                ..Default::default()
-            });
-            output.versions.get_or_insert_default().extend(version);
-        }
-
-        Ok(output)
+    async fn owners_of(&self, page: &Page) -> Result<Users> {
+        let objects = page.entries.iter().filter_map(|(_, object)| object.as_ref());
+        let uids: Vec<_> = objects.map(|object| object.inode.attr().uid).collect();
+        self.users_for(uids.into_iter()).await
     }
 }
 
-/// An entry of `ListObjectVersions`.
-struct Row<'p> {
-    key: &'p String,
-    /// None: the key is a common prefix.
-    version: Option<Version>,
-}
-
-struct Version {
-    id: String,
-    inode: Inode,
-    is_latest: bool,
-}
-
-/// The rows that follow the two markers. It stops once there are more than `limit`.
-async fn expand_versions<'p>(
-    page: &'p Page,
-    after: &str,
-    after_id: &str,
-    limit: usize,
-) -> Result<Vec<Row<'p>>> {
-    let mut rows = Vec::new();
-    for (key, object) in &page.entries {
-        if rows.len() > limit {
-            break;
-        }
-        let Some(object) = object else {
-            rows.push(Row { key, version: None });
-            continue;
-        };
-
-        let versions = found(object.versions().await)?.unwrap_or_default();
-        for (position, (id, inode)) in versions.into_iter().enumerate() {
-            let was_listed = key == after && version_number(&id) >= version_number(after_id);
-            if !was_listed {
-                rows.push(Row { key, version: Some(Version { id, inode, is_latest: position == 0 }) });
-            }
-        }
+/// A client sends the last key back as its marker, and one that XML cannot express arrives changed.
+fn end_at_expressible_key(page: &mut Page) {
+    let is_expressible = |key: &str| !key.contains(xml_text::is_illegal);
+    if page.next.as_deref().is_some_and(|next| !is_expressible(next))
+        && let Some(last) = page.entries.iter().rposition(|(key, _)| is_expressible(key))
+    {
+        page.entries.truncate(last + 1);
+        page.next = Some(page.entries[last].0.clone());
     }
-    Ok(rows)
 }
 
 #[cfg(test)]
@@ -281,5 +194,13 @@ mod tests {
         assert_eq!(url.key("a b/+").unwrap(), "a%20b/%2B");
         assert_eq!(url.prefix_of_version_1("a b").unwrap(), "a b");
         assert_eq!(url.prefix_of_version_1("a\u{1}").unwrap(), "a%01");
+    }
+
+    #[test]
+    fn a_marker_survives_the_response() {
+        let entries = ["a", "b\u{1}"].map(|key| (key.to_owned(), None)).into();
+        let mut page = Page { entries, next: Some("b\u{1}".into()) };
+        end_at_expressible_key(&mut page);
+        assert_eq!((page.entries.len(), page.next.as_deref()), (1, Some("a")));
     }
 }

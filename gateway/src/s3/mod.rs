@@ -3,59 +3,77 @@
 //! With Signature Version 4, a client sends its access key and a MAC over the method, the URL, the headers
 //! that it lists, and the body's hash. The library `s3s` verifies that, and decodes and encodes the messages.
 //!
-//! 1. [`guard`] reads the access key that the request claims, and refuses what the MAC would not cover.
+//! 1. [`request`] reads the access key that the request claims, and refuses what the MAC would not cover.
 //! 2. The tenant of that key supplies the secret. The library is given no other, so a request cannot be
 //!    verified under one key and served under another.
 //! 3. The library verifies the signature, and calls [`service`], which passes the call to a [`Store`].
 //! 4. The body's hash is known only at its end. An upload therefore fills a draft ([`payload`]), and gets its
-//!    key afterwards ([`mod@write`]).
+//!    key afterwards ([`placement`]).
+//!
+//! A browser's preflight and its upload of a [`form`] do not pass through the library.
 
+mod acl;
+mod bucket;
 mod buckets;
-mod chunked;
 mod conditions;
 mod errors;
+mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod guard;
 mod key;
-pub mod key_walk;
+mod key_walk;
+mod lifecycle;
 mod listing;
+mod lock;
 mod multipart;
 mod object;
+mod objects;
 mod payload;
-mod read;
+mod placement;
 mod record;
+mod request;
+mod response;
 mod service;
-mod write;
+mod slot;
+mod versions;
 
-pub use multipart::expire_uploads;
+pub use lifecycle::sweep;
+pub use slot::Turns;
 
-use crate::http::{self, Failure, Refusal, Request, Response};
+use crate::Gateway;
+use crate::http::{self, Refusal, Request, Response};
 use crate::tenants::{Caller, Tenant};
-use dfs_client::FileSystem;
-use hyper::{StatusCode, header};
+use buckets::cors;
+use dfs_client::{Cred, FileSystem};
+use errors::Error;
+use hyper::{Method, StatusCode};
+use request::signature::{self, Claim};
+use request::target::Target;
 use s3s::auth::SimpleAuth;
 use s3s::config::{S3Config, StaticConfigProvider};
-use s3s::dto::{Owner, Timestamp};
+use s3s::dto::Timestamp;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
+use service::Service;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Enough to complete an upload of 10,000 parts with checksums.
-const XML_BYTES_MAX: usize = 4 << 20;
-
-/// The files of an authenticated caller.
+/// The files of a caller.
 struct Store<'s> {
+    gateway: &'s Gateway,
     tenant: &'s Tenant,
     fs: &'s FileSystem,
-    upload_expiry_s: u64,
+    /// The request is not signed, and `fs` acts as nobody.
+    is_anonymous: bool,
 }
 
-impl Store<'_> {
-    fn owner(&self) -> Owner {
-        let name = &self.tenant.delegation.identity.name;
-        Owner { id: Some(name.clone()), display_name: Some(name.clone()) }
+impl<'s> Store<'s> {
+    async fn new(gateway: &'s Gateway, tenant: &'s Tenant) -> errors::Result<Self> {
+        Ok(Self { gateway, tenant, fs: tenant.fs().await?, is_anonymous: false })
+    }
+
+    fn uid(&self) -> u32 {
+        self.fs.cred().uid
     }
 }
 
@@ -63,54 +81,97 @@ fn time(stamp: Option<dfs_client::v1::Timestamp>) -> Timestamp {
     http::time(stamp).into()
 }
 
+/// Milliseconds since 1970.
+fn millis(time: &Timestamp) -> i64 {
+    let mut text = Vec::new();
+    let _written_to_memory = time.format(s3s::dto::TimestampFormat::DateTime, &mut text);
+    chrono::DateTime::parse_from_rfc3339(&String::from_utf8_lossy(&text))
+        .map_or(0, |time| time.timestamp_millis())
+}
+
 pub async fn respond(caller: &Caller, request: Request) -> Response {
-    let response = serve(caller, request).await.or_else(s3s::S3Error::to_http_response);
-    let mut response = response
-        .unwrap_or_else(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into());
-    // The library does this only for a GET.
-    if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    let target = Target::of(&request, &caller.gateway.config.s3_domains);
+    if request.method() == Method::OPTIONS {
+        return response::finish(
+            cors::answer_preflight(&caller.gateway, &target, &request.into_parts().0).await,
+        );
     }
-    http::set(response.headers_mut(), "x-amz-request-id", &format!("{:016X}", rand::random::<u64>()));
+
+    let cross_origin = cors::Question::of(request.method(), request.headers());
+    let served = if form::is_form(&request) {
+        Box::pin(form::upload(caller, &target, request)).await.map_err(S3Error::from)
+    } else {
+        serve(caller, &target, request).await
+    };
+
+    let mut response = response::finish(served);
+    cors::add_headers(caller, &target, cross_origin.as_ref(), response.headers_mut()).await;
     response
 }
 
-async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
-    let access_key = guard::access_key(&request)?;
-    if let Some(response) = guard::refuse_invalid_region(&request) {
-        return Ok(response);
-    }
-
-    // The library checks the signature, before it calls the service.
-    let tenant = caller.authenticate(&access_key, |_| true).await.map_err(|refusal| match refusal {
+fn explain(refusal: Refusal) -> S3Error {
+    match refusal {
         Refusal::Denied => s3_error!(InvalidAccessKeyId, "The access key is unknown, revoked or expired."),
         Refusal::Throttled => s3_error!(SlowDown, "Too many failed authentications."),
         Refusal::Unavailable(cause) => s3_error!(cause, ServiceUnavailable, "The cluster is unavailable."),
-    })?;
-
-    let is_verified = Arc::new(AtomicBool::new(false));
-    let service = service::Service { tenant, upload_expiry_s: caller.gateway.config.upload_expiry_s };
-    let library = configure_library(service, access_key, guard::Verified(Arc::clone(&is_verified)));
-    let response = library.call(chunked::bound(request)).await.map_err(|_| s3_error!(InternalError))?;
-
-    // A denial by the masters has the same status.
-    let has_wrong_signature =
-        response.status() == StatusCode::FORBIDDEN && !is_verified.load(Ordering::Relaxed);
-    if has_wrong_signature {
-        caller.record_failure();
     }
-    Ok(response)
 }
 
-fn configure_library(service: service::Service, access_key: String, verified: guard::Verified) -> S3Service {
+async fn serve(caller: &Caller, target: &Target, request: Request) -> S3Result<Response> {
+    let claim = signature::claim(&request)?;
+    if let Some(response) = signature::refuse_invalid_region(&request) {
+        return Ok(response);
+    }
+
+    let service = identify(caller, claim.as_ref()).await?;
+    let (request, body_fault) = request::prepare(request, target, claim.as_ref()).await?;
+
+    let is_verified = Arc::new(AtomicBool::new(false));
+    let admission = request::Admission {
+        service: service.clone(),
+        target: target.clone(),
+        is_version_2: claim.as_ref().is_some_and(|claim| claim.is_version_2),
+        is_verified: Arc::clone(&is_verified),
+    };
+    let library = configure_library(service, claim, admission);
+    let response = library.call(request).await.map_err(|_| s3_error!(InternalError))?;
+
+    // A denial by the masters has the same status.
+    let is_verified = is_verified.load(Ordering::Relaxed);
+    if response.status() == StatusCode::FORBIDDEN && !is_verified {
+        caller.record_failure();
+    }
+    body_fault.explain(response)
+}
+
+/// The library checks the signature later, before it calls the service.
+async fn identify(caller: &Caller, claim: Option<&Claim>) -> S3Result<Service> {
+    let gateway = Arc::clone(&caller.gateway);
+    if let Some(claim) = claim {
+        let tenant = caller.authenticate(&claim.access_key, |_| true).await.map_err(explain)?;
+        return Ok(Service { gateway, tenant, anonymous: None });
+    }
+
+    let Some(tenant) = caller.anonymous().await.map_err(|cause| explain(Refusal::Unavailable(cause)))? else {
+        return Err(s3_error!(AccessDenied, "The request is not signed."));
+    };
+    let nobody = Cred { uid: Cred::NOBODY, gid: Cred::NOBODY, groups: Vec::new() };
+    let anonymous = Some(tenant.fs().await.map_err(Error::from)?.as_user(nobody));
+    Ok(Service { gateway, tenant, anonymous })
+}
+
+fn configure_library(service: Service, claim: Option<Claim>, admission: request::Admission) -> S3Service {
     let secret_key = service.tenant.delegation.access_key().secret_key;
     let mut config = S3Config::default();
-    config.xml_max_body_size = XML_BYTES_MAX;
+    config.xml_max_body_size = request::XML_BYTES_MAX;
 
     let mut builder = S3ServiceBuilder::new(service);
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-    builder.set_auth(SimpleAuth::from_single(access_key, secret_key));
-    builder.set_access(verified);
+    builder.set_auth(
+        claim.map_or_else(SimpleAuth::new, |claim| SimpleAuth::from_single(claim.access_key, secret_key)),
+    );
+    builder.set_host(admission.target.clone());
+    builder.set_access(admission);
     builder.set_validation(key::AnyDirectory);
     builder.build()
 }

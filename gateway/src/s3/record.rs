@@ -5,10 +5,11 @@
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
 
 use super::errors::{Result, refuse};
-use crate::files;
+use crate::attributes::Attributes;
+use crate::files::{self, Draft};
 use crate::http::{Parameters, text_header};
-use dfs_client::v1::Kind;
-use dfs_client::{Attr, ErrorCode, FsResult, Inode};
+use dfs_client::v1::{Kind, SetAttr, Timestamp};
+use dfs_client::{Attr, FsResult, Inode};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,8 @@ pub const STORED_HEADERS: [&str; 6] = [
     "expires",
 ];
 const HEADER_BYTES_MAX: usize = 8 << 10;
+/// Of a multipart upload.
+pub const PARTS_MAX: usize = 10_000;
 const TAGS_MAX: usize = 10;
 /// An MD5 in hexadecimal, with room for a count of parts.
 const ETAG_BYTES_MAX: usize = 40;
@@ -45,6 +48,12 @@ pub struct Record {
     /// The key of a multipart upload, on its directory.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
+    /// Of a multipart upload: the headers that take effect when it is completed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
+    /// S3 has set the file's ACL, which therefore ends with the object.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub granted: bool,
 }
 
 /// What holds only until the file is changed by other means.
@@ -65,6 +74,15 @@ pub struct Content {
     /// Of a copied part.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<files::Permissions>,
+    /// The values of the parts' checksums.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub part_checksums: Vec<String>,
+    /// The label of the version that it is.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// It was written with server-side encryption.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// The size and the modification time.
@@ -74,6 +92,11 @@ pub fn state(attr: &Attr) -> (u64, i64, i64) {
 }
 
 impl Content {
+    /// The sizes of its parts. Empty if it was not uploaded in parts.
+    pub fn part_sizes(&self) -> impl Iterator<Item = u64> {
+        self.parts.iter().flat_map(|(size, count)| std::iter::repeat_n(*size, usize::from(*count)))
+    }
+
     /// Its ETag and checksum become headers of responses, so they are checked too.
     fn is_valid_for(&self, attr: &Attr) -> bool {
         let is_current = attr.kind() == Kind::Dir || self.state == state(attr);
@@ -84,7 +107,7 @@ impl Content {
     }
 }
 
-fn is_stored(header: &str) -> bool {
+pub fn is_stored(header: &str) -> bool {
     header.starts_with(USER_PREFIX) || STORED_HEADERS.contains(&header)
 }
 
@@ -139,6 +162,12 @@ impl Record {
         Ok(())
     }
 
+    pub fn set_tag_list(&mut self, tags: Vec<s3s::dto::Tag>) -> Result<()> {
+        self.set_tags(
+            tags.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())),
+        )
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("only strings and numbers")
     }
@@ -151,13 +180,18 @@ impl Record {
         record
     }
 
-    pub async fn load(inode: &Inode) -> FsResult<Self> {
-        let stored = match inode.xattr(XATTR).await {
-            // A listing includes files that its user may not read.
-            Err(error) if error.code == ErrorCode::ErrorAccess => None,
-            stored => stored?,
-        };
+    pub async fn load(inode: &Inode, attributes: &Attributes) -> FsResult<Self> {
+        let stored = attributes.get(inode, XATTR).await?;
         Ok(stored.map(|json| Self::decode(&json, inode.attr())).unwrap_or_default())
+    }
+
+    /// Stores it on a draft, bound to its size and to this modification time.
+    pub async fn attach(&mut self, draft: &Draft, content: Content, mtime: Timestamp) -> FsResult<()> {
+        let inode = draft.file.inode().await?;
+        let attr = inode.set(SetAttr { mtime: Some(mtime), ..SetAttr::default() }).await?;
+
+        self.content = Some(Content { state: state(&attr), ..content });
+        self.store(&inode).await
     }
 
     pub async fn store(&self, inode: &Inode) -> FsResult<()> {
@@ -206,7 +240,7 @@ mod tests {
         ) {
             let attr = file(size, seconds, nanos);
             let content = content.map(|content| Content { state: state(&attr), ..content });
-            let record = Record { headers, tags, content, implicit, key };
+            let record = Record { headers, tags, content, implicit, key, ..Record::default() };
             prop_assert_eq!(&Record::decode(&record.encode(), &attr), &record);
 
             // A change by other means voids the content, and nothing else.

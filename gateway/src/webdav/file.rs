@@ -10,39 +10,43 @@ use std::io::SeekFrom;
 use std::time::SystemTime;
 
 #[derive(Clone, Debug)]
-pub struct Metadata(pub Attr);
+pub struct Metadata {
+    pub attr: Attr,
+    pub etag: String,
+}
 
 impl DavMetaData for Metadata {
     fn len(&self) -> u64 {
-        self.0.size
+        self.attr.size
     }
 
     fn modified(&self) -> FsResult<SystemTime> {
-        Ok(crate::http::time(self.0.mtime))
+        Ok(crate::http::time(self.attr.mtime))
     }
 
     fn created(&self) -> FsResult<SystemTime> {
-        Ok(crate::http::time(self.0.btime))
+        Ok(crate::http::time(self.attr.btime))
     }
 
     fn is_dir(&self) -> bool {
-        self.0.kind() == Kind::Dir
+        self.attr.kind() == Kind::Dir
     }
 
     fn etag(&self) -> Option<String> {
-        Some(files::etag(&self.0))
+        Some(self.etag.clone())
     }
 }
 
 #[derive(Debug)]
 pub struct Download {
     pub file: File,
+    pub metadata: Metadata,
     pub offset: u64,
 }
 
 impl DavFile for Download {
     fn metadata(&mut self) -> FsFuture<'_, Box<dyn DavMetaData>> {
-        Box::pin(async move { Ok(Box::new(Metadata(self.file.stat().await.map_err(dav_error)?)) as _) })
+        Box::pin(async move { Ok(Box::new(self.metadata.clone()) as _) })
     }
 
     fn write_buf(&mut self, _: Box<dyn Buf + Send>) -> FsFuture<'_, ()> {

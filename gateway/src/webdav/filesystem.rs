@@ -2,7 +2,7 @@
 
 use super::file::{Download, Metadata};
 use super::{Share, dav_error, fs_path, guard, properties};
-use crate::files::DIR_MODE;
+use crate::files::make_dir;
 use crate::sorted_dirs::{PARALLEL, child, without_slash};
 use dav_server::davpath::DavPath;
 use dav_server::fs::{
@@ -13,6 +13,7 @@ use dfs_client::Inode;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
 use hyper::StatusCode;
+use std::sync::Arc;
 
 struct Entry {
     name: Vec<u8>,
@@ -36,8 +37,25 @@ fn check_depth(path: &DavPath) -> FsResult<&[u8]> {
 
 impl Share {
     async fn inode(&self, path: &DavPath) -> FsResult<Inode> {
-        let inode = self.fs.inode(check_depth(path)?).await.map_err(dav_error)?;
+        let inode =
+            self.fs.inode(check_depth(path)?).await.map_err(|error| self.failures.record_outage(error))?;
         if inode.is_file() || inode.is_dir() { Ok(inode) } else { Err(FsError::NotFound) }
+    }
+
+    async fn describe(&self, inode: &Inode) -> FsResult<Metadata> {
+        let etag = self.tenant.attributes.etag(inode).await.map_err(|error| self.failures.record(error))?;
+        Ok(Metadata { attr: *inode.attr(), etag })
+    }
+
+    /// None: it has been removed since the directory was read.
+    async fn entry(&self, dir: &Inode, name: &[u8]) -> FsResult<Option<Box<dyn DavDirEntry>>> {
+        let Some(inode) = child(dir, name).await.map_err(|error| self.failures.record(error))? else {
+            return Ok(None);
+        };
+        Ok(Some(Box::new(Entry {
+            name: without_slash(name).to_vec(),
+            metadata: self.describe(&inode).await?,
+        })))
     }
 }
 
@@ -47,7 +65,8 @@ impl DavFileSystem for Share {
         Box::pin(async move {
             self.begin_change()?;
             let file = self.inode(path).await?.read().await.map_err(dav_error)?;
-            Ok(Box::new(Download { file, offset: 0 }) as _)
+            let metadata = self.describe(&file.inode().await.map_err(dav_error)?).await?;
+            Ok(Box::new(Download { file, metadata, offset: 0 }) as _)
         })
     }
 
@@ -57,17 +76,16 @@ impl DavFileSystem for Share {
         _: ReadDirMeta,
     ) -> FsFuture<'a, FsStream<Box<dyn DavDirEntry>>> {
         Box::pin(async move {
-            let dir = self.inode(path).await?;
-            let names = self.tenant.dirs.names(&dir).await.map_err(dav_error)?;
-            let entries = futures::stream::iter(0..names.len()).map(move |at| {
-                let dir = dir.clone();
-                let name = names[at].clone();
+            let record = |error| self.failures.record(error);
+            let dir = self.fs.inode(check_depth(path)?).await.map_err(record)?;
+            let names = self.tenant.dirs.names(&dir).await.map_err(record)?;
+
+            let listed = Arc::new((self.clone(), dir, names));
+            let entries = futures::stream::iter(0..listed.2.len()).map(move |at| {
+                let listed = Arc::clone(&listed);
                 async move {
-                    let inode = child(&dir, &name).await.map_err(dav_error).transpose()?;
-                    Some(inode.map(|inode| {
-                        let name = without_slash(&name).to_vec();
-                        Box::new(Entry { name, metadata: Metadata(*inode.attr()) }) as Box<dyn DavDirEntry>
-                    }))
+                    let (share, dir, names) = &*listed;
+                    share.entry(dir, &names[at]).await.transpose()
                 }
             });
             Ok(entries.buffered(PARALLEL).filter_map(ready).boxed())
@@ -75,13 +93,13 @@ impl DavFileSystem for Share {
     }
 
     fn metadata<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, Box<dyn DavMetaData>> {
-        Box::pin(async move { Ok(Box::new(Metadata(*self.inode(path).await?.attr())) as _) })
+        Box::pin(async move { Ok(Box::new(self.describe(&self.inode(path).await?).await?) as _) })
     }
 
     fn create_dir<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         Box::pin(async move {
             self.begin_change()?;
-            self.fs.mkdir(check_depth(path)?, DIR_MODE).await.map(drop).map_err(dav_error)
+            make_dir(&self.fs, check_depth(path)?).await.map(drop).map_err(dav_error)
         })
     }
 
@@ -123,7 +141,8 @@ impl DavFileSystem for Share {
 
     fn get_props<'a>(&'a self, path: &'a DavPath, with_values: bool) -> FsFuture<'a, Vec<DavProp>> {
         Box::pin(async move {
-            let all = properties::load(&self.inode(path).await?).await.map_err(dav_error)?;
+            let loaded = properties::load(&self.inode(path).await?).await;
+            let all = loaded.map_err(|error| self.failures.record_outage(error))?;
             Ok(all
                 .into_iter()
                 .map(|property| DavProp { xml: property.xml.filter(|_| with_values), ..property })
@@ -143,7 +162,8 @@ impl DavFileSystem for Share {
 
     fn get_quota(&self) -> FsFuture<'_, (u64, Option<u64>)> {
         Box::pin(async move {
-            let space = self.fs.inode("/").await.map_err(dav_error)?.space().await.map_err(dav_error)?;
+            let record = |error| self.failures.record_outage(error);
+            let space = self.fs.inode("/").await.map_err(record)?.space().await.map_err(record)?;
             Ok((space.used_bytes, Some(space.used_bytes.saturating_add(space.free_bytes))))
         })
     }

@@ -66,7 +66,8 @@ impl DavFileSystem for OneFile {
     }
 
     fn metadata<'a>(&'a self, _: &'a DavPath) -> FsFuture<'a, Box<dyn DavMetaData>> {
-        ready(Ok(Box::new(super::file::Metadata(dfs_client::Attr::default())) as _)).boxed()
+        let metadata = super::file::Metadata { attr: dfs_client::Attr::default(), etag: "e".into() };
+        ready(Ok(Box::new(metadata) as _)).boxed()
     }
 }
 

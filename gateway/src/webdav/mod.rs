@@ -12,6 +12,8 @@
 //! methods that replace. Their conditions and locks are still the library's to evaluate: it runs the request
 //! on a file system that fails the first change. If it gets that far, it has no objection.
 
+mod checksums;
+mod failures;
 mod file;
 mod filesystem;
 #[cfg(any(test, fuzzing))]
@@ -20,6 +22,7 @@ mod guard;
 mod locks;
 mod properties;
 mod put;
+mod times;
 mod transfer;
 
 pub use locks::LockTable;
@@ -33,6 +36,7 @@ use dav_server::DavHandler;
 use dav_server::davpath::DavPath;
 use dav_server::fs::FsError;
 use dfs_client::{FileSystem, Inode};
+use failures::Failures;
 use http_body_util::BodyExt;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, header};
@@ -46,6 +50,7 @@ struct Share {
     fs: FileSystem,
     /// In a dry run: whether the library has reached its first change.
     dry_run: Option<Arc<AtomicBool>>,
+    failures: Failures,
 }
 
 impl std::fmt::Debug for Share {
@@ -98,7 +103,8 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         return Err(Failure::new(StatusCode::UNAUTHORIZED, line));
     };
     let tenant = caller.authenticate(&access_key, |key| key.has_secret(&secret)).await?;
-    let share = Share { fs: tenant.fs().await?.clone(), tenant, dry_run: None };
+    let share =
+        Share { fs: tenant.fs().await?.clone(), tenant, dry_run: None, failures: Failures::default() };
     let path = guard::parse_path(request.uri())?;
     share.check_request(&path, &mut request).await?;
 
@@ -109,6 +115,8 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
             Ok(Share { fs: share.fs.for_tree_removal(), ..share }.call_library(request).await)
         }
+        "PROPFIND" => share.failures.clone().guard_listing(share.call_library(request).await).await,
+        "PROPPATCH" => share.patch(fs_path(&path), request).await,
         _ => Ok(share.call_library(request).await),
     }
 }
@@ -122,14 +130,38 @@ fn stored_response(existed: bool) -> Response {
 
 impl Share {
     async fn call_library(self, request: Request) -> Response {
-        DavHandler::builder()
+        let failures = self.failures.clone();
+        let is_delete = request.method() == hyper::Method::DELETE;
+        let response = DavHandler::builder()
             .filesystem(Box::new(self.clone()))
             .locksystem(Box::new(self))
             .read_buf_size(files::READ_STEP)
             .build_handler()
             .handle(request.map(|body| body.map_err(std::io::Error::other).boxed_unsync()))
             .await
-            .map(s3s::Body::http_body_unsync)
+            .map(s3s::Body::http_body_unsync);
+
+        // The library lists each member that it could not delete.
+        let reports_failures = is_delete && response.status() == StatusCode::MULTI_STATUS;
+        match failures.check() {
+            Err(error) if !reports_failures => Failure::from(error).into(),
+            _ => response,
+        }
+    }
+
+    async fn patch(self, path: &[u8], request: Request) -> Result<Response, Failure> {
+        let Some(change) = times::of_patch(&request.body().bytes().unwrap_or_default())? else {
+            return Ok(self.call_library(request).await);
+        };
+
+        let mut response = self.clone().call_library(request).await;
+        if response.status() == StatusCode::MULTI_STATUS {
+            let answer = response.body_mut().store_all_limited(usize::MAX).await.unwrap_or_default();
+            if !times::reports_refusal(&answer) {
+                self.fs.inode(path).await?.set(change).await?;
+            }
+        }
+        Ok(response)
     }
 
     /// Has the library check a request's conditions and locks, and stops it at its first change. Returns its
@@ -138,11 +170,16 @@ impl Share {
         let passed = Arc::new(AtomicBool::new(false));
         let share = Self { dry_run: Some(Arc::clone(&passed)), ..self.clone() };
         let response = share.call_library(Request::from_parts(head.clone(), s3s::Body::empty())).await;
-        (!passed.load(Ordering::Relaxed)).then_some(response)
+        (!passed.load(Ordering::Relaxed) || self.failures.check().is_err()).then_some(response)
     }
 
-    /// Fails in a dry run.
+    /// Fails in a dry run, and after an outage.
     fn begin_change(&self) -> Result<(), FsError> {
+        // The library may have evaluated a condition on a file that it could not examine.
+        if self.failures.check().is_err_and(|error| http::status_of(&error).is_server_error()) {
+            return Err(FsError::GeneralFailure);
+        }
+
         let Some(passed) = &self.dry_run else { return Ok(()) };
         passed.store(true, Ordering::Relaxed);
         Err(FsError::NotImplemented)

@@ -1,10 +1,12 @@
 //! PUT. Its conditions and locks are checked before the body is read, which saves a useless transfer, and
 //! again before the file is replaced, because a transfer can take any time.
 
-use super::{Share, properties, stored_response};
-use crate::files::{self, Draft, found};
+use super::checksums::Checksums;
+use super::{Share, properties, stored_response, times};
+use crate::files::{Draft, found};
 use crate::http::{self, Failure, Request, Response, text_header};
-use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode};
+use dfs_client::v1::SetAttr;
+use dfs_client::{ErrorCode, FsError, FsResult, Inode, InodeNo};
 use hyper::{HeaderMap, StatusCode, header};
 
 const CONDITIONS: [&str; 4] = ["if", "if-match", "if-none-match", "if-unmodified-since"];
@@ -16,8 +18,11 @@ impl Share {
             return Ok(refusal);
         }
 
+        let mut checksums = Checksums::of_request(&head.headers)?;
+        let mtime = times::of_upload(&head.headers)?;
         let mut draft = Draft::new(self.parent(path).await?).await?;
-        draft.append_body(body).await?;
+        draft.append_body(body, |piece| checksums.update(piece)).await?;
+        checksums.verify()?;
         check_length(&head.headers, draft.size)?;
         draft.file.sync().await?;
 
@@ -31,10 +36,17 @@ impl Share {
         let old = old.filter(|_| text_header(&head.headers, header::IF_NONE_MATCH) != Some("*"));
         let is_conditional = CONDITIONS.into_iter().any(|name| head.headers.contains_key(name));
         let committed = self.commit(path, &draft, old.as_ref(), is_conditional).await;
-        let attr = committed.map_err(|error| translate_commit_error(error, is_conditional))?;
+        let mut stored = committed.map_err(|error| translate_commit_error(error, is_conditional))?;
 
         let mut response = stored_response(old.is_some());
-        http::set(response.headers_mut(), header::ETAG, &format!("\"{}\"", files::etag(&attr)));
+        if mtime.is_some() {
+            stored.set(SetAttr { mtime, ..SetAttr::default() }).await?;
+            stored = self.fs.inode_by_number(InodeNo(stored.attr().ino)).await?;
+            http::set(response.headers_mut(), "x-oc-mtime", "accepted");
+        }
+
+        let etag = self.tenant.attributes.etag(&stored).await?;
+        http::set(response.headers_mut(), header::ETAG, &format!("\"{etag}\""));
         Ok(response)
     }
 
@@ -45,20 +57,21 @@ impl Share {
         draft: &Draft,
         old: Option<&Inode>,
         is_conditional: bool,
-    ) -> FsResult<Attr> {
+    ) -> FsResult<Inode> {
         let mut lock = None;
         if let Some(old) = old {
             // A new inode would escape the lock.
             if self.tenant.locks.holds(old) {
                 let file = old.edit().await?;
                 file.overwrite_with(&draft.file).await?;
-                return file.stat().await;
+                return file.inode().await;
             }
 
             // The lock excludes other conditional requests, also through other gateways.
             if is_conditional {
                 lock = Some(old.try_lock(false).await?);
-                if files::etag(&self.fs.stat(path).await?) != files::etag(old.attr()) {
+                let attributes = &self.tenant.attributes;
+                if attributes.etag(&self.fs.inode(path).await?).await? != attributes.etag(old).await? {
                     return Err(ErrorCode::ErrorStale.into());
                 }
             }
@@ -68,7 +81,7 @@ impl Share {
         // Conditions that held for a missing file do not hold for one that has appeared since.
         let may_replace = !is_conditional || lock.is_some();
         draft.file.publish(path, may_replace).await?;
-        draft.file.stat().await
+        draft.file.inode().await
     }
 }
 

@@ -8,7 +8,7 @@
 //! 4. The old destination is removed.
 
 use super::{Share, fs_path, guard, properties, stored_response};
-use crate::files::{self, DIR_MODE, Draft, Permissions, found};
+use crate::files::{self, Draft, Permissions, found};
 use crate::http::{self, Failure, Response, text_header};
 use crate::sorted_dirs::without_slash;
 use dav_server::davpath::DavPath;
@@ -53,13 +53,19 @@ impl Action {
     }
 }
 
-/// Only the URL's path counts. A copy into the source would never end, and replacing a collection above the
-/// source would remove the source.
+/// A copy into the source would never end, and replacing a collection above the source would remove the
+/// source.
 pub fn parse_destination(headers: &HeaderMap, from: &DavPath) -> Result<DavPath, Failure> {
     let Some(uri) = text_header(headers, "destination").and_then(|url| url.parse().ok()) else {
         return Err(Failure::bad_request("The header Destination is missing or invalid."));
     };
     let to = guard::parse_path(&uri)?;
+
+    // A proxy may change the scheme and the port.
+    let own_host = http::host_name(headers);
+    if !own_host.is_empty() && uri.host().is_some_and(|host| !host.eq_ignore_ascii_case(&own_host)) {
+        return Err(Failure::new(StatusCode::BAD_GATEWAY, "The destination is on another host."));
+    }
 
     let is_above_source = files::is_within(fs_path(from), fs_path(&to));
     let is_below_source = files::is_within(fs_path(&to), fs_path(from));
@@ -174,8 +180,7 @@ impl Share {
                 return Err(ErrorCode::ErrorNameTooLong.into());
             }
 
-            self.fs.mkdir(&to, DIR_MODE).await?;
-            Permissions::of(&dir).restrict(&self.fs.inode(&to).await?).await?;
+            Permissions::of(&dir).restrict(&files::make_dir(&self.fs, &to).await?).await?;
             if !deep {
                 break;
             }
@@ -253,8 +258,10 @@ mod tests {
     #[test]
     fn the_destination_lies_apart_from_the_source() {
         let from = DavPath::new("/a/b/").unwrap();
-        let parse = |url| parse_destination(&headers(format!("destination: {url}")), &from);
+        let parse =
+            |url| parse_destination(&headers(format!("host: LocalHost:1\ndestination: {url}")), &from);
         assert_eq!(fs_path(&parse("http://localhost/a/b%20c").unwrap()), b"/a/b c");
+        assert_eq!(parse("http://other.invalid/c").unwrap_err().status(), 502);
 
         for (url, status) in [("", 400), ("/..", 400), ("/", 403), ("/a/%62", 403), ("/x/../a/b/c", 403)] {
             assert_eq!(parse(url).unwrap_err().status(), status, "{url}");

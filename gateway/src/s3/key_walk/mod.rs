@@ -5,18 +5,22 @@
 //! there, and appear once, as a common prefix. With the delimiter `/` the walk thus reads one directory.
 //!
 //! Nothing is kept between pages. The next one starts from the last key, by a binary search in each directory
-//! on its path. Names that no key can express, and directories that the user may not read, are left out.
+//! on its path. Names that no key can express are left out. A directory that the user may not read fails the
+//! listing, because a client that synchronises would take its keys for deleted.
 
-pub mod listed_etags;
+mod prefetch;
 
+use super::bucket::Bucket;
 use super::errors::Result;
 use super::object::Object;
+use super::record::Record;
 use super::{Store, key};
-use crate::files::found;
-use crate::sorted_dirs::{Names, PARALLEL, child};
+use crate::attributes::Attributes;
+use crate::files::{found, is_reserved};
+use crate::sorted_dirs::{Names, PARALLEL, View, child};
 use dfs_client::{ErrorCode, FsResult, Inode};
 use futures::{StreamExt, TryStreamExt};
-use listed_etags::ListedEtags;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const KEY_BYTES_MAX: usize = 1024;
@@ -59,11 +63,19 @@ pub struct Page {
     pub next: Option<String>,
 }
 
+/// An entry of a listing of versions.
+pub enum Listed {
+    /// It may turn out to have no versions.
+    Key(String),
+    Prefix(String),
+}
+
 /// A key whose file is looked up later, together with the others of its page.
 enum Found {
     Prefix,
     Directory(Box<Object>),
     FileIn(Arc<Inode>),
+    Archived,
 }
 
 /// A directory that the walk is in.
@@ -74,25 +86,28 @@ struct Level {
     next: usize,
 }
 
+struct Walk<'w> {
+    store: &'w Store<'w>,
+    selection: &'w Selection<'w>,
+    /// Of the bucket's files, or of its archive.
+    view: View,
+    skips_denied: bool,
+    keys: Vec<(String, Found)>,
+}
+
 impl Store<'_> {
     pub async fn list_page(&self, bucket: &str, selection: &Selection<'_>) -> Result<Page> {
-        // The walk starts in the deepest directory that the prefix names.
-        let mut top = Some(self.bucket(bucket).await?);
-        let top_key = &selection.prefix[..selection.prefix.rfind('/').map_or(0, |slash| slash + 1)];
-        if !top_key.is_empty() {
-            top = match key::path(bucket, top_key) {
-                Ok(path) => found(self.fs.inode(path).await)?,
-                Err(_) => None,
-            };
-        }
+        let top = self.bucket_dir(bucket).await?;
+        let mut walk =
+            Walk { store: self, selection, view: View::Files, skips_denied: false, keys: Vec::new() };
+        let end = walk.run(top).await?;
 
-        let Some(top) = top.filter(|_| selection.limit > 0) else { return Ok(Page::default()) };
-        let (mut keys, end) = self.walk(top, top_key, selection).await?;
+        let mut keys = walk.keys;
         let next = (keys.len() > selection.limit).then(|| keys[selection.limit - 1].0.clone());
         keys.truncate(selection.limit);
 
         let entries = futures::stream::iter(keys)
-            .map(|key| resolve(&self.tenant.etags, key))
+            .map(|key| resolve(&self.tenant.attributes, key))
             .buffered(PARALLEL)
             .try_collect::<Vec<_>>()
             .await?;
@@ -102,23 +117,57 @@ impl Store<'_> {
             .iter()
             .flatten()
             .any(|(_, object)| object.as_ref().is_some_and(|object| !object.inode.attr().bare));
-        if let Some(Level { dir, names, next, .. }) = end.filter(|_| has_records) {
-            self.tenant.etags.prefetch(dir, names, next.saturating_sub(1)..next + selection.limit);
+        if let Some(end) = end.filter(|_| has_records) {
+            prefetch::start(Arc::clone(&self.tenant.attributes), end, selection.limit);
         }
         Ok(Page { entries: entries.into_iter().flatten().collect(), next })
     }
 
-    /// Finds one key more than the limit, if there is one, and then also returns where the walk has stopped.
-    async fn walk(
+    /// The keys in the bucket or in its archive, and where the next of them start.
+    pub async fn keys_with_versions(
         &self,
-        top: Inode,
-        top_key: &str,
+        bucket: &Bucket,
         selection: &Selection<'_>,
-    ) -> FsResult<(Vec<(String, Found)>, Option<Level>)> {
-        let mut keys = Vec::new();
-        let &Selection { prefix, after, .. } = selection;
-        let mut levels = vec![self.enter(top, top_key.to_owned(), selection, &mut keys).await?];
-        while keys.len() <= selection.limit
+        skips_denied: bool,
+    ) -> Result<(Vec<Listed>, Option<String>)> {
+        let archive = self.archive(bucket).await?.map(|top| (top, View::Archive));
+        let mut merged = BTreeSet::new();
+        for (top, view) in [(bucket.dir.clone(), View::Files)].into_iter().chain(archive) {
+            let mut walk = Walk { store: self, selection, view, skips_denied, keys: Vec::new() };
+            walk.run(top).await?;
+            merged.extend(walk.keys.into_iter().map(|(key, found)| (key, matches!(found, Found::Prefix))));
+        }
+
+        let is_truncated = merged.len() > selection.limit;
+        let next = merged
+            .iter()
+            .take(selection.limit)
+            .next_back()
+            .filter(|_| is_truncated)
+            .map(|(key, _)| key.clone());
+        let listed = |(key, is_prefix)| if is_prefix { Listed::Prefix(key) } else { Listed::Key(key) };
+        Ok((merged.into_iter().take(selection.limit).map(listed).collect(), next))
+    }
+}
+
+impl Walk<'_> {
+    /// Finds one key more than the limit, if there is one, and then returns where it has stopped.
+    async fn run(&mut self, mut top: Inode) -> FsResult<Option<Level>> {
+        // The walk starts in the deepest directory that the prefix names.
+        let prefix = self.selection.prefix;
+        let top_key = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
+        for part in top_key.split_inclusive('/') {
+            let is_name = key::check_name(part.trim_end_matches('/')).is_ok();
+            let below = if is_name { child(&top, part.as_bytes()).await? } else { None };
+            let Some(below) = below else { return Ok(None) };
+            top = below;
+        }
+        if self.selection.limit == 0 {
+            return Ok(None);
+        }
+
+        let mut levels = Vec::from_iter(found(self.enter(top, top_key.to_owned()).await)?);
+        while self.keys.len() <= self.selection.limit
             && let Some(level) = levels.last_mut()
         {
             // Names are sorted, so the first one without the prefix ends its directory.
@@ -131,69 +180,97 @@ impl Store<'_> {
             };
 
             level.next += 1;
-            let Some(key) = key_of(&level.key, name) else {
-                continue;
-            };
-
-            if let Some(group) = selection.common_prefix(&key) {
-                let is_listed = keys.last().is_some_and(|(last, _)| last == group);
-                if group > after && !is_listed {
-                    keys.push((group.to_owned(), Found::Prefix));
-                }
-            } else if !key.ends_with('/') {
-                if *key > *after {
-                    keys.push((key, Found::FileIn(Arc::clone(&level.dir))));
-                }
-            } else if let Some(dir) = child(&level.dir, name).await? {
-                match self.enter(dir, key, selection, &mut keys).await {
-                    Err(error) if error.code == ErrorCode::ErrorAccess => {}
-                    level => levels.extend(found(level)?),
-                }
+            if let Some(key) = key_of(&level.key, name) {
+                let below = self.visit(&level.dir, name, key).await?;
+                levels.extend(below);
             }
         }
+        Ok(levels.pop())
+    }
 
-        Ok((keys, levels.pop()))
+    /// Returns the directory to go on in, if the name is one.
+    async fn visit(&mut self, dir: &Arc<Inode>, name: &[u8], key: String) -> FsResult<Option<Level>> {
+        let after = self.selection.after;
+        if let Some(group) = self.selection.common_prefix(&key) {
+            let is_listed = self.keys.last().is_some_and(|(last, _)| last == group);
+            if group > after && !is_listed && (group != key || self.has_keys_below(dir, name).await?) {
+                self.keys.push((group.to_owned(), Found::Prefix));
+            }
+            return Ok(None);
+        }
+
+        if !key.ends_with('/') {
+            if *key > *after {
+                let found =
+                    if self.view == View::Files { Found::FileIn(Arc::clone(dir)) } else { Found::Archived };
+                self.keys.push((key, found));
+            }
+            return Ok(None);
+        }
+
+        let Some(below) = child(dir, name).await? else { return Ok(None) };
+        match self.enter(below, key.clone()).await {
+            Err(error) if error.code == ErrorCode::ErrorAccess && self.skips_denied => Ok(None),
+            level => found(level.map_err(|error| error.during(key))),
+        }
+    }
+
+    /// In the archive, the directory `a/` may only have the versions of the key `a`.
+    async fn has_keys_below(&self, dir: &Inode, name: &[u8]) -> FsResult<bool> {
+        if self.view == View::Files || !name.ends_with(b"/") {
+            return Ok(true);
+        }
+        let Some(below) = child(dir, name).await? else { return Ok(false) };
+        let names = found(self.store.tenant.dirs.view(&below, self.view).await)?.unwrap_or_default();
+        Ok(names.iter().any(|name| !is_reserved(name) || is_version_of_dir(name)))
     }
 
     /// Lists the directory itself if it is an object, and finds its first name that can lead to a wanted key.
-    async fn enter(
-        &self,
-        dir: Inode,
-        key: String,
-        selection: &Selection<'_>,
-        keys: &mut Vec<(String, Found)>,
-    ) -> FsResult<Level> {
-        let names = self.tenant.dirs.names(&dir).await?;
+    async fn enter(&mut self, dir: Inode, key: String) -> FsResult<Level> {
+        let tenant = self.store.tenant;
+        let names = tenant.dirs.view(&dir, self.view).await?;
 
-        let is_selected = *key > *selection.after && key.starts_with(selection.prefix);
-        if is_selected && let Some(object) = Object::load(dir.clone()).await? {
-            keys.push((key.clone(), Found::Directory(Box::new(object))));
+        if *key > *self.selection.after && key.starts_with(self.selection.prefix) {
+            let found = match self.view {
+                View::Files => {
+                    Object::load(dir.clone(), &tenant.attributes).await?.map(Box::new).map(Found::Directory)
+                }
+                View::Archive => names.iter().any(|name| is_version_of_dir(name)).then_some(Found::Archived),
+            };
+            self.keys.extend(found.map(|found| (key.clone(), found)));
         }
 
-        let next = selection.first_position(&key, &names);
+        let next = self.selection.first_position(&key, &names);
         Ok(Level { dir: Arc::new(dir), key, names, next })
     }
 }
 
+fn is_version_of_dir(name: &[u8]) -> bool {
+    name.starts_with(key::version_prefix(true).as_bytes())
+}
+
 fn key_of(dir_key: &str, name: &[u8]) -> Option<String> {
-    let key = [dir_key, str::from_utf8(name).ok()?].concat();
+    let key = [dir_key, str::from_utf8(name).ok().filter(|_| !is_reserved(name))?].concat();
     (key.len() <= KEY_BYTES_MAX).then_some(key)
 }
 
 /// None: the file has been removed since its directory was read.
 async fn resolve(
-    etags: &ListedEtags,
-    (key, found): (String, Found),
+    attributes: &Attributes,
+    (key, what): (String, Found),
 ) -> FsResult<Option<(String, Option<Object>)>> {
-    let dir = match found {
-        Found::Prefix => return Ok(Some((key, None))),
+    let dir = match what {
+        Found::Prefix | Found::Archived => return Ok(Some((key, None))),
         Found::Directory(object) => return Ok(Some((key, Some(*object)))),
         Found::FileIn(dir) => dir,
     };
     let Some(inode) = child(&dir, key.rsplit('/').next().unwrap_or_default().as_bytes()).await? else {
         return Ok(None);
     };
-    Ok(Some((key, Some(etags.object(inode).await?))))
+
+    // A file that is being replaced loses its record, but its key must stay in the listing.
+    let record = found(Record::load(&inode, attributes).await)?.unwrap_or_default();
+    Ok(Some((key, Some(Object::new(inode, record, attributes).await?))))
 }
 
 #[cfg(test)]

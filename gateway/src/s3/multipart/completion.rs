@@ -4,15 +4,16 @@
 //! a lost response, the repeated request finds either the parts or the finished object.
 
 use super::staging::Staging;
-use super::{Upload, checksum, checksum_by};
-use crate::files::{Draft, READ_STEP, found, read_exact};
-use crate::http::text_header;
+use super::{Upload, checksums};
+use crate::files::found;
+use crate::s3::bucket::Bucket;
+use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::object::Object;
+use crate::s3::objects::{NewObject, Stored, WriteOptions, describe_stored};
+use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
-use crate::s3::{Store, key, payload};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use crate::s3::{Store, key};
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::{S3Request, S3Response, dto, s3_error};
@@ -27,52 +28,72 @@ impl Store<'_> {
         request: S3Request<dto::CompleteMultipartUploadInput>,
     ) -> Result<S3Response<dto::CompleteMultipartUploadOutput>> {
         let S3Request { input, headers, .. } = request;
-        // A client repeats the request if the response was lost.
-        let is_done = |object: &Object| {
-            object
-                .record
-                .content
-                .as_ref()
-                .is_some_and(|content| !content.upload.is_empty() && content.upload == input.upload_id)
-        };
+        let bucket = self.bucket(&input.bucket).await?;
+        self.check_encryption(&headers)?;
 
-        let object = match self.find(&input.bucket, &input.key).await?.filter(is_done) {
-            Some(object) => object,
-            None => self.join_parts(&input, &headers).await?,
+        let Stored { object, id } = match self.find_completed(&bucket, &input).await? {
+            Some(stored) => stored,
+            None => self.join_parts(&bucket, &input, &headers).await?,
         };
-        if let Err(error) = Staging::new(self.fs, &input.bucket).remove(&input.upload_id).await {
+        if let Err(error) = Staging::new(self.fs, &bucket.dir).remove(&input.upload_id).await {
             tracing::warn!(%error, "the parts of a completed upload stay until they expire");
         }
 
-        Ok(S3Response::new(dto::CompleteMultipartUploadOutput {
+        let mut headers = describe_stored(&object, id.as_deref());
+        headers.extend(self.expiration_header(&bucket, &input.key, &object));
+        let output = dto::CompleteMultipartUploadOutput {
             e_tag: Some(object.etag()),
-            checksum_crc32: checksum_by(&object, "crc32"),
-            checksum_crc32c: checksum_by(&object, "crc32c"),
-            checksum_crc64nvme: checksum_by(&object, "crc64nvme"),
-            checksum_sha1: checksum_by(&object, "sha1"),
-            checksum_sha256: checksum_by(&object, "sha256"),
-            checksum_type: checksum(&object)
-                .map(|(_, sum)| dto::ChecksumType::from_static(payload::checksum_type(sum))),
-            version_id: object.version_id().await?,
+            checksum_type: payload::checksum_fields(object.checksum()).checksum_type,
             location: Some(crate::http::encode(key::path(&input.bucket, &input.key)?)),
             bucket: Some(input.bucket),
             key: Some(input.key),
-            ..Default::default()
-        }))
+            ..with_checksum!(object.checksum(), CompleteMultipartUploadOutput, Default::default())
+        };
+        Ok(S3Response::with_headers(output, headers))
+    }
+
+    /// A client repeats the request if the response was lost. The gateway may then have died before the new
+    /// version had its twin and its lock, so the parts are joined again while they exist.
+    async fn find_completed(
+        &self,
+        bucket: &Bucket,
+        input: &dto::CompleteMultipartUploadInput,
+    ) -> Result<Option<Stored>> {
+        let Ok(slot) = self.slot(bucket, &input.key) else { return Ok(None) };
+        let is_done = |object: &Object| {
+            let content = object.record.content.as_ref();
+            content.is_some_and(|content| !content.upload.is_empty() && content.upload == input.upload_id)
+        };
+        if !slot.current().await?.as_ref().is_some_and(is_done) {
+            return Ok(None);
+        }
+
+        let selected = self.select(bucket, &input.key, None).await?;
+        let lacks_lock = bucket.has_object_lock()
+            && Staging::new(self.fs, &bucket.dir).find(&input.upload_id).await?.is_some()
+            && slot.lock_headers(&selected).await?.is_empty();
+        Ok((is_done(&selected.object) && !lacks_lock)
+            .then_some(Stored { object: selected.object, id: selected.id }))
     }
 
     async fn join_parts(
         &self,
+        bucket: &Bucket,
         input: &dto::CompleteMultipartUploadInput,
         request: &HeaderMap,
-    ) -> Result<Object> {
+    ) -> Result<Stored> {
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
         let listed = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref());
-        let parts = find_parts(&upload, listed.unwrap_or_default()).await?;
+        let parts = self.find_parts(&upload, listed.unwrap_or_default()).await?;
         let sizes: Vec<_> = parts.iter().map(Object::size).collect();
         check_sizes(&sizes)?;
 
-        let mut draft = self.create_draft(&input.bucket, &input.key).await?;
+        let options = WriteOptions {
+            conditions: Preconditions::of_request(request),
+            is_encrypted: upload.is_encrypted(),
+            ..self.write_options(bucket, &upload.options()).await?
+        };
+        let mut draft = self.slot(bucket, &input.key)?.create_draft().await?;
         for part in &parts {
             let file = found(part.inode.read().await)?.ok_or_else(|| s3_error!(InvalidPart))?;
             draft.append_range(&file, 0..part.size()).await?;
@@ -85,30 +106,33 @@ impl Store<'_> {
         }
 
         let etags: Vec<_> = parts.iter().map(Object::etag).collect();
+        let checksum = checksums::of_object(&upload, request, &parts, &draft).await?;
         let content = Content {
             etag: join_etags(&etags),
-            checksum: verify_checksum(request, &parts, &draft).await?,
+            part_checksums: checksums::of_parts(checksum.as_ref(), &parts),
+            checksum,
             parts: encode_runs(&sizes),
             upload: input.upload_id.clone(),
             ..Content::default()
         };
-        let record = Record { key: String::new(), ..upload.record };
-        self.commit((&input.bucket, &input.key), &draft, record, content, request).await
+        let record = Record { key: String::new(), options: Default::default(), ..upload.record };
+        self.commit(&bucket.name, &input.key, NewObject { draft, record, content }, &options).await
     }
-}
 
-async fn find_parts(upload: &Upload, listed: &[dto::CompletedPart]) -> Result<Vec<Object>> {
-    check_order(listed)?;
+    async fn find_parts(&self, upload: &Upload, listed: &[dto::CompletedPart]) -> Result<Vec<Object>> {
+        check_order(listed)?;
 
-    let mut parts = Vec::new();
-    for listed in listed {
-        let Some(part) = upload.part(listed.part_number.unwrap_or(0)).await? else { refuse!(InvalidPart) };
-        if !describes(listed, &part.etag(), checksum(&part).map(|(_, sum)| sum.as_str())) {
-            refuse!(InvalidPart);
+        let mut parts = Vec::new();
+        for listed in listed {
+            let part = upload.part(listed.part_number.unwrap_or(0), &self.tenant.attributes).await?;
+            let Some(part) = part else { refuse!(InvalidPart) };
+            if !describes(listed, &part.etag(), part.checksum().map(|(_, sum)| sum.as_str())) {
+                refuse!(InvalidPart);
+            }
+            parts.push(part);
         }
-        parts.push(part);
+        Ok(parts)
     }
-    Ok(parts)
 }
 
 /// Numbers must rise, and may have gaps.
@@ -155,44 +179,9 @@ fn join_etags(parts: &[dto::ETag]) -> String {
     format!("{}-{}", hex::encode(md5.finalize()), parts.len())
 }
 
-/// Whether the checksum in this header is over the parts' checksums. Only a CRC can be over the data.
-fn is_composite(request: &HeaderMap, name: &str) -> bool {
-    let has_count = text_header(request, name).is_some_and(|sum| sum.contains('-'));
-    has_count || name.contains("sha") || text_header(request, "x-amz-checksum-type") == Some("COMPOSITE")
-}
-
-/// Returns the name and the value of the request's checksum, if it has one.
-async fn verify_checksum(
-    request: &HeaderMap,
-    parts: &[Object],
-    draft: &Draft,
-) -> Result<Option<(String, String)>> {
-    let Some(name) = payload::checksum_header(request) else { return Ok(None) };
-    let is_composite = is_composite(request, &name);
-
-    let mut hasher = payload::Hasher::new(&name);
-    if is_composite {
-        for (_, sum) in parts.iter().filter_map(checksum) {
-            hasher.update(&BASE64_STANDARD.decode(sum).unwrap_or_default());
-        }
-    } else {
-        for offset in (0..draft.size).step_by(READ_STEP) {
-            let len = (draft.size - offset).min(READ_STEP as u64);
-            hasher.update(&read_exact(&draft.file, offset, len as usize).await?);
-        }
-    }
-
-    let sent = text_header(request, &name).unwrap_or_default().split('-').next();
-    let Some(sum) = hasher.finish().filter(|sum| sent == Some(sum)) else {
-        refuse!(BadDigest, "The checksum does not match the parts.")
-    };
-    Ok(Some((name, if is_composite { format!("{sum}-{}", parts.len()) } else { sum })))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::testing::headers;
     use crate::s3::errors::outcome;
 
     fn etag(text: &str) -> dto::ETag {
@@ -237,14 +226,5 @@ mod tests {
     fn the_etag_is_over_the_bytes_of_the_parts_etags() {
         // The MD5 of "abc".
         assert_eq!(join_etags(&["61", "6263"].map(etag)), "900150983cd24fb0d6963f7d28e17f72-2");
-    }
-
-    #[test]
-    fn a_crc_is_over_the_data_unless_the_request_says_otherwise() {
-        let check = |name, rest| is_composite(&headers(format!("{name}: {rest}")), name);
-        assert!(!check("x-amz-checksum-crc32", "sum"));
-        assert!(check("x-amz-checksum-crc32", "sum-2"));
-        assert!(check("x-amz-checksum-crc32", "sum\nx-amz-checksum-type: COMPOSITE"));
-        assert!(check("x-amz-checksum-sha1", "sum"));
     }
 }

@@ -1,11 +1,11 @@
 //! The calls with which a client finds its unfinished uploads and their parts, to resume or abort them.
 
-use super::checksum_by;
-use super::staging::{Staging, is_expired};
+use super::staging::Staging;
 use crate::files::found;
 use crate::s3::errors::Result;
 use crate::s3::key_walk::Selection;
 use crate::s3::listing::{Encoding, page_size};
+use crate::s3::payload::with_checksum;
 use crate::s3::record::Record;
 use crate::s3::{Store, time};
 use s3s::dto;
@@ -24,17 +24,14 @@ impl Store<'_> {
 
         let mut parts = Vec::new();
         for &number in numbers.iter().take(limit) {
-            parts.extend(upload.part(number).await?.map(|part| dto::Part {
+            let Some(part) = upload.part(number, &self.tenant.attributes).await? else { continue };
+            parts.push(dto::Part {
                 part_number: Some(number),
                 e_tag: Some(part.etag()),
                 last_modified: Some(part.modified()),
                 size: part.size().try_into().ok(),
-                checksum_crc32: checksum_by(&part, "crc32"),
-                checksum_crc32c: checksum_by(&part, "crc32c"),
-                checksum_crc64nvme: checksum_by(&part, "crc64nvme"),
-                checksum_sha1: checksum_by(&part, "sha1"),
-                checksum_sha256: checksum_by(&part, "sha256"),
-            }));
+                ..with_checksum!(part.checksum(), Part, Default::default())
+            });
         }
 
         Ok(dto::ListPartsOutput {
@@ -56,7 +53,7 @@ impl Store<'_> {
         &self,
         input: dto::ListMultipartUploadsInput,
     ) -> Result<dto::ListMultipartUploadsOutput> {
-        self.bucket(&input.bucket).await?;
+        let bucket = self.bucket_dir(&input.bucket).await?;
         let prefix = input.prefix.as_deref().unwrap_or_default();
         let delimiter = input.delimiter.as_deref().unwrap_or_default();
         let after = input.key_marker.as_deref().unwrap_or_default();
@@ -67,13 +64,13 @@ impl Store<'_> {
 
         // By key and id. A common prefix has no id.
         let mut rows = std::collections::BTreeMap::new();
-        for (id, dir) in Staging::new(self.fs, &input.bucket).all().await? {
-            let key = found(Record::load(&dir).await)?.unwrap_or_default().key;
+        for (id, dir) in Staging::new(self.fs, &bucket).all().await? {
+            let key = found(Record::load(&dir, &self.tenant.attributes).await)?.unwrap_or_default().key;
             let (key, id) =
                 selection.common_prefix(&key).map_or((&key[..], id), |group| (group, String::new()));
             let is_later_upload_of_marker = key == after && !after_id.is_empty() && *id > *after_id;
             let is_after = key > after || is_later_upload_of_marker;
-            if is_after && key.starts_with(prefix) && !is_expired(self.fs, dir.attr(), self.upload_expiry_s) {
+            if is_after && key.starts_with(prefix) && !self.has_expired(&dir) {
                 rows.insert((key.to_owned(), id), time(dir.attr().btime));
             }
         }

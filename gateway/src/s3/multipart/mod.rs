@@ -9,25 +9,40 @@
 //! An open upload is a hidden directory whose record has the object's key and metadata. Each part is a file
 //! in it with a record of its own.
 
+mod checksums;
 mod completion;
 mod listing;
 mod staging;
 
-pub use staging::{Staging, expire_uploads};
+pub use staging::{Staging, is_expired};
 
+use super::bucket::Bucket;
 use super::errors::{Result, refuse};
 use super::object::Object;
-use super::record::{Content, Record};
-use super::{Store, key, payload, write};
+use super::objects::{WriteOptions, encryption_header};
+use super::payload::with_checksum;
+use super::record::{Content, PARTS_MAX, Record};
+use super::{Store, key, payload};
+use crate::attributes::Attributes;
 use crate::files::{Draft, Permissions, found};
 use crate::sorted_dirs::child;
+use dfs_client::v1::Timestamp;
 use dfs_client::{FsResult, Inode};
+use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::{S3Request, S3Response, dto, s3_error};
-use staging::is_expired;
 use std::ops::Range;
+use std::time::SystemTime;
 
-pub const PARTS_MAX: i32 = 10_000;
+/// The beginnings of the headers that take effect when an upload is completed.
+const DEFERRED_HEADERS: [&str; 6] = [
+    "x-amz-acl",
+    "x-amz-checksum-algorithm",
+    "x-amz-checksum-type",
+    "x-amz-grant-",
+    "x-amz-object-lock-",
+    "x-amz-server-side-encryption",
+];
 
 struct Upload {
     dir: Inode,
@@ -36,8 +51,23 @@ struct Upload {
 }
 
 impl Upload {
+    /// The deferred headers of the request that began it.
+    fn options(&self) -> HeaderMap {
+        let parse = |(name, value): (&String, &String)| Some((name.parse().ok()?, value.parse().ok()?));
+        self.record.options.iter().filter_map(parse).collect()
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.record.options.contains_key("x-amz-server-side-encryption")
+    }
+
+    /// The name of the checksum that each part has.
+    fn checksum_name(&self) -> Option<String> {
+        payload::requested_checksum(self.record.options.get("x-amz-checksum-algorithm")?).ok()
+    }
+
     async fn create_draft(&self, number: i32) -> Result<Draft> {
-        if !(1..=PARTS_MAX).contains(&number) {
+        if !usize::try_from(number).is_ok_and(|number| (1..=PARTS_MAX).contains(&number)) {
             refuse!(InvalidArgument, "A part's number must be between 1 and {PARTS_MAX}.");
         }
         Ok(Draft::new(self.dir.clone()).await?)
@@ -45,24 +75,26 @@ impl Upload {
 
     async fn publish_part(&self, number: i32, draft: &Draft, content: Content) -> Result<Option<dto::ETag>> {
         let etag = dto::ETag::Strong(content.etag.clone());
-        write::attach_record(draft, &mut Record::default(), content).await?;
+        Record::default().attach(draft, content, Timestamp::from_system(SystemTime::now())).await?;
         found(draft.file.publish(format!("{}/{number:05}", self.path), true).await)?
             .ok_or_else(|| s3_error!(NoSuchUpload))?;
         Ok(Some(etag))
     }
 
-    async fn part(&self, number: i32) -> FsResult<Option<Object>> {
+    async fn part(&self, number: i32, attributes: &Attributes) -> FsResult<Option<Object>> {
         let Some(inode) = child(&self.dir, format!("{number:05}").as_bytes()).await? else { return Ok(None) };
-        Object::load(inode).await
+        Object::load(inode, attributes).await
     }
 }
 
-fn checksum(object: &Object) -> Option<&(String, String)> {
-    object.record.content.as_ref()?.checksum.as_ref()
-}
-
-fn checksum_by(object: &Object, algorithm: &str) -> Option<String> {
-    checksum(object).filter(|(name, _)| name.ends_with(algorithm)).map(|(_, sum)| sum.clone())
+fn deferred_headers(headers: &HeaderMap) -> std::collections::BTreeMap<String, String> {
+    let names =
+        headers.keys().filter(|name| DEFERRED_HEADERS.iter().any(|start| name.as_str().starts_with(start)));
+    let joined = |name| {
+        let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        values.collect::<Vec<_>>().join(",")
+    };
+    names.map(|name| (name.to_string(), joined(name))).collect()
 }
 
 /// Unlike the range of a GET, it needs both ends, and is not cut to the source's size.
@@ -89,15 +121,34 @@ fn copied_part_etag(source_etag: &str, source_size: u64, range: &Range<u64>) -> 
 
 impl Store<'_> {
     async fn find_upload(&self, bucket: &str, key: &str, id: &str) -> Result<Upload> {
-        self.bucket(bucket).await?;
-        let staging = Staging::new(self.fs, bucket);
-        if let Some(dir) =
-            staging.find(id).await?.filter(|dir| !is_expired(self.fs, dir.attr(), self.upload_expiry_s))
-            && let Some(record) = found(Record::load(&dir).await)?.filter(|record| record.key == key)
+        let bucket_dir = self.bucket_dir(bucket).await?;
+        let staging = Staging::new(self.fs, &bucket_dir);
+        if let Some(dir) = staging.find(id).await?.filter(|dir| !self.has_expired(dir))
+            && let Some(record) = found(Record::load(&dir, &self.tenant.attributes).await)?
+            && record.key == key
         {
-            return Ok(Upload { dir, path: staging.path_of(id), record });
+            return Ok(Upload { dir, path: format!("/{bucket}/{}/{id}", staging.name()), record });
         }
         refuse!(NoSuchUpload, "The upload does not exist: it was completed or aborted, or has expired.")
+    }
+
+    fn has_expired(&self, upload: &Inode) -> bool {
+        is_expired(self.fs, upload.attr(), self.gateway.config.upload_expiry_s)
+    }
+
+    async fn describe_upload(&self, bucket: &Bucket, key: &str, headers: &HeaderMap) -> Result<Record> {
+        key::path(&bucket.name, key)?;
+        let WriteOptions { is_encrypted, .. } = self.write_options(bucket, headers).await?;
+
+        let mut options = deferred_headers(headers);
+        checksums::complete_options(&mut options)?;
+        if is_encrypted {
+            options.insert(
+                "x-amz-server-side-encryption".to_owned(),
+                dto::ServerSideEncryption::AES256.to_owned(),
+            );
+        }
+        Ok(Record { key: key.to_owned(), options, ..Record::from_request(headers)? })
     }
 
     pub async fn create_multipart_upload(
@@ -105,18 +156,20 @@ impl Store<'_> {
         request: S3Request<dto::CreateMultipartUploadInput>,
     ) -> Result<S3Response<dto::CreateMultipartUploadOutput>> {
         let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, .. } = request.input;
-        self.bucket(&bucket).await?;
-        key::path(&bucket, &key)?;
+        let bucket = self.bucket(&bucket).await?;
+        let record = self.describe_upload(&bucket, &key, &request.headers).await?;
+        let id = Staging::new(self.fs, &bucket.dir).create(&record).await?;
 
-        let record = Record { key: key.clone(), ..Record::from_request(&request.headers)? };
-        let id = Staging::new(self.fs, &bucket).create(&record).await?;
-        Ok(S3Response::new(dto::CreateMultipartUploadOutput {
-            bucket: Some(bucket),
+        let output = dto::CreateMultipartUploadOutput {
+            bucket: Some(bucket.name),
             key: Some(key),
             upload_id: Some(id),
             checksum_algorithm,
+            checksum_type: record.options.get("x-amz-checksum-type").cloned().map(Into::into),
             ..Default::default()
-        }))
+        };
+        let is_encrypted = record.options.contains_key("x-amz-server-side-encryption");
+        Ok(S3Response::with_headers(output, encryption_header(is_encrypted)))
     }
 
     pub async fn upload_part(
@@ -125,9 +178,12 @@ impl Store<'_> {
     ) -> Result<S3Response<dto::UploadPartOutput>> {
         let S3Request { input, headers, trailing_headers, .. } = request;
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
+        self.check_encryption(&headers)?;
+
         let mut draft = upload.create_draft(input.part_number).await?;
         let content = payload::receive(&mut draft, input.body, &headers, trailing_headers.as_ref()).await?;
-        let confirmation = payload::confirmation(Some(&content));
+        let mut confirmation = payload::confirmation(content.checksum.as_ref());
+        confirmation.extend(encryption_header(upload.is_encrypted()));
 
         let e_tag = upload.publish_part(input.part_number, &draft, content).await?;
         Ok(S3Response::with_headers(dto::UploadPartOutput { e_tag, ..Default::default() }, confirmation))
@@ -138,27 +194,34 @@ impl Store<'_> {
         S3Request { input, headers, .. }: S3Request<dto::UploadPartCopyInput>,
     ) -> Result<S3Response<dto::UploadPartCopyOutput>> {
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        let (source, file) = self.copy_source(&input.copy_source, &headers).await?;
-        let range = parse_copy_range(input.copy_source_range.as_deref(), source.size())?;
-        let etag = copied_part_etag(source.etag().value(), source.size(), &range);
+        self.check_encryption(&headers)?;
+        let source = self.copy_source(&input.copy_source, &headers).await?;
+        let object = &source.selected.object;
+        let range = parse_copy_range(input.copy_source_range.as_deref(), object.size())?;
+        let etag = copied_part_etag(object.etag().value(), object.size(), &range);
 
         let mut draft = upload.create_draft(input.part_number).await?;
-        if let Some(file) = &file {
-            draft.append_range(file, range).await?;
-        }
-
-        let content = Content { etag, source: Some(Permissions::of(&source.inode)), ..Content::default() };
-        let e_tag = upload.publish_part(input.part_number, &draft, content).await?;
-        let result = dto::CopyPartResult {
-            e_tag,
-            last_modified: Some(std::time::SystemTime::now().into()),
-            ..Default::default()
+        source.append_to(&mut draft, range, upload.is_encrypted()).await?;
+        let checksum = match upload.checksum_name() {
+            Some(name) => payload::compute_checksum(&name, &draft).await?.map(|sum| (name, sum)),
+            None => None,
         };
 
-        Ok(S3Response::new(dto::UploadPartCopyOutput {
-            copy_part_result: Some(result),
+        let result = with_checksum!(checksum.as_ref(), CopyPartResult, Default::default());
+        let content =
+            Content { etag, checksum, source: Some(Permissions::of(&object.inode)), ..Content::default() };
+        let e_tag = upload.publish_part(input.part_number, &draft, content).await?;
+
+        let output = dto::UploadPartCopyOutput {
+            copy_part_result: Some(dto::CopyPartResult {
+                e_tag,
+                last_modified: Some(SystemTime::now().into()),
+                ..result
+            }),
+            copy_source_version_id: source.selected.id,
             ..Default::default()
-        }))
+        };
+        Ok(S3Response::with_headers(output, encryption_header(upload.is_encrypted())))
     }
 
     pub async fn abort_multipart_upload(
@@ -166,7 +229,7 @@ impl Store<'_> {
         input: dto::AbortMultipartUploadInput,
     ) -> Result<dto::AbortMultipartUploadOutput> {
         self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        Staging::new(self.fs, &input.bucket).remove(&input.upload_id).await?;
+        Staging::new(self.fs, &self.bucket_dir(&input.bucket).await?).remove(&input.upload_id).await?;
         Ok(dto::AbortMultipartUploadOutput::default())
     }
 }

@@ -2,17 +2,15 @@
 //! gateway can continue an upload.
 
 use crate::files::found;
+use crate::now_ms;
 use crate::s3::record::Record;
-use crate::{Gateway, now_ms};
 use bytes::Bytes;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{Kind, SetTrash};
-use dfs_client::{Attr, Cred, ErrorCode, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
+use dfs_client::{Attr, ErrorCode, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
 use futures::{StreamExt, TryStreamExt};
-use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-const SWEEP_INTERVAL_S: u64 = 3600;
 /// The most uploads of one user in one bucket.
 const UPLOADS_MAX: u32 = 10_000;
 /// How often a step is repeated because a concurrent request has removed the empty directory, or added a
@@ -20,33 +18,36 @@ const UPLOADS_MAX: u32 = 10_000;
 const ATTEMPTS: usize = 8;
 const PARALLEL_REMOVALS: usize = 32;
 
-/// The uploads of one user in one bucket.
+/// The uploads of one user in one bucket. All steps go by handle: a rename must not redirect the removals, which
+/// may run as root.
 pub struct Staging<'s> {
     fs: &'s FileSystem,
-    path: String,
+    bucket: &'s Inode,
+    name: String,
     uid: u32,
 }
 
 impl<'s> Staging<'s> {
-    pub fn new(fs: &'s FileSystem, bucket: &str) -> Self {
+    pub fn new(fs: &'s FileSystem, bucket: &'s Inode) -> Self {
         Self::of_user(fs, bucket, fs.cred().uid)
     }
 
-    fn of_user(fs: &'s FileSystem, bucket: &str, uid: u32) -> Self {
-        Self { fs, path: format!("/{bucket}/{TEMPORARY_PREFIX}s-{uid}"), uid }
+    pub fn of_user(fs: &'s FileSystem, bucket: &'s Inode, uid: u32) -> Self {
+        Self { fs, bucket, name: format!("{TEMPORARY_PREFIX}s-{uid}"), uid }
     }
 
-    pub fn path_of(&self, id: &str) -> String {
-        format!("{}/{id}", self.path)
+    /// Of its directory in the bucket.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// In a shared bucket, another user could have made the directory in order to replace parts.
     async fn dir(&self) -> FsResult<Inode> {
-        let dir = self.fs.inode(&self.path).await?;
+        let dir = self.bucket.child(self.name.as_bytes()).await?;
         if is_private_dir(dir.attr(), self.uid) {
             return Ok(dir);
         }
-        Err(FsError::new(ErrorCode::ErrorAccess, format!("{:?} is not a private directory", self.path)))
+        Err(FsError::new(ErrorCode::ErrorAccess, format!("{:?} is not a private directory", self.name)))
     }
 
     /// Returns the upload's id.
@@ -61,7 +62,7 @@ impl<'s> Staging<'s> {
     }
 
     async fn try_create(&self, id: &str, record: &Record) -> FsResult<()> {
-        match self.fs.mkdir(&self.path, 0o700).await {
+        match self.bucket.make_dir_with_mode(self.name.as_bytes(), 0o700).await {
             Err(error) if error.code != ErrorCode::ErrorExists => return Err(error),
             Err(_) => {}
             // Parts need neither the trash nor versions. They only cost space if this is not permitted.
@@ -80,9 +81,7 @@ impl<'s> Staging<'s> {
             ));
         }
 
-        let path = self.path_of(id);
-        self.fs.mkdir(&path, 0o700).await?;
-        record.store(&self.fs.inode(&path).await?).await
+        record.store(&self.dir().await?.make_dir_with_mode(id.as_bytes(), 0o700).await?).await
     }
 
     pub async fn find(&self, id: &str) -> FsResult<Option<Inode>> {
@@ -97,7 +96,8 @@ impl<'s> Staging<'s> {
 
     pub async fn all(&self) -> FsResult<Vec<(String, Inode)>> {
         let mut uploads = Vec::new();
-        for name in found(list_names(self.fs, &self.path, Kind::Dir).await)?.unwrap_or_default() {
+        let Some(dir) = found(self.dir().await)? else { return Ok(uploads) };
+        for name in found(list_names(&dir, Kind::Dir).await)?.unwrap_or_default() {
             let id = String::from_utf8_lossy(&name).into_owned();
             uploads.extend(self.find(&id).await?.map(|dir| (id, dir)));
         }
@@ -105,21 +105,19 @@ impl<'s> Staging<'s> {
     }
 
     pub async fn remove(&self, id: &str) -> FsResult<()> {
-        let path = self.path_of(id);
         for _ in 0..ATTEMPTS {
-            // By handle: a rename must not redirect the removals, which may run as root.
             let Some(dir) = &self.find(id).await? else { return Ok(()) };
-            let parts = found(list_names(self.fs, &path, Kind::File).await)?.unwrap_or_default();
+            let parts = found(list_names(dir, Kind::File).await)?.unwrap_or_default();
             futures::stream::iter(parts)
                 .map(|part| async move { found(dir.unlink(&part).await) })
                 .buffer_unordered(PARALLEL_REMOVALS)
                 .try_collect::<Vec<_>>()
                 .await?;
 
-            match found(self.fs.remove(format!("{path}/")).await) {
+            match found(async { self.dir().await?.remove_dir(id.as_bytes()).await }.await) {
                 Err(error) if error.code == ErrorCode::ErrorNotEmpty => {}
                 removed => {
-                    let _unless_in_use = self.fs.remove(format!("{}/", self.path)).await;
+                    let _unless_in_use = self.bucket.remove_dir(self.name.as_bytes()).await;
                     return removed.map(drop);
                 }
             }
@@ -135,7 +133,7 @@ impl<'s> Staging<'s> {
                 self.remove(&id).await?;
             }
         }
-        let _unless_in_use = self.fs.remove(format!("{}/", self.path)).await;
+        let _unless_in_use = self.bucket.remove_dir(self.name.as_bytes()).await;
         Ok(())
     }
 }
@@ -164,49 +162,15 @@ fn idle_time(upload: &Attr, now: SystemTime) -> Duration {
     now.duration_since(upload.mtime.unwrap_or_default().to_system()).unwrap_or_default()
 }
 
-async fn list_names(fs: &FileSystem, dir: &str, kind: Kind) -> FsResult<Vec<Bytes>> {
+async fn list_names(dir: &Inode, kind: Kind) -> FsResult<Vec<Bytes>> {
     let mut names = Vec::new();
-    let mut cursor = Some(0);
-    while cursor.is_some() {
-        let page = fs.list(dir, cursor, u32::MAX).await?;
-        names.extend(page.entries.into_iter().filter(|entry| entry.kind == kind).map(|entry| entry.name));
-        cursor = page.next;
+    let mut cookie = Some(0);
+    while let Some(after) = cookie {
+        let page = dir.entries(after).await?;
+        cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+        names.extend(page.entries.into_iter().filter(|entry| entry.kind() == kind).map(|entry| entry.name));
     }
     Ok(names)
-}
-
-/// Removes the abandoned uploads in the buckets of all identities, also revoked ones. It never returns.
-pub async fn expire_uploads(gateway: &Gateway) {
-    let seconds = gateway.config.upload_expiry_s;
-    loop {
-        tokio::time::sleep(Duration::from_secs(seconds.min(SWEEP_INTERVAL_S))).await;
-        if gateway.config.s3 != crate::config::OFF
-            && let Err(error) = sweep(gateway).await
-        {
-            tracing::warn!(%error, "cannot expire multipart uploads");
-        }
-    }
-}
-
-async fn sweep(gateway: &Gateway) -> FsResult<()> {
-    let mut roots = BTreeSet::new();
-    for identity in gateway.tenants.admin.identities().await? {
-        let user = identity.user.unwrap_or_else(|| gateway.config.user());
-        let user = if identity.root_squash { user.squashed() } else { user };
-        roots.insert((String::from_utf8_lossy(&identity.path).into_owned(), user.uid));
-    }
-
-    // As root, because a confined user need not be able to search the directories above its own.
-    let fs = FileSystem::connect(gateway.config.client()).await?.as_user(Cred::default());
-    for (root, uid) in roots {
-        for bucket in list_names(&fs, &format!("/{root}"), Kind::Dir).await.unwrap_or_default() {
-            let staging = Staging::of_user(&fs, &format!("{root}/{}", String::from_utf8_lossy(&bucket)), uid);
-            if let Err(error) = staging.expire(gateway.config.upload_expiry_s).await {
-                tracing::debug!(%error, "a bucket's uploads were not expired");
-            }
-        }
-    }
-    fs.shutdown().await
 }
 
 #[cfg(test)]

@@ -1,12 +1,16 @@
 //! Buckets: the directories in the identity's root.
 
+mod configuration;
+pub mod cors;
+mod removal;
+
+use super::acl::AclRequest;
 use super::errors::{Result, refuse};
-use super::multipart::Staging;
-use super::{Store, key, time};
-use crate::files::found;
+use super::{Store, time};
+use crate::files::{DIR_MODE, found};
 use crate::sorted_dirs::{children, without_slash};
 use dfs_client::{ErrorCode, Inode};
-use s3s::dto;
+use s3s::{S3Request, S3Response, dto};
 
 const PAGE_MAX: i32 = 10_000;
 
@@ -28,14 +32,6 @@ fn select_buckets(listed: &[Box<[u8]>], prefix: &str, after: &str) -> Vec<Box<[u
 }
 
 impl Store<'_> {
-    pub async fn bucket(&self, name: &str) -> Result<Inode> {
-        key::check_name(name)?;
-        let Some(dir) = found(self.fs.inode(format!("/{name}/")).await)? else {
-            refuse!(NoSuchBucket, "The specified bucket does not exist.")
-        };
-        Ok(dir)
-    }
-
     pub async fn list_buckets(&self, input: dto::ListBucketsInput) -> Result<dto::ListBucketsOutput> {
         let root = self.fs.inode("/").await?;
         let limit @ 1..=PAGE_MAX = input.max_buckets.unwrap_or(PAGE_MAX) else {
@@ -68,42 +64,70 @@ impl Store<'_> {
 
     /// As in Amazon's first region, creating one's own bucket again succeeds. Some clients do that before
     /// each upload.
-    pub async fn create_bucket(&self, input: dto::CreateBucketInput) -> Result<dto::CreateBucketOutput> {
-        let path = format!("/{}", input.bucket);
-        if found(self.fs.stat(&path).await)?.is_none() {
-            if !is_valid_new_name(&input.bucket) {
-                refuse!(
-                    InvalidBucketName,
-                    "A new bucket's name has 3 to 63 lowercase letters, digits, dots and hyphens."
-                );
-            }
-            crate::files::make_dirs(self.fs, path.as_bytes()).await?;
+    pub async fn create_bucket(
+        &self,
+        S3Request { input, headers, .. }: S3Request<dto::CreateBucketInput>,
+    ) -> Result<S3Response<dto::CreateBucketOutput>> {
+        let name = &input.bucket;
+        let acl = self.bucket_acl(&headers).await?;
+        let wants_lock = input.object_lock_enabled_for_bucket == Some(true);
+        if wants_lock {
+            self.require_lock_grant()?;
         }
 
-        let dir = self.fs.inode(&path).await?;
-        if !dir.is_dir() || dir.check_writable().await.is_err() {
-            refuse!(BucketAlreadyExists);
+        let root = self.fs.inode("/").await?;
+        let is_new = found(root.child(name.as_bytes()).await)?.is_none()
+            && self.make_bucket(&root, name, &acl).await?;
+        if !is_new {
+            self.check_existing(&root.child(name.as_bytes()).await?, &acl, wants_lock).await?;
         }
-        Ok(dto::CreateBucketOutput { location: Some(crate::http::encode(path)) })
+        if wants_lock {
+            self.enable_object_lock(name).await?;
+        }
+        Ok(S3Response::new(dto::CreateBucketOutput {
+            location: Some(crate::http::encode(format!("/{name}"))),
+        }))
     }
 
-    pub async fn delete_bucket(&self, input: dto::DeleteBucketInput) -> Result<dto::DeleteBucketOutput> {
-        let dir = self.bucket(&input.bucket).await?;
-        let looks_empty = self.tenant.dirs.names(&dir).await?.is_empty();
-        if looks_empty {
-            // The caller's unfinished uploads are hidden in it, and end with it.
-            Staging::new(self.fs, &input.bucket).expire(0).await?;
+    /// False: another request has just created it.
+    async fn make_bucket(&self, root: &Inode, name: &str, acl: &AclRequest) -> Result<bool> {
+        if !is_valid_new_name(name) {
+            refuse!(
+                InvalidBucketName,
+                "A new bucket's name has 3 to 63 lowercase letters, digits, dots and hyphens."
+            );
         }
-        match self.fs.remove(format!("/{}/", input.bucket)).await {
-            Err(error) if error.code == ErrorCode::ErrorNotEmpty => {
-                refuse!(BucketNotEmpty, "The bucket has objects, directories or snapshots.")
-            }
-            removed => Ok(removed.map(|()| dto::DeleteBucketOutput {})?),
+        let inherits_acl = root.attr().has_default_acl;
+        if inherits_acl && acl.is_deliberate() {
+            refuse!(NotImplemented, "New buckets get a default ACL that S3 cannot express: use setfacl.");
         }
+
+        let umask = if acl.is_given() { 0o077 } else { !DIR_MODE & 0o777 };
+        match root.make_dir(name.as_bytes(), umask).await {
+            Err(error) if error.code == ErrorCode::ErrorExists => return Ok(false),
+            made => made?,
+        };
+        if acl.is_given() && !inherits_acl {
+            self.set_new_bucket_acl(&self.bucket(name).await?, acl).await?;
+        }
+        Ok(true)
+    }
+
+    /// The request must not seem to have had an effect that it has not. An empty bucket still gets Object
+    /// Lock, because a first request may have been interrupted.
+    async fn check_existing(&self, dir: &Inode, acl: &AclRequest, wants_lock: bool) -> Result<()> {
+        let has_other_acl = acl.is_deliberate() && !self.has_acl(dir, acl).await?;
+        if !dir.is_dir() || has_other_acl || dir.check_writable().await.is_err() {
+            refuse!(BucketAlreadyExists);
+        }
+        if wants_lock && !dir.is_pinned() && !self.tenant.dirs.names(dir).await?.is_empty() {
+            refuse!(BucketAlreadyOwnedByYou, "The bucket exists without Object Lock.");
+        }
+        Ok(())
     }
 
     pub async fn head_bucket(&self, input: dto::HeadBucketInput) -> Result<dto::HeadBucketOutput> {
-        self.bucket(&input.bucket).await?;
+        self.bucket_dir(&input.bucket).await?;
         // Clients use this call to test their permission to list.
         self.fs.list(format!("/{}", input.bucket), None, 1).await?;
         Ok(dto::HeadBucketOutput::default())
@@ -113,16 +137,7 @@ impl Store<'_> {
         &self,
         input: dto::GetBucketLocationInput,
     ) -> Result<dto::GetBucketLocationOutput> {
-        self.bucket(&input.bucket).await.map(|_| dto::GetBucketLocationOutput::default())
-    }
-
-    pub async fn get_bucket_versioning(
-        &self,
-        input: dto::GetBucketVersioningInput,
-    ) -> Result<dto::GetBucketVersioningOutput> {
-        let status = (self.bucket(&input.bucket).await?.attr().versions > 0)
-            .then(|| dto::BucketVersioningStatus::from_static("Enabled"));
-        Ok(dto::GetBucketVersioningOutput { status, ..Default::default() })
+        self.bucket_dir(&input.bucket).await.map(|_| dto::GetBucketLocationOutput::default())
     }
 }
 
