@@ -4,6 +4,7 @@
 //! of space is abandoned and repeated later.
 
 use super::generation::Generation;
+use super::index_loader::IndexLoader;
 use super::scrub::Scrubber;
 use super::tables::Tables;
 use super::tree::{self, SPACE_CHECK_BYTES, io_error};
@@ -33,7 +34,7 @@ const RETRY_FACTOR: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Mutations may be refused until a leveled compaction succeeds.
 const LEVELED_RETRY_MAX: Duration = Duration::from_secs(15);
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Decides when a running compaction must give up.
 pub struct Brake {
@@ -107,11 +108,13 @@ impl CompactionFilter for BrakeFilter {
     }
 }
 
-/// The compaction thread, which also scrubs.
+/// The compaction thread, which also scrubs and loads the indexes.
 pub fn run(generation: &Arc<Generation>) {
     let mut compactor = Compactor { generation, leveled_at: Instant::now(), full_at: Instant::now() };
     let mut scrubber = Scrubber::new();
+    let mut index_loader = IndexLoader::new();
     while generation.check_running().is_ok() {
+        index_loader.run_if_due(generation);
         scrubber.run_if_due(generation);
         match tree::catch_panic(|| compactor.step()) {
             Ok(pause) => generation.compaction_wanted.wait(pause),

@@ -15,6 +15,7 @@ mod cursor;
 mod flush;
 mod gaps;
 mod generation;
+mod index_loader;
 mod scrub;
 mod tables;
 #[cfg(test)]

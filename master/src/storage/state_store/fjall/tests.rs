@@ -370,3 +370,17 @@ fn damage_is_found_although_nobody_reads_the_rows() {
     fs::write(&table_files(&store)[0], "rotten").unwrap();
     wait_until(|| store.apply(&WriteSet::new()).is_err());
 }
+
+#[test]
+fn the_indexes_are_loaded_without_a_lookup() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    let mut rows = (0..4000_u64).map(|number| Ok((key(number), vec![0; 4096])));
+    store.replace(&mut rows).unwrap();
+
+    let generation = store.current().unwrap();
+    let tables = Arc::clone(&generation.layers().tables);
+    let index_bytes: u32 = tables.iter().map(|table| table.regions.index.unwrap().size()).sum();
+    assert!(index_bytes > 64 << 10, "{index_bytes}");
+    wait_until(|| generation.shared.cache.size() >= u64::from(index_bytes) * 9 / 10);
+}
