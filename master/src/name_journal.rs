@@ -2,7 +2,7 @@
 //! large listing instead of reading it again.
 //!
 //! The journal is in memory, and may forget at any time: the client then reads the directory. Changes are
-//! recorded before the store has them, so whoever has seen a directory's version finds all changes up to it.
+//! recorded before the store has them, so a client that has seen a version finds all changes up to it.
 
 use crate::state::keys::{self, tag};
 use crate::state::kv::Key;
@@ -59,7 +59,10 @@ impl NameJournal {
 
     /// Records what the store is about to apply.
     pub fn record(&self, store: &dyn Kv, writes: &WriteSet) -> io::Result<()> {
-        for (dir, names) in self.watched_names(writes) {
+        for (dir, mut names) in self.watched_names(writes) {
+            // Removals come first, because a repair removes a name and adds it under another hash.
+            names.sort_by_key(|change| change.kind);
+
             let key = keys::inode(dir);
             let before = version_in(store.get(&key)?.as_deref());
             let after = version_in(writes.get(&Key::from_slice(&key)).and_then(Option::as_deref));

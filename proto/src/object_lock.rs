@@ -8,8 +8,9 @@ use std::fmt;
 pub const FEATURE: &str = "Object Lock";
 /// Shows a file's lock as text. `listxattr` omits it, and no system call can set it.
 pub const XATTR: &[u8] = b"user.dfs.lock";
-/// `FS_UNRM_FL` of linux/fs.h. A pinned directory has it, so that no client renames it asynchronously.
-pub const FLAG_PINNED: u32 = 0x02;
+/// A pinned directory has this flag, so that no client renames it asynchronously. `SetAttr` can neither set nor
+/// clear it, and Linux has no such flag.
+pub const FLAG_PINNED: u32 = 1 << 26;
 
 const MODES: [(Mode, &str); 2] = [(Mode::Governance, "governance"), (Mode::Compliance, "compliance")];
 const LEGAL_HOLD: &str = "legal-hold";

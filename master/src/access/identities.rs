@@ -121,7 +121,10 @@ impl AccessControl {
         name: &str,
         grant: Option<v1::LockGrant>,
     ) -> Result<v1::LockGrantReply, Status> {
-        let owner = identity_rules::access_key_owner(self.identities()?, name, self.now_ms());
+        // The locks of a revoked identity stay, and can still be reported.
+        let all = self.identities()?;
+        let former = all.iter().find(|row| row.name == name && grant.is_none()).cloned();
+        let owner = identity_rules::access_key_owner(all, name, self.now_ms()).or(former);
         let identity = owner.ok_or_else(|| identity_rules::IdentityError::NotFound(name.to_owned()))?.id;
         if let Some(grant) = grant {
             self.propose(v1::system::Op::SetLockGrant(v1::LockGrant { identity, ..grant })).await?;
@@ -130,7 +133,7 @@ impl AccessControl {
         let kv = self.namespace.kv();
         Ok(v1::LockGrantReply {
             grant: state::object_lock::grant(&*kv, identity).map_err(internal)?,
-            locked_bytes: state::object_lock::locked_bytes(&*kv, identity, self.now_ms())
+            locked_bytes: state::object_lock::locked_bytes(&*kv, identity, &self.master.clock.reading())
                 .map_err(internal)?,
         })
     }

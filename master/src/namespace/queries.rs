@@ -338,8 +338,13 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
             return None;
         }
 
+        // The commit will count such an edit, and a client asks for that count only if the inode is not bare.
+        let may_be_backdated = reported.ctime != attr.ctime && reported.mtime != reported.ctime;
+        let has_data = attr.kind() == v1::Kind::File && attr.size > 0;
+        let bare = reported.bare && attr.bare && !(may_be_backdated && has_data);
+
         // Anything committed after the holder's response is ordered after this query.
-        *attr = reported;
+        *attr = Attr { bare, ..reported };
         return Some(answer);
     }
 

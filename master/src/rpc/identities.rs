@@ -61,7 +61,11 @@ impl v1::identities_server::Identities for IdentitiesService {
     async fn grant_locks(&self, request: Request<v1::LockGrantRequest>) -> Reply<v1::LockGrantReply> {
         let v1::LockGrantRequest { name, grant } = request.get_ref();
         let access = match grant {
-            Some(_) => self.audited(format!("set Object Lock for identity {name}")).await?,
+            Some(v1::LockGrant { retention_max_s, bytes_max, may_bypass_governance, .. }) => {
+                let limits =
+                    format!("{retention_max_s} s, {bytes_max} bytes, bypass={may_bypass_governance}");
+                self.audited(format!("set Object Lock for identity {name}: {limits}")).await?
+            }
             None => self.access().await?,
         };
         access.grant_locks(name, *grant).await.map(Response::new)

@@ -307,7 +307,7 @@ async fn a_chunk_no_replica_of_which_is_long_enough_goes_with_the_last_file_that
     daemons[0].hold(access.chunk, 99);
     park(&master, &mut client, access.chunk).await;
 
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&client.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     // Nobody would give back its lease on the file, for which freeing it would wait until the session is cut
     // off.
@@ -342,7 +342,7 @@ async fn removing_a_file_deletes_its_chunks_and_a_dead_sessions_chunks_are_seale
     }
 
     let mut other = client(master.address()).await;
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     for daemon in &daemons {
         eventually("the chunk is deleted", || async { !daemon.has(access[0].chunk) }).await;
@@ -375,7 +375,7 @@ async fn just_unused(master: &Master) -> (u64, Vec<Daemon>) {
     drop(daemon::attach(master.address(), daemon::hello(3, 1)).await.unwrap());
 
     let mut other = client(master.address()).await;
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     other.goodbye().await;
     eventually("no file uses the chunk", || async { row(master, id).unwrap().live == 0 }).await;
@@ -516,7 +516,7 @@ async fn what_was_deleted_is_kept_for_keep_deleted_and_no_longer() {
     }
 
     let mut other = client(master.address()).await;
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     let began = Instant::now();
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
 
@@ -571,7 +571,7 @@ async fn chunks_under_keep_deleted_are_re_replicated_and_moved_off_a_drained_dae
     }
     let fourth = daemon::start(master.address(), 4, Memory::default()).await;
     let mut other = client(master.address()).await;
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     let kv = master.node().kv();
     eventually("no file uses the chunk", || async {
@@ -622,7 +622,7 @@ async fn the_cluster_is_full_when_no_free_space_is_offline_or_about_to_be_freed(
     daemons.iter().for_each(|daemon| daemon.leave(0));
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;
     // The chunk is to be deleted. These daemons have no more space after it.
-    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     alloc_ends_with(&mut other, ErrorCode::ErrorNoNodes).await;
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;

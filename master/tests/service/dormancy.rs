@@ -134,6 +134,7 @@ async fn a_removed_file_and_the_locks_last_as_long_as_the_dormant_session() {
                 name: name.into(),
                 directory: false,
                 removal: None,
+                expected: None,
             }))
             .await;
     }

@@ -22,6 +22,7 @@ fn unlink(name: &str) -> mutation::Op {
         name: name.to_owned().into(),
         directory: false,
         removal: None,
+        expected: None,
     })
 }
 

@@ -30,7 +30,7 @@ async fn a_session_creates_looks_up_lists_and_removes() {
     assert_eq!((page.entries.len(), page.end), (1, true));
     client.keep_alive(9).await;
 
-    let unlink = Unlink { parent: ROOT, name: "a".into(), directory: false, removal: None };
+    let unlink = Unlink { parent: ROOT, name: "a".into(), directory: false, removal: None, expected: None };
     assert_eq!(code(&client.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     assert_eq!(client.lookup("a").await, Err(ErrorCode::ErrorNotFound));
     client.goodbye().await;
@@ -230,7 +230,8 @@ async fn an_unlinked_file_lives_until_it_is_closed() {
     let master = start(dir.path()).await;
     let mut client = client(master.address()).await;
     let attr = client.create("held", true).await;
-    let unlink = Unlink { parent: ROOT, name: "held".into(), directory: false, removal: None };
+    let unlink =
+        Unlink { parent: ROOT, name: "held".into(), directory: false, removal: None, expected: None };
     client.mutate(mutation::Op::Unlink(unlink)).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
 
@@ -257,7 +258,8 @@ async fn an_open_file_survives_a_restart_of_the_master_and_goes_with_its_session
     let master = start(dir.path()).await;
     let mut first = client(master.address()).await;
     let attr = first.create("held", true).await;
-    let unlink = Unlink { parent: ROOT, name: "held".into(), directory: false, removal: None };
+    let unlink =
+        Unlink { parent: ROOT, name: "held".into(), directory: false, removal: None, expected: None };
     first.mutate(mutation::Op::Unlink(unlink)).await;
     let resume =
         Hello { opens: vec![OpenFile { ino: attr.ino, count: 1, ..OpenFile::default() }], ..first.resume() };
@@ -311,7 +313,8 @@ async fn an_inode_may_be_opened_by_number_while_it_is_being_freed() {
     for round in 0..100 {
         let name = format!("f{round}");
         let ino = owner.create(&name, true).await.ino;
-        let unlink = Unlink { parent: ROOT, name: name.into(), directory: false, removal: None };
+        let unlink =
+            Unlink { parent: ROOT, name: name.into(), directory: false, removal: None, expected: None };
         owner.mutate(mutation::Op::Unlink(unlink)).await;
 
         // The last close lets it be freed; meanwhile somebody goes on opening it.

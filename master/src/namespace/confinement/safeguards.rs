@@ -29,6 +29,8 @@ fn read<T>(result: io::Result<T>) -> FsResult<T> {
 impl Confinement<'_> {
     /// Refuses a mutation, or removes parts of it. Call it once conflicting leases are recalled.
     pub fn safeguard(&self, op: &mut Op, cred: &Cred, is_async: bool) -> FsResult<()> {
+        self.check_unlogged_skip(op)?;
+
         let is_confined = self.rule.restricts_reads;
         match op {
             Op::Link(link) => self.check_link(link, cred, is_async),
@@ -63,6 +65,34 @@ impl Confinement<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A full disk can keep a skip of the time out of the log, and the state machine would end locks early (I20).
+    fn check_unlogged_skip(&self, op: &Op) -> FsResult<()> {
+        let may_end_lock = match op {
+            Op::Unlink(_) => true,
+            Op::SetAttr(set) => set.flags.is_some(),
+            Op::SetXattr(set) => set.lock.is_some(),
+            _ => false,
+        };
+        if !may_end_lock {
+            return Ok(());
+        }
+
+        let master = &self.namespace.leader.master;
+        let time = master.clock.reading();
+        if time.steps.skips.is_empty() || master.cluster()?.time.unwrap_or_default().skips == time.steps.skips
+        {
+            return Ok(());
+        }
+
+        let kv = self.namespace.kv();
+        for ino in read(state::touched(&*kv, op))? {
+            if read(state::object_lock::is_locked(&*kv, ino, &time))? {
+                return Err(FsError::new(ErrorCode::ErrorNotPermitted, "Object Lock protects the file"));
+            }
+        }
+        Ok(())
     }
 
     fn attr(&self, ino: InodeNo) -> FsResult<Attr> {

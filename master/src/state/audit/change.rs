@@ -152,6 +152,16 @@ fn attributes(set: &v1::SetAttr) -> Vec<Option<String>> {
     ]
 }
 
+fn lock_change(change: &v1::ChangeLock) -> Vec<Option<String>> {
+    vec![
+        Some("object_lock".to_owned()),
+        named("retention", change.retention.map(|retention| retention.mode().as_str_name())),
+        named("until_ms", change.retention.map(|retention| retention.until_ms)),
+        named("legal_hold", change.legal_hold),
+        change.bypasses_governance.then(|| "bypass".to_owned()),
+    ]
+}
+
 /// The arguments that an investigation needs. Values of xattrs may be secret, and are left out.
 fn detail(op: &Op) -> String {
     use tree_change::Op as Tree;
@@ -159,6 +169,7 @@ fn detail(op: &Op) -> String {
     let text = |name: &[u8]| vec![Some(String::from_utf8_lossy(name).into_owned())];
     let parts = match op {
         Op::SetAttr(set) | Op::Commit(v1::Commit { set: Some(set), .. }) => attributes(set),
+        Op::SetXattr(v1::SetXattr { lock: Some(change), .. }) => lock_change(change),
         Op::SetXattr(v1::SetXattr { name, .. }) | Op::RemoveXattr(v1::RemoveXattr { name, .. }) => text(name),
         Op::Rename(rename) if rename.exchange => text(b"exchange"),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],

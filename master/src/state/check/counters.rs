@@ -54,8 +54,8 @@ pub fn check(found: &mut Found, violations: &mut Violations) {
         violations.push(&Subject::Nothing, "the next snapshot id or holder number is taken");
     }
 
-    for ((identity, _), (counted, there)) in &tally.lock_charges {
-        violations.unless(counted == there, &Subject::Nothing, || {
+    for (&(identity, until_s), (counted, there)) in &tally.lock_charges {
+        violations.unless(counted == there, &Subject::LockCharge(identity, until_s), || {
             format!("identity {identity:016x} counts {counted} locked bytes, there are {there}")
         });
     }

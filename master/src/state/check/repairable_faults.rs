@@ -39,6 +39,14 @@ pub fn list(found: &Found, subjects: &Table<Subject>, faults: &mut Table<Proto<F
             Subject::Inode(ino) => damaged.correct(ino),
             Subject::Wish(ino) => Some(What::Wish(ino)),
             Subject::Counters => Some(What::Counters(counters::errors(found))),
+            Subject::LockCharge(identity, until_s) => {
+                let (counted, there) = found.tally.lock_charges[&(identity, until_s)];
+                Some(What::LockCharge(v1::LockCharge {
+                    identity,
+                    until_s,
+                    bytes: there.wrapping_sub(counted),
+                }))
+            }
             Subject::Nothing => None,
         };
         if what.is_some() {

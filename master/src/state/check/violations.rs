@@ -25,6 +25,8 @@ pub enum Subject {
     /// A file whose replication factor exceeds that of one of its chunks.
     Wish(u64),
     Counters,
+    /// Identity and end.
+    LockCharge(u64, u64),
     /// A violation that cannot be repaired.
     Nothing,
 }
@@ -42,7 +44,8 @@ impl Encode for Subject {
             Self::Inode(ino) => (7_u8, ino).encode(out),
             Self::Wish(ino) => (8_u8, ino).encode(out),
             Self::Counters => 9_u8.encode(out),
-            Self::Nothing => 10_u8.encode(out),
+            Self::LockCharge(identity, until_s) => (10_u8, identity, until_s).encode(out),
+            Self::Nothing => 11_u8.encode(out),
         }
     }
 }
@@ -60,6 +63,7 @@ impl Decode for Subject {
             7 => Self::Inode(u64::decode(bytes)),
             8 => Self::Wish(u64::decode(bytes)),
             9 => Self::Counters,
+            10 => Self::LockCharge(u64::decode(bytes), u64::decode(bytes)),
             _ => Self::Nothing,
         }
     }

@@ -15,6 +15,7 @@ use super::context::ApplyContext;
 use super::dedup::ended_sessions::second_of;
 use super::keys::{self, KeyRange, tag};
 use super::ops::data::{prepared, replication_factor};
+use super::ops::object_lock;
 use super::restored::Base;
 use super::rows::{Inode, OpResult, decode, number, refused};
 use dfs_proto::limits::MEND_FAULTS_MAX;
@@ -51,6 +52,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Inode(op) => namespace::inode(s, op)?,
             What::Nameless(op) => namespace::nameless(s, op)?,
             What::Counters(op) => correct_counters(s, *op),
+            What::LockCharge(difference) => Some(object_lock::charges::correct(&mut s.tx, *difference)?),
             What::Numbers(_) => skip_used_numbers(s)?,
             What::Wish(ino) => schedule_replication_change(s, InodeNo(*ino))?,
         });

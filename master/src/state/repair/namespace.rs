@@ -245,6 +245,7 @@ pub fn touched(tx: &Tx<'_>, hash_key: Option<&[u8; 16]>, faults: &[v1::Fault]) -
             | What::Extent(_)
             | What::Chunk(_)
             | What::Counters(_)
+            | What::LockCharge(_)
             | What::Numbers(_)
             | What::Wish(_) => {}
         }

@@ -114,6 +114,7 @@ fn an_entry_that_changed_meanwhile_is_not_modified() {
             name: name.to_owned().into(),
             directory: false,
             removal: None,
+            expected: None,
         })
     };
 

@@ -35,7 +35,13 @@ fn a_repeated_command_gets_the_answer_of_then_and_does_nothing() {
 
 impl World {
     fn unlink_keeping(&self, lowest_unanswered: u64, name: &str) {
-        let op = v1::Unlink { parent: ROOT, name: name.to_owned().into(), directory: false, removal: None };
+        let op = v1::Unlink {
+            parent: ROOT,
+            name: name.to_owned().into(),
+            directory: false,
+            removal: None,
+            expected: None,
+        };
         let command = v1::Command { lowest_unanswered, ..self.command(&root(), mutation::Op::Unlink(op)) };
         body(self.run(command)).unwrap();
     }

@@ -11,6 +11,7 @@ mod permissions;
 mod repair;
 mod replication_factor;
 mod rules;
+mod s3;
 mod safety;
 mod work;
 
@@ -145,7 +146,8 @@ impl World {
     }
 
     fn unlink(&self, cred: &Cred, parent: u64, name: &str, directory: bool) -> FsResult<Attr> {
-        let op = v1::Unlink { parent, name: name.to_owned().into(), directory, removal: None };
+        let op =
+            v1::Unlink { parent, name: name.to_owned().into(), directory, removal: None, expected: None };
         self.mutate(cred, mutation::Op::Unlink(op)).map(|body| match body {
             answer::Body::Unlinked(unlinked) => unlinked.attr.unwrap(),
             other => panic!("{other:?}"),
@@ -161,6 +163,7 @@ impl World {
             no_replace: flags.contains("noreplace"),
             exchange: flags.contains("exchange"),
             whiteout: flags.contains("whiteout"),
+            expected: None,
         };
         self.mutate(cred, mutation::Op::Rename(op)).map(|body| match body {
             answer::Body::Renamed(renamed) => renamed,
@@ -190,7 +193,14 @@ impl World {
 
     fn set_xattr(&self, cred: &Cred, ino: u64, name: &str, value: &[u8]) -> FsResult<Attr> {
         let value = bytes::Bytes::copy_from_slice(value);
-        let op = v1::SetXattr { ino, name: name.to_owned().into(), value, create: false, replace: false };
+        let op = v1::SetXattr {
+            ino,
+            name: name.to_owned().into(),
+            value,
+            create: false,
+            replace: false,
+            lock: None,
+        };
         self.mutate(cred, mutation::Op::SetXattr(op)).map(attr_of)
     }
 

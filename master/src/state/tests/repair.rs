@@ -102,7 +102,7 @@ fn the_files_of_a_chunk_are_found_with_their_paths() {
 }
 
 impl World {
-    fn put_raw(&self, key: Vec<u8>, value: Option<Vec<u8>>) {
+    pub(super) fn put_raw(&self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.kv.apply(&write_set([(key, value)])).unwrap();
     }
 
@@ -149,7 +149,7 @@ impl World {
 
     /// Asserts that the check finds the damage, and that repair reports one line for each fault and leaves
     /// none.
-    fn heals(&self, found: &str, mended: &[&str]) {
+    pub(super) fn heals(&self, found: &str, mended: &[&str]) {
         let problems = self.findings().problems;
         assert!(problems.iter().any(|problem| problem.contains(found)), "{found:?} is not in {problems:#?}");
         let lines = self.repair();

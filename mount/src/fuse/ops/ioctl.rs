@@ -6,6 +6,7 @@ use crate::fuse::state::MountState;
 use crate::procfs;
 use dfs_client::mount_ioctl::{IDENTIFY, InodeIdentity};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
+use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{Errno, ReplyIoctl};
@@ -112,7 +113,7 @@ impl MountState {
                 Ok(InodeIdentity::new(&self.client.cluster_id(), &self.client.getattr(ino).await?).0.to_vec())
             }
             Command::GetFlags => {
-                let flags = self.client.getattr(ino).await?.flags;
+                let flags = self.client.getattr(ino).await?.flags & !FLAG_PINNED;
                 Ok(u64::from(flags).to_ne_bytes().to_vec())
             }
             Command::GetXflags => {

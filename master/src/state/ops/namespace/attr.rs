@@ -14,16 +14,21 @@ use crate::state::rows::{FLAGS_MODIFIABLE, Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
+use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 
 pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> OpResult<Body> {
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
-    object_lock::before_set_attr(s, by, &mut inode, op)?;
-    if !by.begun {
-        by.expects_unchanged(&inode)?;
-        check_flags(&inode, op)?;
+    let op = &v1::SetAttr { flags: op.flags.map(|flags| flags | inode.attr.flags & FLAG_PINNED), ..*op };
+    if !object_lock::spares_policy(s, &inode, op) {
+        object_lock::before_set_attr(s, by, &mut inode, op)?;
+        if !by.begun {
+            by.expects_unchanged(&inode)?;
+            check_flags(&inode, op)?;
+        }
     }
+
     check_size(&s.tx, by, &inode, op)?;
     check_owner(by.cred, &inode, op)?;
     check_times(&s.tx, by.cred, &inode, op)?;

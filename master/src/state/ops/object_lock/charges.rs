@@ -6,7 +6,8 @@
 use crate::state::keys::{self, tag};
 use crate::state::kv::Tx;
 use crate::state::rows::decode;
-use dfs_proto::v1::LockCharge;
+use crate::time::Reading;
+use dfs_proto::v1::{LockCharge, LockGrant};
 use std::io;
 
 /// What an empty file counts, so that the limit also bounds the number of files.
@@ -25,7 +26,10 @@ pub fn end_s(until_ms: u64, now_ms: u64) -> u64 {
     until_ms.div_ceil(1000).next_multiple_of(step_s)
 }
 
-pub fn total(tx: &Tx<'_>, identity: u64, now_ms: u64) -> io::Result<u64> {
+/// A skip of the cluster time postpones the locks that were running, so it postpones the charges too.
+pub fn total(tx: &Tx<'_>, grant: &LockGrant, time: &Reading) -> io::Result<u64> {
+    let identity = grant.identity;
+    let now_ms = time.now_since(time.before(grant.retention_max_s.saturating_mul(1000)));
     let future = (key(identity, now_ms / 1000 + 1), keys::successor(&key(identity, u64::MAX)));
     let rows: Vec<LockCharge> = tx.collect(&future, usize::MAX, decode)?;
     Ok(rows.iter().map(|row| row.bytes).fold(0, u64::saturating_add))
@@ -37,6 +41,12 @@ pub fn add(tx: &mut Tx<'_>, charge: LockCharge) -> io::Result<()> {
 
 pub fn remove(tx: &mut Tx<'_>, charge: LockCharge) -> io::Result<()> {
     update(tx, charge, u64::saturating_sub)
+}
+
+/// Adds the difference that a check has found.
+pub fn correct(tx: &mut Tx<'_>, difference: LockCharge) -> io::Result<String> {
+    update(tx, difference, u64::wrapping_add)?;
+    Ok(format!("the locked bytes of identity {:016x} are recounted", difference.identity))
 }
 
 fn update(tx: &mut Tx<'_>, charge: LockCharge, combine: fn(u64, u64) -> u64) -> io::Result<()> {

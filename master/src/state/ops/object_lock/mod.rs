@@ -4,14 +4,16 @@
 //! A locked file has the immutable flag, which every operation and every client already obeys. The lock in
 //! its row keeps root from clearing that flag.
 
-pub mod charges;
+pub(in crate::state) mod charges;
 
+use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Kv, Tx};
+use crate::state::ops::data::replication_factor;
 use crate::state::permissions::{self, WRITE, acl};
 use crate::state::rows::{Inode, OpResult, refused};
-use crate::time::lock_end_ms;
+use crate::time::{Reading, start_of_extended_lock};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::object_lock::{FLAG_PINNED, ObjectLock};
@@ -40,8 +42,18 @@ pub fn grant(kv: &dyn Kv, identity: u64) -> io::Result<Option<LockGrant>> {
 ///
 /// # Errors
 /// The store's.
-pub fn locked_bytes(kv: &dyn Kv, identity: u64, now_ms: u64) -> io::Result<u64> {
-    charges::total(&Tx::new(kv), identity, now_ms)
+pub fn locked_bytes(kv: &dyn Kv, identity: u64, time: &Reading) -> io::Result<u64> {
+    let grant = grant(kv, identity)?.unwrap_or(LockGrant { identity, ..LockGrant::default() });
+    charges::total(&Tx::new(kv), &grant, time)
+}
+
+/// Whether a file has a lock that is in force at a time.
+///
+/// # Errors
+/// The store's.
+pub fn is_locked(kv: &dyn Kv, ino: InodeNo, time: &Reading) -> io::Result<bool> {
+    let lock = Tx::new(kv).find_inode(ino)?.and_then(|inode| inode.file_lock());
+    Ok(lock.is_some_and(|lock| is_in_force(time, &lock)))
 }
 
 /// Existing locks are not affected.
@@ -58,21 +70,26 @@ fn not_permitted<T>(message: impl Into<String>) -> OpResult<T> {
     refused(ErrorCode::ErrorNotPermitted, message)
 }
 
-/// The retention, unless it has ended. Time that the cluster has skipped does not count (I20).
-fn running_retention(s: &ApplyContext<'_>, lock: &LockRow) -> Option<Retention> {
-    lock.retention.filter(|retention| {
-        let period = SnapshotRow {
-            locked_since: Some(Timestamp::from_millis(lock.since_ms)),
-            locked_until: Some(Timestamp::from_millis(retention.until_ms)),
-            ..SnapshotRow::default()
-        };
-        let end_ms = s.cluster.time.as_ref().map_or(retention.until_ms, |steps| lock_end_ms(steps, &period));
-        end_ms > s.now.millis()
-    })
+fn time_of(s: &ApplyContext<'_>) -> Reading {
+    Reading { now_ms: s.now.millis(), steps: s.cluster.time.clone().unwrap_or_default() }
 }
 
-fn is_in_force(s: &ApplyContext<'_>, lock: &LockRow) -> bool {
-    lock.legal_hold || running_retention(s, lock).is_some()
+/// A retention runs as the lock of a snapshot does: time that the cluster has skipped does not count (I20).
+fn period_of(lock: &LockRow) -> SnapshotRow {
+    SnapshotRow {
+        locked_since: Some(Timestamp::from_millis(lock.since_ms)),
+        locked_until: lock.retention.map(|retention| Timestamp::from_millis(retention.until_ms)),
+        ..SnapshotRow::default()
+    }
+}
+
+/// The retention, unless it has ended.
+fn running_retention(time: &Reading, lock: &LockRow) -> Option<Retention> {
+    lock.retention.filter(|_| time.is_locked(&period_of(lock)))
+}
+
+fn is_in_force(time: &Reading, lock: &LockRow) -> bool {
+    lock.legal_hold || running_retention(time, lock).is_some()
 }
 
 /// The value of the attribute that shows a file's lock.
@@ -91,7 +108,7 @@ pub(in crate::state) fn change(
     let Some(grant) = s.tx.row::<LockGrant>(&grant_key(op.identity))? else {
         return not_permitted("Object Lock is not enabled for this identity: see `dfs access lock`");
     };
-    if !permissions::owns(by.cred, &inode.attr) && !permissions::permits(&s.tx, by.cred, &inode, WRITE)? {
+    if !may_lock(s, by, &inode)? {
         return Err(ErrorCode::ErrorAccess.into());
     }
 
@@ -105,6 +122,21 @@ pub(in crate::state) fn change(
     inode.changed(s.now);
     s.tx.put_inode(&inode);
     Ok(entry(&inode, false))
+}
+
+/// Besides the owner, those who may write it, if it is in a bucket with Object Lock.
+fn may_lock(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode) -> OpResult<bool> {
+    if permissions::owns(by.cred, &inode.attr) {
+        return Ok(true);
+    }
+
+    let parent = if inode.is_dir() {
+        Some(InodeNo(inode.attr.parent))
+    } else {
+        parent_index::next_parent(&s.tx, inode.ino(), InodeNo(0))?
+    };
+    let Some(parent) = parent else { return Ok(false) };
+    Ok(s.tx.inode(parent)?.has_flag(FLAG_PINNED) && permissions::permits(&s.tx, by.cred, inode, WRITE)?)
 }
 
 fn change_file(
@@ -124,12 +156,16 @@ fn change_file(
     }
 
     let old = file.object_lock.unwrap_or_default();
-    let running = running_retention(s, &old);
+    let time = time_of(s);
+    let running = running_retention(&time, &old);
     let mut new = LockRow { legal_hold: op.legal_hold.unwrap_or(old.legal_hold), ..old };
     if let Some(wanted) = op.retention {
         new.retention = Some(wanted).filter(|wanted| wanted.mode() != Mode::None);
-        new.since_ms = if running.is_some() { old.since_ms } else { s.now.millis() };
-        check_retention(running, new.retention, op.bypasses_governance, grant, s.now.millis())?;
+        check_retention(running, new.retention, op.bypasses_governance, grant, time.now_ms)?;
+
+        let extends = running.is_some_and(|running| wanted.until_ms >= running.until_ms);
+        let kept_start = start_of_extended_lock(&time.steps, &period_of(&old), wanted.until_ms);
+        new.since_ms = kept_start.filter(|_| extends).unwrap_or(time.now_ms);
     }
 
     release(s, file)?;
@@ -177,7 +213,7 @@ fn check_retention(
     Ok(())
 }
 
-/// Charges a lock whose former charge has been removed. Whoever makes a lock last longer pays for it.
+/// Charges a lock whose former charge has been removed. The identity that makes it last longer pays.
 fn charge(
     s: &mut ApplyContext<'_>,
     grant: &LockGrant,
@@ -186,11 +222,8 @@ fn charge(
     size: u64,
 ) -> OpResult<LockCharge> {
     let now_ms = s.now.millis();
-    let end_ms = |lock: &LockRow| match lock.retention {
-        _ if lock.legal_hold => u64::MAX,
-        retention => retention.map_or(0, |retention| retention.until_ms),
-    };
-    let lasts_longer = end_ms(new) > end_ms(old);
+    let end_ms = |lock: &LockRow| lock.retention.map_or(0, |retention| retention.until_ms);
+    let lasts_longer = end_ms(new) > end_ms(old) || (new.legal_hold && !old.legal_hold);
     let former = old.charge.unwrap_or_default();
 
     let charge = LockCharge {
@@ -200,7 +233,7 @@ fn charge(
     };
     charges::add(&mut s.tx, charge)?;
 
-    if lasts_longer && charges::total(&s.tx, grant.identity, now_ms)? > grant.bytes_max {
+    if lasts_longer && charges::total(&s.tx, grant, &time_of(s))? > grant.bytes_max {
         let text = format!("Object Lock: this identity may lock at most {} bytes", grant.bytes_max);
         return refused(ErrorCode::ErrorQuota, text);
     }
@@ -217,25 +250,39 @@ pub(in crate::state) fn release(s: &mut ApplyContext<'_>, file: &mut Inode) -> i
 
 /// Refuses to remove a locked file, and releases a lock that has ended.
 pub(in crate::state) fn before_removal(s: &mut ApplyContext<'_>, file: &mut Inode) -> OpResult<()> {
-    if file.file_lock().is_some_and(|lock| is_in_force(s, &lock)) {
+    if file.file_lock().is_some_and(|lock| is_in_force(&time_of(s), &lock)) {
         return not_permitted("Object Lock protects the file");
     }
     Ok(release(s, file)?)
 }
 
-/// Refuses every change of a locked file, except `chattr -i` once the lock has ended.
+/// Whether a change of a locked file only adds replicas, or brings data back from its tier.
+pub(in crate::state) fn spares_policy(s: &ApplyContext<'_>, inode: &Inode, op: &v1::SetAttr) -> bool {
+    if inode.file_lock().is_none() {
+        return false;
+    }
+
+    let policy = v1::SetAttr { ino: op.ino, replicas: op.replicas, tier: op.tier, ..v1::SetAttr::default() };
+    let factor = replication_factor::of(&s.cluster, &inode.attr);
+    let only_warms = |new: v1::TierPolicy| {
+        inode.attr.tier.is_some_and(|old| old == v1::TierPolicy { warm_until_s: old.warm_until_s, ..new })
+    };
+    *op == policy
+        && op.replicas.is_none_or(|replicas| replicas >= factor)
+        && op.tier.is_none_or(|new| new.tier == 0 || only_warms(new))
+}
+
+/// Refuses any other change of a locked file, except `chattr -i` once the lock has ended.
 pub(in crate::state) fn before_set_attr(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
     inode: &mut Inode,
     op: &v1::SetAttr,
 ) -> OpResult<()> {
-    let clears = |flag| op.flags.is_some_and(|flags| flags & flag == 0);
-    match inode.object_lock {
+    let clears_flag = op.flags.is_some_and(|flags| flags & FLAG_IMMUTABLE == 0);
+    match inode.file_lock() {
         None => Ok(()),
-        Some(_) if inode.is_dir() && clears(FLAG_PINNED) => not_permitted("Object Lock pins the directory"),
-        Some(_) if inode.is_dir() => Ok(()),
-        Some(_) if clears(FLAG_IMMUTABLE) && permissions::is_root(by.cred) => before_removal(s, inode),
+        Some(_) if clears_flag && permissions::is_root(by.cred) => before_removal(s, inode),
         Some(_) => not_permitted("Object Lock protects the file"),
     }
 }

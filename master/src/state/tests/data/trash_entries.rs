@@ -234,7 +234,13 @@ fn a_directory_counts_its_latest_removals_if_the_unlinks_ask_for_it() {
     }
     for (at, id) in ids.into_iter().enumerate() {
         let removal = Some(v1::Removal { id, is_counted: at != 3, ..Default::default() });
-        let unlink = v1::Unlink { parent: ROOT, name: at.to_string().into(), directory: false, removal };
+        let unlink = v1::Unlink {
+            parent: ROOT,
+            name: at.to_string().into(),
+            directory: false,
+            removal,
+            expected: None,
+        };
         t.0.mutate(&root(), mutation::Op::Unlink(unlink)).unwrap();
     }
 
