@@ -4,7 +4,7 @@ use super::path::{READ, SEARCH, at};
 use super::{File, FileSystem, to_completion};
 use crate::OpenFlags;
 use bytes::Bytes;
-use dfs_proto::limits::DIR_PAGE_MAX;
+use dfs_proto::limits::{DIR_PAGE_MAX, NAME_MAX};
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, SetAttr, TreeReport, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -71,6 +71,13 @@ impl Inode {
     /// An entry of this directory.
     pub async fn child(&self, name: &[u8]) -> FsResult<Self> {
         self.fs.require(&self.attr, SEARCH).await?;
+        // A user who may search the directory may also learn from the cache that a name is absent.
+        if let Some(Err(absent)) = self.fs.client.cached_lookup(self.ino(), name)
+            && name.len() <= NAME_MAX
+        {
+            return Err(absent);
+        }
+
         Ok(Self { fs: self.fs.clone(), attr: self.fs.client.lookup(&self.fs.cred, self.ino(), name).await? })
     }
 

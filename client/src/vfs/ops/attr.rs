@@ -427,7 +427,8 @@ impl ClientState {
 
     /// Caches the attributes of a write-leased directory, which asynchronous operations in it need.
     pub async fn cache_dir_attr(&self, dir: InodeNo) {
-        if self.session.leases().may_write(dir)
+        if !self.config.sync_names
+            && self.session.leases().may_write(dir)
             && self.cache.attr(dir).is_none()
             && let Err(error) = self.fetch_attr(dir).await
         {

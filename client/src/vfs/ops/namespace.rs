@@ -276,6 +276,8 @@ impl Client {
         check_name(new_name)?;
         self.inner.session.before_change(&[dir], true).await?;
         self.inner.flush_named(cred, dir, name).await?;
+        self.inner.flush_if_dirty(InodeNo(expected.ino)).await?;
+
         let change = rename_of((dir, name), (dir, new_name));
         self.rename_sync(cred, &v1::Rename { expected: Some(expected), ..change }).await
     }
@@ -290,6 +292,8 @@ impl Client {
     ) -> FsResult<()> {
         check_name(name)?;
         self.inner.session.before_change(&[dir], true).await?;
+        self.inner.flush_if_dirty(InodeNo(expected.ino)).await?;
+
         let name = Bytes::copy_from_slice(name);
         let change =
             v1::Unlink { parent: dir.get(), name, expected: Some(expected), ..v1::Unlink::default() };

@@ -123,7 +123,9 @@ impl Client {
             return Ok(());
         }
 
-        self.inner.settle_attrs(ino).await?;
+        if !self.inner.buffers_only_unseen_times(ino) {
+            self.inner.settle_attrs(ino).await?;
+        }
         let (finished, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
         // While this mutation is in flight, no other xattr change of the inode is asynchronous.
         self.inner.xattrs.forget(ino);
@@ -145,6 +147,13 @@ impl Client {
 }
 
 impl ClientState {
+    /// Times affect no permission, and no crash shows the order of changes to a file without a name.
+    fn buffers_only_unseen_times(&self, ino: InodeNo) -> bool {
+        let Some((set, _)) = self.data.dirty(ino).and_then(|dirty| dirty.set) else { return false };
+        let is_nameless = self.cache.attr(ino).is_some_and(|(attr, _)| attr.nlink == 0);
+        is_nameless && set.mode.or(set.uid).or(set.gid).is_none()
+    }
+
     /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p`
     /// does for each file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
     fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
