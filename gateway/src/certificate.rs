@@ -75,7 +75,7 @@ impl Certificate {
             match outcome {
                 Ok(true) => tracing::info!("the new TLS certificate is in use"),
                 Err(error) if problem != reported => {
-                    tracing::warn!(%error, "the old TLS certificate stays in use")
+                    tracing::warn!(%error, "the old TLS certificate stays in use");
                 }
                 _ => {}
             }

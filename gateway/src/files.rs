@@ -20,6 +20,9 @@ pub const DIR_MODE: u32 = 0o755;
 /// each multiple of this.
 const QUOTA_STEP: u64 = 16 << 20;
 
+/// The client commits a write of this size in one piece.
+const UNDIVIDED_BYTES_MAX: u64 = 16 << 10;
+
 /// None if the path leads to nothing.
 pub fn found<T>(result: FsResult<T>) -> FsResult<Option<T>> {
     use ErrorCode::{ErrorNotDir, ErrorNotFound, ErrorStale};
@@ -27,6 +30,12 @@ pub fn found<T>(result: FsResult<T>) -> FsResult<Option<T>> {
         Err(error) if matches!(error.code, ErrorNotFound | ErrorNotDir | ErrorStale) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Whether another request may have come first, so that a new attempt can succeed.
+pub fn is_lost_race(error: &FsError) -> bool {
+    use ErrorCode::{ErrorConflict, ErrorExists, ErrorNotFound, ErrorStale};
+    matches!(error.code, ErrorConflict | ErrorExists | ErrorNotFound | ErrorStale)
 }
 
 /// The directory and the last name of an absolute path. The root is its own directory.
@@ -55,6 +64,11 @@ pub fn is_within(path: &[u8], top: &[u8]) -> bool {
 /// Whether a path has a name that is kept for unfinished uploads. Listings hide those.
 pub fn is_reserved(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').any(|name| name.starts_with(TEMPORARY_PREFIX.as_bytes()))
+}
+
+/// Whether the user has the rights of the inode's owner.
+pub fn owns(fs: &FileSystem, inode: &Inode) -> bool {
+    [inode.attr().uid, 0].contains(&fs.cred().uid)
 }
 
 /// An ETag that changes with the content. Its suffix tells S3 clients that it is no MD5 of the data.
@@ -163,11 +177,12 @@ pub struct Draft {
     pub file: File,
     pub size: u64,
     dir: Inode,
+    writes: u64,
 }
 
 impl Draft {
     pub async fn new(dir: Inode) -> FsResult<Self> {
-        Ok(Self { file: dir.create_unnamed(FILE_MODE).await?, size: 0, dir })
+        Ok(Self { file: dir.create_unnamed(FILE_MODE).await?, size: 0, dir, writes: 0 })
     }
 
     pub async fn append(&mut self, data: &[u8]) -> FsResult<()> {
@@ -179,7 +194,28 @@ impl Draft {
 
         self.file.write_at(self.size, data).await?;
         self.size = end;
+        self.writes += u64::from(!data.is_empty());
         Ok(())
+    }
+
+    /// A write-back error is reported once. It must not look like a lost race, because the next attempt would
+    /// then publish the draft without its data.
+    pub async fn sync(&self) -> FsResult<()> {
+        self.file.sync().await.map_err(|error| {
+            if is_lost_race(&error) { FsError::new(ErrorCode::ErrorIo, error.to_string()) } else { error }
+        })
+    }
+
+    /// Sets the modification time of the complete draft, for a record that follows.
+    ///
+    /// Data that is committed out of order looks like a backdated edit, which would void that record. So only
+    /// a single small write may still be in flight afterwards.
+    pub async fn stamp(&self, mtime: dfs_client::v1::Timestamp) -> FsResult<Attr> {
+        let attr = self.file.inode().await?.set(SetAttr { mtime: Some(mtime), ..SetAttr::default() }).await?;
+        if self.writes > 1 || self.size > UNDIVIDED_BYTES_MAX {
+            self.sync().await?;
+        }
+        Ok(attr)
     }
 
     async fn would_exceed_quota(&self, size: u64) -> bool {

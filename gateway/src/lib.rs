@@ -21,6 +21,7 @@ pub mod fuzz;
 mod http;
 mod identities;
 mod metrics;
+mod placement;
 mod request_body;
 mod s3;
 mod server;

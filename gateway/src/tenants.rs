@@ -132,6 +132,11 @@ impl Tenants {
         self.own_session.get_or_try_init(|| connect).await
     }
 
+    /// A tenant's inode in [`Tenants::own_fs`].
+    pub async fn own_inode(&self, inode: &dfs_client::Inode) -> FsResult<dfs_client::Inode> {
+        self.own_fs().await?.inode_by_number(dfs_client::InodeNo(inode.attr().ino)).await
+    }
+
     /// `ErrorNotFound`: the identity is not valid.
     pub async fn get(&self, identity: u64) -> FsResult<Arc<Tenant>> {
         self.get_for(identity, false).await
@@ -238,10 +243,12 @@ impl Caller {
         let Some(name) = &self.gateway.config.anonymous else { return Ok(None) };
         let tenants = &self.gateway.tenants;
         let identities = tenants.identities().await?;
-        let Some(identity) = identities.iter().find(|identity| identity.name == *name) else {
+        // With any other user, unsigned requests would see that user's private directories.
+        let is_suitable = |identity: &&Identity| identity.name == *name && identity.uid == Cred::NOBODY;
+        let Some(identity) = identities.iter().find(is_suitable) else {
             static MISSING: LogRateLimit = LogRateLimit::new();
             if let Some(suppressed) = MISSING.now() {
-                tracing::warn!(name, suppressed, "the setting `anonymous` names no valid identity");
+                tracing::warn!(name, suppressed, "the setting `anonymous` names no identity of user 65534");
             }
             return Ok(None);
         };

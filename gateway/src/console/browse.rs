@@ -208,6 +208,7 @@ impl From<&Parameters> for MoveRequest {
 
 /// Never replaces anything.
 pub async fn rename(user: User, Form(request): Form<MoveRequest>) -> Reply {
+    check_new_path(&request.path)?;
     check_new_path(&request.to)?;
     user.fs.rename_new(&request.path, &request.to).await?;
     Ok(Json(()))
@@ -224,6 +225,8 @@ pub async fn delete(User { fs, .. }: User, Form(request): Form<PathRequest>) -> 
         return Err(Failure::bad_request("The root cannot be deleted."));
     }
     // Refuse before the tree is emptied.
+    check_new_path(&request.path)?;
+    crate::s3::check_removable(&fs, &request.path).await?;
     fs.inode(files::parent(&request.path)).await?.check_writable().await?;
 
     let fs = fs.for_tree_removal();

@@ -1,6 +1,6 @@
 //! A bucket with its settings (docs/formats/gateway.md).
 //!
-//! The settings are an attribute of a hidden file in the bucket. Whoever may write the bucket could change an
+//! The settings are an attribute of a hidden file in the bucket. Any writer of the bucket could change an
 //! attribute of the directory itself, and every upload would make a cached copy of it outdated.
 
 use super::errors::{Result, refuse};
@@ -8,19 +8,21 @@ use super::slot::Attempts;
 use super::{Store, key};
 use crate::attributes::Attributes;
 use crate::files::{Draft, FILE_MODE, found};
+use crate::http::Failure;
 use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 use dfs_proto::FeatureLevel;
 use dfs_proto::limits::XATTR_VALUE_MAX;
+use hyper::StatusCode;
 use s3s::{dto, xml};
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 pub const SETTINGS_NAME: &[u8] = b".dfs-upload-settings";
 /// The directory that has the bucket's versions.
 pub const ARCHIVE_NAME: &[u8] = b".dfs-uploaded";
-/// Marks that directory. The numbers are the formats' versions.
-pub const ARCHIVE_XATTR: &[u8] = b"user.s3.archive.v1";
+/// The number is the format's version.
 const XATTR: &[u8] = b"user.s3.bucket.v1";
 /// How often the settings are looked up again because they were replaced meanwhile.
 const READS_MAX: usize = 16;
@@ -99,6 +101,7 @@ pub struct Bucket {
     /// Also if it is not trusted.
     pub settings_file: Option<Inode>,
     pub versioning: Versioning,
+    pub loaded_at: Instant,
 }
 
 fn is_from_owner(entry: &Inode, bucket: &Inode) -> bool {
@@ -118,9 +121,17 @@ async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Opt
     Err(ErrorCode::ErrorBusy.into())
 }
 
-async fn has_archive(bucket: &Inode, attributes: &Attributes) -> FsResult<bool> {
-    let Some(top) = found(bucket.child(ARCHIVE_NAME).await)?.filter(Inode::is_dir) else { return Ok(false) };
-    Ok(is_from_owner(&top, bucket) || attributes.get(&top, ARCHIVE_XATTR).await?.is_some())
+/// For the other protocols, which would remove a bucket's files and then fail at its hidden ones.
+pub async fn check_removable(fs: &dfs_client::FileSystem, path: &[u8]) -> std::result::Result<(), Failure> {
+    for name in [SETTINGS_NAME, ARCHIVE_NAME] {
+        if fs.stat(crate::files::join(path, name)).await.is_ok() {
+            return Err(Failure::new(
+                StatusCode::CONFLICT,
+                "This bucket has S3 settings: delete it with an S3 client.",
+            ));
+        }
+    }
+    Ok(())
 }
 
 impl Bucket {
@@ -136,14 +147,26 @@ impl Bucket {
                 Versioning::Suspended
             }
             Some(_) => Versioning::Enabled,
-            None if has_archive(&dir, attributes).await? => Versioning::Enabled,
+            None if found(dir.child(ARCHIVE_NAME).await)?.is_some() => Versioning::Enabled,
             None => Versioning::Off,
         };
-        Ok(Self { name: name.to_owned(), dir, settings, settings_file, versioning })
+        Ok(Self {
+            name: name.to_owned(),
+            dir,
+            settings,
+            settings_file,
+            versioning,
+            loaded_at: Instant::now(),
+        })
     }
 
     pub fn has_object_lock(&self) -> bool {
         self.dir.is_pinned() || self.settings.0.contains_key(dto::ObjectLockConfiguration::NAME)
+    }
+
+    /// Whether others than the owner could have written the settings.
+    pub fn has_open_settings(&self) -> bool {
+        self.settings_file.as_ref().is_some_and(|file| file.attr().mode & 0o022 != 0)
     }
 
     pub fn owner(&self) -> u32 {
@@ -169,7 +192,7 @@ impl Bucket {
         file.set_xattr(dfs_proto::acl::ACCESS, None).await?;
         file.set(SetAttr { mode: Some(FILE_MODE), ..SetAttr::default() }).await?;
 
-        let mut placement = super::placement::Placement::new(&draft);
+        let mut placement = crate::placement::Placement::new(&draft);
         let replacing = self.settings_file.as_ref().map_or(Replacing::Nothing, Replacing::Unchanged);
         let placed = placement.place(&self.dir, SETTINGS_NAME, replacing).await;
         placement.finish().await;
@@ -187,11 +210,19 @@ impl Store<'_> {
     }
 
     pub async fn bucket(&self, name: &str) -> Result<Bucket> {
-        Ok(Bucket::load(name, self.bucket_dir(name).await?, &self.tenant.attributes).await?)
+        let bucket = Bucket::load(name, self.bucket_dir(name).await?, &self.tenant.attributes).await?;
+        if bucket.settings_file.is_none() || !bucket.settings.0.is_empty() {
+            return Ok(bucket);
+        }
+
+        // They also bind a user from whom `chmod -R` has hidden them.
+        let tenants = &self.gateway.tenants;
+        let own = Bucket::load(name, tenants.own_inode(&bucket.dir).await?, &tenants.own_attributes).await?;
+        Ok(Bucket { settings: own.settings, versioning: own.versioning, ..bucket })
     }
 
     pub fn owns(&self, inode: &Inode) -> bool {
-        [inode.attr().uid, 0].contains(&self.uid())
+        crate::files::owns(self.fs, inode)
     }
 
     pub async fn own_bucket(&self, name: &str) -> Result<Bucket> {
@@ -223,7 +254,7 @@ impl Store<'_> {
             check(&bucket)?;
             let mut settings = bucket.settings.clone();
             settings.set(document);
-            if settings == bucket.settings {
+            if settings == bucket.settings && !bucket.has_open_settings() {
                 return Ok(());
             }
 

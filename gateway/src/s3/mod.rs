@@ -8,7 +8,7 @@
 //!    verified under one key and served under another.
 //! 3. The library verifies the signature, and calls [`service`], which passes the call to a [`Store`].
 //! 4. The body's hash is known only at its end. An upload therefore fills a draft ([`payload`]), and gets its
-//!    key afterwards ([`placement`]).
+//!    key afterwards ([`crate::placement`]).
 //!
 //! A browser's preflight and its upload of a [`form`] do not pass through the library.
 
@@ -29,7 +29,6 @@ mod multipart;
 mod object;
 mod objects;
 mod payload;
-mod placement;
 mod record;
 mod request;
 mod response;
@@ -37,6 +36,7 @@ mod service;
 mod slot;
 mod versions;
 
+pub use bucket::check_removable;
 pub use lifecycle::sweep;
 pub use slot::Turns;
 
@@ -44,8 +44,7 @@ use crate::Gateway;
 use crate::http::{self, Refusal, Request, Response};
 use crate::tenants::{Caller, Tenant};
 use buckets::cors;
-use dfs_client::{Cred, FileSystem};
-use errors::Error;
+use dfs_client::FileSystem;
 use hyper::{Method, StatusCode};
 use request::signature::{self, Claim};
 use request::target::Target;
@@ -125,6 +124,10 @@ async fn serve(caller: &Caller, target: &Target, request: Request) -> S3Result<R
 
     let service = identify(caller, claim.as_ref()).await?;
     let (request, body_fault) = request::prepare(request, target, claim.as_ref()).await?;
+    // A link can have its content type in the query. The library would read such a form unverified.
+    if form::is_form(&request) {
+        return Err(s3_error!(InvalidArgument, "A form has its signature in its fields."));
+    }
 
     let is_verified = Arc::new(AtomicBool::new(false));
     let admission = request::Admission {
@@ -149,21 +152,20 @@ async fn identify(caller: &Caller, claim: Option<&Claim>) -> S3Result<Service> {
     let gateway = Arc::clone(&caller.gateway);
     if let Some(claim) = claim {
         let tenant = caller.authenticate(&claim.access_key, |_| true).await.map_err(explain)?;
-        return Ok(Service { gateway, tenant, anonymous: None });
+        return Ok(Service { gateway, tenant, is_anonymous: false });
     }
 
     let Some(tenant) = caller.anonymous().await.map_err(|cause| explain(Refusal::Unavailable(cause)))? else {
         return Err(s3_error!(AccessDenied, "The request is not signed."));
     };
-    let nobody = Cred { uid: Cred::NOBODY, gid: Cred::NOBODY, groups: Vec::new() };
-    let anonymous = Some(tenant.fs().await.map_err(Error::from)?.as_user(nobody));
-    Ok(Service { gateway, tenant, anonymous })
+    Ok(Service { gateway, tenant, is_anonymous: true })
 }
 
 fn configure_library(service: Service, claim: Option<Claim>, admission: request::Admission) -> S3Service {
     let secret_key = service.tenant.delegation.access_key().secret_key;
     let mut config = S3Config::default();
     config.xml_max_body_size = request::XML_BYTES_MAX;
+    config.post_object_max_file_size = 0;
 
     let mut builder = S3ServiceBuilder::new(service);
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));

@@ -8,7 +8,7 @@ use super::errors::{Result, refuse};
 use crate::attributes::Attributes;
 use crate::files::{self, Draft};
 use crate::http::{Parameters, text_header};
-use dfs_client::v1::{Kind, SetAttr, Timestamp};
+use dfs_client::v1::{Kind, Timestamp};
 use dfs_client::{Attr, FsResult, Inode};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
@@ -80,6 +80,9 @@ pub struct Content {
     /// The label of the version that it is.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,
+    /// Stands for the bucket and the key that it was stored under. A rename takes the record elsewhere.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub place: String,
     /// It was written with server-side encryption.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
@@ -187,11 +190,8 @@ impl Record {
 
     /// Stores it on a draft, bound to its size and to this modification time.
     pub async fn attach(&mut self, draft: &Draft, content: Content, mtime: Timestamp) -> FsResult<()> {
-        let inode = draft.file.inode().await?;
-        let attr = inode.set(SetAttr { mtime: Some(mtime), ..SetAttr::default() }).await?;
-
-        self.content = Some(Content { state: state(&attr), ..content });
-        self.store(&inode).await
+        self.content = Some(Content { state: state(&draft.stamp(mtime).await?), ..content });
+        self.store(&draft.file.inode().await?).await
     }
 
     pub async fn store(&self, inode: &Inode) -> FsResult<()> {
@@ -215,6 +215,10 @@ mod tests {
 
     prop_compose! {
         fn any_content()(
+            version in "([0-9a-f]{32}[a-d])?",
+            place in "([0-9a-f]{16})?",
+            part_checksums in any::<Vec<String>>(),
+            encrypted: bool,
             etag in "[0-9a-f]{32}(-[0-9]{1,5})?",
             checksum in option::of(("x-amz-checksum-[a-z0-9]+", ".*")),
             parts in any::<Vec<(u64, u16)>>(),
@@ -222,7 +226,8 @@ mod tests {
             source in option::of(r#"\{"mode":[1-9]{1,4},"gid":[1-9]{1,9},"has_acl":(true|false)\}"#),
         ) -> Content {
             let source = source.map(|json| serde_json::from_str(&json).unwrap());
-            Content { etag, checksum, parts, upload, source, ..Content::default() }
+            let state = (0, 0, 0);
+            Content { state, etag, checksum, parts, upload, source, part_checksums, version, place, encrypted }
         }
     }
 

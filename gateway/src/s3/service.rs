@@ -3,7 +3,6 @@
 use super::Store;
 use crate::Gateway;
 use crate::tenants::Tenant;
-use dfs_client::FileSystem;
 use s3s::{S3, S3Request, S3Response, S3Result, dto};
 use std::sync::Arc;
 
@@ -11,17 +10,14 @@ use std::sync::Arc;
 pub struct Service {
     pub gateway: Arc<Gateway>,
     pub tenant: Arc<Tenant>,
-    /// For an unsigned request: the tenant's files as nobody.
-    pub anonymous: Option<FileSystem>,
+    /// The request is not signed.
+    pub is_anonymous: bool,
 }
 
 impl Service {
     pub(super) async fn store(&self) -> S3Result<Store<'_>> {
         let store = Store::new(&self.gateway, &self.tenant).await?;
-        Ok(match &self.anonymous {
-            Some(fs) => Store { fs, is_anonymous: true, ..store },
-            None => store,
-        })
+        Ok(Store { is_anonymous: self.is_anonymous, ..store })
     }
 }
 

@@ -7,18 +7,19 @@
 //! A change that depends on the present object names that object to the masters, and fails if the key has
 //! another by then. The request then starts again ([`Attempts`]).
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Versioning};
 use super::errors::{Error, Result, custom, refuse};
 use super::object::Object;
-use super::placement::Placement;
-use super::record::Record;
+use super::record::{Content, Record};
 use super::{Store, key};
 use crate::files::{self, Draft, found};
+use crate::placement::Placement;
 use dfs_client::v1::Kind;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::{Attr, ErrorCode, FsResult, Inode, Replacing};
 use hyper::StatusCode;
 use parking_lot::Mutex;
+use s3s::crypto::{Checksum, Md5};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -37,13 +38,8 @@ impl Attempts {
 
     /// None: another request came first, and this one should try again.
     pub async fn outcome<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
-        use ErrorCode::{ErrorConflict, ErrorExists, ErrorNotFound, ErrorStale};
         match result {
-            Err(Error::FileSystem(error))
-                if matches!(error.code, ErrorConflict | ErrorExists | ErrorNotFound | ErrorStale) =>
-            {
-                self.pause().await.map(|()| None)
-            }
+            Err(Error::FileSystem(error)) if files::is_lost_race(&error) => self.pause().await.map(|()| None),
             result => result.map(Some),
         }
     }
@@ -108,30 +104,71 @@ impl Slot<'_> {
         self.store.tenant.turns.queue(&self.path).lock_owned().await
     }
 
+    /// From the bucket's handle: while other puts change the bucket, each lookup of it costs a query.
+    async fn resolve(&self, key: &str) -> FsResult<Inode> {
+        let mut inode = self.bucket.dir.clone();
+        for name in key.split_terminator('/') {
+            inode = inode.child(name.as_bytes()).await?;
+        }
+        Ok(inode)
+    }
+
     /// The object that has the key now. The key `a` never finds the directory `a/`.
     ///
     /// If the file is replaced before its record is read, the key is looked up again: it was never missing.
     pub async fn current(&self) -> Result<Option<Object>> {
         let mut attempts = Attempts::new();
         loop {
-            let inode = found(self.store.fs.inode(&self.path).await)?;
-            let Some(inode) = inode.filter(|inode| self.is_dir() || inode.is_file()) else { return Ok(None) };
+            let inode = found(self.resolve(self.key).await)?;
+            let is_of_kind = |inode: &Inode| if self.is_dir() { inode.is_dir() } else { inode.is_file() };
+            let Some(inode) = inode.filter(is_of_kind) else { return Ok(None) };
             match Object::load(inode, &self.store.tenant.attributes).await? {
                 None if !self.is_dir() => attempts.pause().await?,
-                object => return Ok(object),
+                Some(object) => return self.verify_label(object).await.map(Some),
+                None => return Ok(None),
             }
         }
+    }
+
+    /// For an object's record.
+    pub fn place(&self) -> String {
+        hex::encode(&Md5::checksum(self.path.as_bytes())[..8])
+    }
+
+    /// Drops the label of a file that was renamed to this key. Adds that of a file whose record the user may
+    /// not read: a bucket's writers replace and delete each other's private objects.
+    async fn verify_label(&self, mut object: Object) -> Result<Object> {
+        let may_be_unreadable = object.record == Record::default() && !object.inode.attr().bare;
+        if may_be_unreadable && self.bucket.versioning != Versioning::Off {
+            let tenants = &self.store.gateway.tenants;
+            let record = async {
+                Record::load(&tenants.own_inode(&object.inode).await?, &tenants.own_attributes).await
+            };
+            let content = found(record.await)?.and_then(|record| record.content);
+            let etag = object.etag().value().to_owned();
+            object.record.content = content.map(|Content { version, place, .. }| Content {
+                etag,
+                version,
+                place,
+                ..Content::default()
+            });
+        }
+
+        if let Some(content) = object.record.content.as_mut().filter(|content| content.place != self.place())
+        {
+            content.version.clear();
+            content.place.clear();
+        }
+        Ok(object)
     }
 
     /// A draft in the deepest directory of the key that exists. The others are created only when the upload
     /// is complete.
     pub async fn create_draft(&self) -> Result<Draft> {
-        let mut dir = files::parent(self.path.as_bytes());
-        while dir != b"/" {
-            match async { Draft::new(self.store.fs.inode(files::join(dir, b"")).await?).await }.await {
-                Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {
-                    dir = files::parent(dir);
-                }
+        let ends = self.key.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| at);
+        for end in ends.chain([0]) {
+            match async { Draft::new(self.resolve(&self.key[..end]).await?).await }.await {
+                Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
                 draft => return Ok(draft?),
             }
         }

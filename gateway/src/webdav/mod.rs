@@ -61,7 +61,11 @@ impl std::fmt::Debug for Share {
 
 /// The path in the cluster, without a slash at its end.
 fn fs_path(path: &DavPath) -> &[u8] {
-    path.as_bytes().strip_suffix(b"/").filter(|path| !path.is_empty()).unwrap_or(path.as_bytes())
+    match path.as_bytes() {
+        // The library has an empty path for the parent of a name in the root.
+        b"" | b"/" => b"/",
+        path => path.strip_suffix(b"/").unwrap_or(path),
+    }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -113,6 +117,7 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         "COPY" | "MOVE" => share.transfer(path, request.into_parts().0).await,
         // Some clients delete a tree file by file, which must not count as one removal each.
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
+            crate::s3::check_removable(&share.fs, fs_path(&path)).await?;
             Ok(Share { fs: share.fs.for_tree_removal(), ..share }.call_library(request).await)
         }
         "PROPFIND" => share.failures.clone().guard_listing(share.call_library(request).await).await,
@@ -153,6 +158,10 @@ impl Share {
         let Some(change) = times::of_patch(&request.body().bytes().unwrap_or_default())? else {
             return Ok(self.call_library(request).await);
         };
+
+        if !crate::files::owns(&self.fs, &self.fs.inode(path).await?) {
+            return Ok(times::refusal(path));
+        }
 
         let mut response = self.clone().call_library(request).await;
         if response.status() == StatusCode::MULTI_STATUS {

@@ -3,10 +3,11 @@
 
 use super::checksums::Checksums;
 use super::{Share, properties, stored_response, times};
-use crate::files::{Draft, found};
+use crate::files::{self, Draft, found};
 use crate::http::{self, Failure, Request, Response, text_header};
+use crate::placement::Placement;
 use dfs_client::v1::SetAttr;
-use dfs_client::{ErrorCode, FsError, FsResult, Inode, InodeNo};
+use dfs_client::{ErrorCode, FsError, FsResult, Inode, InodeNo, Replacing};
 use hyper::{HeaderMap, StatusCode, header};
 
 const CONDITIONS: [&str; 4] = ["if", "if-match", "if-none-match", "if-unmodified-since"];
@@ -39,7 +40,7 @@ impl Share {
         let mut stored = committed.map_err(|error| translate_commit_error(error, is_conditional))?;
 
         let mut response = stored_response(old.is_some());
-        if mtime.is_some() {
+        if mtime.is_some() && files::owns(&self.fs, &stored) {
             stored.set(SetAttr { mtime, ..SetAttr::default() }).await?;
             stored = self.fs.inode_by_number(InodeNo(stored.attr().ino)).await?;
             http::set(response.headers_mut(), "x-oc-mtime", "accepted");
@@ -50,6 +51,19 @@ impl Share {
         Ok(response)
     }
 
+    async fn replace_unchanged(&self, path: &[u8], draft: &Draft, old: &Inode) -> FsResult<()> {
+        old.check_writable().await?;
+        draft.file.inode().await?.inherit(old).await?;
+
+        let (dir, name) = files::split(path);
+        let mut placement = Placement::new(draft);
+        let placed = placement.place(&self.fs.inode(dir).await?, name, Replacing::Unchanged(old)).await;
+        placement.finish().await;
+
+        placed?;
+        draft.file.keep_version().await
+    }
+
     /// `old` is the file for which the conditions held.
     async fn commit(
         &self,
@@ -58,7 +72,6 @@ impl Share {
         old: Option<&Inode>,
         is_conditional: bool,
     ) -> FsResult<Inode> {
-        let mut lock = None;
         if let Some(old) = old {
             // A new inode would escape the lock.
             if self.tenant.locks.holds(old) {
@@ -67,20 +80,14 @@ impl Share {
                 return file.inode().await;
             }
 
-            // The lock excludes other conditional requests, also through other gateways.
-            if is_conditional {
-                lock = Some(old.try_lock(false).await?);
-                let attributes = &self.tenant.attributes;
-                if attributes.etag(&self.fs.inode(path).await?).await? != attributes.etag(old).await? {
-                    return Err(ErrorCode::ErrorStale.into());
-                }
-            }
             found(properties::copy(old, &draft.file).await)?;
         }
 
-        // Conditions that held for a missing file do not hold for one that has appeared since.
-        let may_replace = !is_conditional || lock.is_some();
-        draft.file.publish(path, may_replace).await?;
+        match old {
+            Some(old) if is_conditional => self.replace_unchanged(path, draft, old).await?,
+            // Conditions that held for a missing file do not hold for one that has appeared since.
+            _ => draft.file.publish(path, !is_conditional).await?,
+        }
         draft.file.inode().await
     }
 }
@@ -96,7 +103,12 @@ fn check_length(headers: &HeaderMap, received: u64) -> Result<(), Failure> {
 fn translate_commit_error(error: FsError, is_conditional: bool) -> Failure {
     match error.code {
         ErrorCode::ErrorIsDir => Failure::new(StatusCode::METHOD_NOT_ALLOWED, "This is a collection."),
-        ErrorCode::ErrorExists | ErrorCode::ErrorWouldBlock | ErrorCode::ErrorStale if is_conditional => {
+        ErrorCode::ErrorExists
+        | ErrorCode::ErrorConflict
+        | ErrorCode::ErrorWouldBlock
+        | ErrorCode::ErrorStale
+            if is_conditional =>
+        {
             Failure::new(StatusCode::PRECONDITION_FAILED, "Another request has changed the file.")
         }
         _ => error.into(),

@@ -1,9 +1,9 @@
 //! The file times that clients set. Windows sends them as properties, which the library confirms and ignores.
 
-use crate::http::{Failure, text_header};
+use crate::http::{self, Failure, Response, text_header};
 use chrono::DateTime;
 use dfs_client::v1::{SetAttr, Timestamp};
-use hyper::HeaderMap;
+use hyper::{HeaderMap, StatusCode};
 use xmltree::{Element, XMLNode};
 
 const WINDOWS_NAMESPACE: &str = "urn:schemas-microsoft-com:";
@@ -33,6 +33,20 @@ fn parse_date(property: &Element) -> Result<Timestamp, Failure> {
     let date = DateTime::parse_from_rfc2822(property.get_text().unwrap_or_default().trim())
         .map_err(|_| Failure::bad_request(format!("{} is not an HTTP date.", property.name)))?;
     Ok(Timestamp { seconds: date.timestamp(), nanos: 0 })
+}
+
+/// Only a file's owner may set its times. With another status than 207, the client's whole save would fail.
+pub fn refusal(path: &[u8]) -> Response {
+    let href = http::encode(path);
+    let xml = format!(
+        "<D:multistatus xmlns:D=\"DAV:\"><D:response><D:href>{href}</D:href><D:propstat><D:prop>\
+         <Win32LastModifiedTime xmlns=\"{WINDOWS_NAMESPACE}\"/></D:prop>\
+         <D:status>HTTP/1.1 403 Forbidden</D:status></D:propstat></D:response></D:multistatus>"
+    );
+
+    let mut response = http::response("application/xml", xml);
+    *response.status_mut() = StatusCode::MULTI_STATUS;
+    response
 }
 
 /// Whether the library has refused a property of a PROPPATCH, and with it all others.

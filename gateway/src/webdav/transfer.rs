@@ -95,6 +95,10 @@ impl Share {
         let deep = text_header(&head.headers, "depth") != Some("0");
         let action = if head.method == "MOVE" { Action::Move } else { Action::Copy { deep } };
 
+        if old.is_some() {
+            crate::s3::check_removable(&self.fs, fs_path(&to)).await?;
+        }
+
         // In a task, so that a disconnection does not stop it halfway.
         let task = tokio::spawn(async move {
             self.replace(&head, action, fs_path(&from), fs_path(&to), old.as_ref()).await?;

@@ -11,12 +11,13 @@ use super::grants::Grants;
 use super::posix::{ALL, Access, SEARCH};
 use crate::files::{DIR_MODE, found};
 use crate::s3::Store;
-use crate::s3::bucket::Bucket;
+use crate::s3::bucket::{ARCHIVE_NAME, Bucket};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::record::Record;
-use crate::sorted_dirs::child;
+use crate::sorted_dirs::{PARALLEL, View, child, children};
 use dfs_client::v1::SetAttr;
 use dfs_client::{FsResult, Inode, InodeNo};
+use futures::future::try_join_all;
 
 /// The kinds of a bucket's default ACL. Both managed ones give new files the mode 0600.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -129,10 +130,46 @@ impl Store<'_> {
         let new =
             Access::of_mode(if stays_searchable { 0o711 } else { 0o700 }).with_grants(grants, top.attr());
 
+        // A grant lets its grantee search the bucket, and so read each file that has the usual mode.
+        if management == Management::Later && !grants.0.is_empty() {
+            self.close_files(top).await?;
+        }
+
         // Below the bucket first: a repeated request recognises those directories by the bucket's old ACL.
         management.default_acl().store_default(top).await?;
         self.update_dirs(top, &old, &new, management).await?;
         Ok(new.store(top).await?)
+    }
+
+    /// Makes the user's files and versions private if nobody has chosen their permissions.
+    async fn close_files(&self, bucket: &Inode) -> Result<()> {
+        let mut pending = vec![(bucket.clone(), View::Files)];
+        pending.extend(found(bucket.child(ARCHIVE_NAME).await)?.map(|top| (top, View::Archive)));
+
+        while let Some((dir, view)) = pending.pop() {
+            let names = match found(self.tenant.dirs.view(&dir, view).await) {
+                Err(error) if error.code == dfs_client::ErrorCode::ErrorAccess => continue,
+                names => names?.unwrap_or_default(),
+            };
+            for batch in names.chunks(PARALLEL) {
+                let entries = children(&dir, batch.to_vec()).await?.into_iter().map(|(_, entry)| entry);
+                let (dirs, files): (Vec<_>, Vec<_>) = entries.partition(Inode::is_dir);
+                try_join_all(files.iter().map(|file| self.close_file(file))).await?;
+                pending.extend(dirs.into_iter().map(|dir| (dir, view)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn close_file(&self, file: &Inode) -> FsResult<()> {
+        let is_usual = file.attr().mode & 0o7777 == crate::files::FILE_MODE && !file.attr().has_acl;
+        if is_usual
+            && self.owns(file)
+            && found(Record::load(file, &self.tenant.attributes).await)?.is_some_and(|record| !record.granted)
+        {
+            found(super::private().store(file).await)?;
+        }
+        Ok(())
     }
 
     /// Directories with permissions of their own keep them, as does everything below them.
@@ -149,7 +186,8 @@ impl Store<'_> {
             for name in names.iter().filter(|name| name.ends_with(b"/")) {
                 let Some(dir) = child(&parent, name).await? else { continue };
                 let access = Access::load(&dir).await?;
-                let is_usual = [DIR_MODE, FROM_START_MODE, LATER_MODE].map(Access::of_mode).contains(&access)
+                let is_usual = access == Access::of_mode(DIR_MODE)
+                    || Access::load_default(&dir).await?.as_ref() == Some(&access)
                     || [old, new].into_iter().any(|bucket| access == following(bucket, top, &dir));
                 if !is_usual || Management::of(&dir).await? == Management::Foreign {
                     continue;
@@ -178,7 +216,7 @@ impl Store<'_> {
 
         let ino = InodeNo(dir.attr().ino);
         let change = SetAttr { uid: Some(owner), gid: Some(bucket.attr().gid), ..SetAttr::default() };
-        self.gateway.tenants.own_fs().await?.inode_by_number(ino).await?.set(change).await?;
+        self.gateway.tenants.own_inode(&dir).await?.set(change).await?;
         self.fs.inode_by_number(ino).await.map(Some)
     }
 }

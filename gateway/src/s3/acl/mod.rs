@@ -213,10 +213,17 @@ impl Store<'_> {
         // A document lists all grants, also those that came from the default ACL.
         let base =
             if document.is_some() { private() } else { slot.default_access().await?.unwrap_or_else(private) };
-        for copy in copies.all() {
-            base.clone().with_grants(&request.grants, copy.inode.attr()).store(&copy.inode).await?;
+        let is_closed = slot.is_behind_closed_dir().await?;
+        if let Some(twin) = &copies.twin {
+            let access = if is_closed {
+                private()
+            } else {
+                base.clone().with_grants(&request.grants, twin.inode.attr())
+            };
+            access.store(&twin.inode).await?;
         }
         if let Some(visible) = &copies.visible {
+            base.with_grants(&request.grants, visible.inode.attr()).store(&visible.inode).await?;
             Record { granted: true, ..visible.record.clone() }.store(&visible.inode).await?;
         }
         Ok(S3Response::new(dto::PutObjectAclOutput::default()))
@@ -237,7 +244,7 @@ impl Slot<'_> {
     /// Gives a draft its owner and its permissions. Returns whether it has grants from S3.
     ///
     /// As on a mount, replacing a file needs the permission to write it, and keeps its permissions. In a
-    /// managed bucket the bucket's ACL decides, and each object starts anew.
+    /// managed bucket the bucket's ACL decides, and no object inherits permissions.
     pub async fn set_permissions(
         &self,
         draft: &Draft,
@@ -249,7 +256,7 @@ impl Slot<'_> {
             return Ok(false);
         }
 
-        let mut starts_anew = request.is_deliberate;
+        let mut resets_acl = request.is_deliberate;
         if let Some(old) = old {
             let is_managed = Management::of(&self.bucket.dir).await?.is_managed();
             let is_plainly_writable = self.store.owns(&old.inode) && old.inode.attr().mode >> 6 & WRITE != 0;
@@ -257,15 +264,19 @@ impl Slot<'_> {
                 old.inode.check_writable().await?;
             }
             draft.file.inode().await?.inherit(&old.inode).await?;
-            starts_anew |= is_managed || (old.record.granted && old.inode.attr().has_acl);
+
+            // An upload by another protocol keeps the ACL, and loses the record.
+            let is_public = Access::load(&old.inode).await?.anonymous() != 0;
+            let ends_acl = old.record.granted || request.is_given || is_public;
+            resets_acl |= is_managed || (ends_acl && old.inode.attr().has_acl);
         }
-        if !starts_anew && request.grants.0.is_empty() {
+        if !resets_acl && request.grants.0.is_empty() {
             return Ok(false);
         }
 
         self.store.open_for_object_grants(self.bucket, &request.grants).await?;
         let file = draft.file.inode().await?;
-        let base = if starts_anew {
+        let base = if resets_acl {
             self.default_access().await?.unwrap_or_else(private)
         } else {
             Access::load(&file).await?

@@ -109,7 +109,9 @@ impl Store<'_> {
         }
 
         let is_abandoned = is_temporary_file(name) && is_expired(self.fs, entry.attr(), ABANDONED_S);
-        if !is_abandoned && Object::load(entry.clone(), &self.tenant.attributes).await?.is_some() {
+        let is_object =
+            entry.is_file() || Object::load(entry.clone(), &self.tenant.attributes).await?.is_some();
+        if is_object && !is_abandoned {
             refuse!(BucketNotEmpty, "The bucket has objects, versions or delete markers.");
         }
         Ok(())

@@ -86,6 +86,11 @@ async fn read_fields(request: Request) -> Result<(Fields, multer::Field<'static>
             has_reached_file.store(true, Ordering::Relaxed);
             let file_name =
                 field.file_name().unwrap_or_default().rsplit(['/', '\\']).next().unwrap_or_default();
+            let uses: usize = fields.values().map(|value| value.matches("${filename}").count()).sum();
+            if uses * file_name.len() > FIELD_BYTES_MAX {
+                refuse!(MalformedPOSTRequest, "With the file's name, the fields exceed 64 KiB.");
+            }
+
             for value in fields.values_mut() {
                 *value = value.replace("${filename}", file_name);
             }
@@ -178,7 +183,7 @@ impl Store<'_> {
         payload::fill(&mut draft, pieces, &mut digests, *policy.sizes.end()).await?;
         payload::check_size(draft.size, &policy.sizes)?;
         let content = digests.verify(&HeaderMap::new())?;
-        self.commit(&bucket.name, key, NewObject { draft, record, content }, &options).await
+        self.commit(&bucket, key, NewObject { draft, record, content }, &options).await
     }
 }
 

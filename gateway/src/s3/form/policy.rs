@@ -102,7 +102,7 @@ impl Policy {
         Some(())
     }
 
-    /// Whoever holds the form can add fields, so each must have a condition.
+    /// The holder of a form can add fields, so each must have a condition.
     pub fn check(&self, fields: &Fields, now_ms: u64) -> Result<()> {
         if self.expires_ms <= now_ms.cast_signed() {
             refuse!(AccessDenied, "The policy has expired.");

@@ -15,7 +15,8 @@ static RUNNING: Semaphore = Semaphore::const_new(4);
 pub(super) fn start(attributes: Arc<Attributes>, end: Level, count: usize) {
     let Ok(running) = RUNNING.try_acquire() else { return };
     tokio::spawn(async move {
-        let (attributes, end) = (&attributes, &end);
+        let attributes = &attributes;
+        let end = &end;
         join_all((end.next.saturating_sub(1)..end.next + count).map(|index| async move {
             let name = end.names.get(index).filter(|name| !name.ends_with(b"/"))?;
             Object::load(child(&end.dir, name).await.ok()??, attributes).await.ok().map(drop)

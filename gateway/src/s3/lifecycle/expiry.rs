@@ -12,7 +12,8 @@ use crate::s3::errors::{Error, Result};
 use crate::s3::key_walk::{Listed, Selection};
 use crate::s3::object::Object;
 use crate::s3::slot::Slot;
-use crate::s3::versions::History;
+use crate::s3::versions::label::Label;
+use crate::s3::versions::{History, stored_label};
 use dfs_client::ErrorCode;
 use futures::StreamExt;
 use s3s::S3ErrorCode;
@@ -75,6 +76,13 @@ impl Slot<'_> {
             return self.confirm_removal(&history).await;
         }
 
+        // So have those that a mount has replaced. The new twin records that time.
+        let is_from_mount = history.current.as_ref().is_some_and(|object| stored_label(object).is_none());
+        let lacks_twin = history.labels.current.is_some_and(|label| !history.labels.is_archived(label));
+        if is_from_mount && lacks_twin && !history.labels.archived.is_empty() {
+            return self.preserve(&history).await;
+        }
+
         self.expire_noncurrent(rules, &history).await?;
         self.expire_current(rules, history.current.as_ref()).await?;
 
@@ -103,6 +111,15 @@ impl Slot<'_> {
         Ok(())
     }
 
+    /// When a version took the place of another. A rename can bring one whose label is much older.
+    async fn arrival_ms(&self, history: &History, successor: Label, replaced: Label) -> Result<u64> {
+        let time = match &history.current {
+            Some(current) if successor < replaced => current.inode.attr().ctime,
+            _ => self.archived(history, successor).await?.and_then(|twin| twin.inode.attr().btime),
+        };
+        Ok(time.unwrap_or_default().millis())
+    }
+
     /// A locked version stays until a pass after its lock has ended.
     async fn expire_noncurrent(&self, rules: &Rules, history: &History) -> Result<()> {
         let all: Vec<_> = history.labels.all().collect();
@@ -113,6 +130,7 @@ impl Slot<'_> {
                 continue;
             }
 
+            let since_ms = since_ms.max(self.arrival_ms(history, pair[0], label).await?);
             let Some(twin) = self.archived(history, label).await? else { continue };
             let subject = if label.is_marker {
                 Subject { key: self.key, content: None }

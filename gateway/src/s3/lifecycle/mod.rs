@@ -10,7 +10,6 @@ use super::Store;
 use super::bucket::Bucket;
 use super::errors::{Result, custom};
 use super::object::Object;
-use super::versions::stored_label;
 use crate::http;
 use chrono::DateTime;
 use hyper::{HeaderMap, StatusCode};
@@ -25,11 +24,12 @@ fn subject<'s>(key: &'s str, object: &'s Object) -> Subject<'s> {
     Subject { key, content: Some((object.size(), &object.record.tags)) }
 }
 
-/// A file that was copied in through a mount may have an old modification time, but is no older than its inode.
+/// A file that was copied or moved here by other means may have an old modification time, but not an old ctime.
 fn created_ms(object: &Object) -> u64 {
-    let born_ms = object.inode.attr().btime.unwrap_or_default().millis();
-    let modified_ms = object.mtime().unwrap_or_default().millis();
-    stored_label(object).map_or(born_ms.max(modified_ms), |label| label.time().millis())
+    let was_put_here = object.record.content.as_ref().is_some_and(|content| !content.place.is_empty());
+    let is_dated = was_put_here && object.inode.is_file();
+    let time = if is_dated { object.mtime() } else { object.inode.attr().ctime };
+    time.unwrap_or_default().millis()
 }
 
 impl Store<'_> {

@@ -45,7 +45,7 @@ impl Filter {
 
         let all = filter.and.unwrap_or_default();
         Ok(Self {
-            prefix: filter.prefix.or(all.prefix).unwrap_or_default(),
+            prefix: filter.prefix.or(all.prefix).or_else(|| rule.prefix.clone()).unwrap_or_default(),
             tags: all.tags.into_iter().flatten().chain(filter.tag).collect(),
             larger_than: filter.object_size_greater_than.or(all.object_size_greater_than),
             smaller_than: filter.object_size_less_than.or(all.object_size_less_than),

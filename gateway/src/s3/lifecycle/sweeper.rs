@@ -10,7 +10,7 @@ use crate::files::found;
 use crate::identities::{self, Identity};
 use crate::s3::Store;
 use crate::s3::bucket::Bucket;
-use crate::s3::errors::Result;
+use crate::s3::errors::{Result, refuse};
 use crate::s3::multipart::{Staging, is_expired};
 use crate::s3::record::Record;
 use crate::sorted_dirs::{SortedDirs, child, without_slash};
@@ -42,24 +42,29 @@ pub async fn sweep(gateway: &Gateway) {
 
 async fn pass(gateway: &Gateway) -> FsResult<()> {
     let tenants = &gateway.tenants;
-    let fs = tenants.own_fs().await?;
+    for (root, uids) in identities::users_by_root(&tenants.admin, &gateway.config.user()).await? {
+        if let Err(error) = found(sweep_root(gateway, root, &uids).await) {
+            tracing::warn!(%error, %root, "cannot list an identity's buckets for their lifecycle rules");
+        }
+    }
+    Ok(())
+}
 
-    for (ino, uids) in identities::users_by_root(&tenants.admin, &gateway.config.user()).await? {
-        let Some(root) = found(fs.inode_by_number(ino).await)? else { continue };
-        let names = found(SortedDirs::new().names(&root).await)?.unwrap_or_default();
+async fn sweep_root(gateway: &Gateway, ino: InodeNo, uids: &BTreeSet<u32>) -> FsResult<()> {
+    let tenants = &gateway.tenants;
+    let root = tenants.own_fs().await?.inode_by_number(ino).await?;
 
-        for entry in names.iter().filter(|name| name.ends_with(b"/")) {
-            let (Ok(name), Some(dir)) = (str::from_utf8(without_slash(entry)), child(&root, entry).await?)
-            else {
-                continue;
-            };
-            let swept = async {
-                let bucket = Bucket::load(name, dir, &tenants.own_attributes).await?;
-                sweep_bucket(gateway, ino, &bucket, &uids).await
-            };
-            if let Err(error) = swept.await {
-                tracing::warn!(%error, bucket = ?name, "a bucket's lifecycle rules and uploads were not handled");
-            }
+    for entry in SortedDirs::new().names(&root).await?.iter().filter(|name| name.ends_with(b"/")) {
+        let Ok(name) = str::from_utf8(without_slash(entry)) else { continue };
+        let Some(dir) = child(&root, entry).await? else { continue };
+
+        let swept = async {
+            let bucket = Bucket::load(name, dir, &tenants.own_attributes).await?;
+            sweep_bucket(gateway, ino, &bucket, uids).await
+        };
+        if let Err(error) = swept.await {
+            gateway.metrics.failed_expiries.add(1);
+            tracing::warn!(%error, bucket = ?name, "a bucket's lifecycle rules and uploads were not handled");
         }
     }
     Ok(())
@@ -77,6 +82,10 @@ async fn sweep_bucket(gateway: &Gateway, root: InodeNo, bucket: &Bucket, uids: &
     }
 
     let Some(author) = bucket.settings_file.as_ref().filter(|_| rules.is_some()) else { return Ok(()) };
+    if bucket.has_open_settings() {
+        refuse!(AccessDenied, "Other users may write the bucket's settings: store its rules again.");
+    }
+
     let is_author = |one: &&Identity| one.root == root && one.uid == author.attr().uid && !one.is_read_only;
     let Some(identity) = tenants.identities().await?.iter().find(is_author).map(|one| one.id) else {
         tracing::debug!(bucket = ?bucket.name, "no identity with this root can apply the bucket's rules");

@@ -58,7 +58,11 @@ impl Store<'_> {
     /// The pin records it where not even root can undo it.
     pub async fn enable_object_lock(&self, name: &str) -> Result<()> {
         self.set_versioning(name, true).await?;
-        Ok(self.bucket_dir(name).await?.pin().await?)
+        let bucket = self.bucket(name).await?;
+        if bucket.settings.get::<Configuration>().is_none() {
+            self.configure(name, Some(&without_default())).await?;
+        }
+        Ok(bucket.dir.pin().await?)
     }
 
     pub async fn get_object_lock_configuration(
@@ -96,8 +100,8 @@ impl Store<'_> {
             refuse!(AccessDenied, "This identity may retain an object for at most {seconds_max} s.");
         }
 
-        bucket.dir.pin().await?;
         self.configure(&input.bucket, Some(&configuration)).await?;
+        bucket.dir.pin().await?;
         Ok(dto::PutObjectLockConfigurationOutput::default())
     }
 }

@@ -6,7 +6,7 @@
 use super::staging::Staging;
 use super::{Upload, checksums};
 use crate::files::found;
-use crate::s3::bucket::Bucket;
+use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::object::Object;
@@ -69,10 +69,10 @@ impl Store<'_> {
         }
 
         let selected = self.select(bucket, &input.key, None).await?;
-        let lacks_lock = bucket.has_object_lock()
+        let is_unfinished = bucket.versioning == Versioning::Enabled
             && Staging::new(self.fs, &bucket.dir).find(&input.upload_id).await?.is_some()
-            && slot.lock_headers(&selected).await?.is_empty();
-        Ok((is_done(&selected.object) && !lacks_lock)
+            && slot.twin_of(&selected).await?.is_none();
+        Ok((is_done(&selected.object) && !is_unfinished)
             .then_some(Stored { object: selected.object, id: selected.id }))
     }
 
@@ -88,8 +88,10 @@ impl Store<'_> {
         let sizes: Vec<_> = parts.iter().map(Object::size).collect();
         check_sizes(&sizes)?;
 
+        let mut conditions = upload.options();
+        conditions.extend(request.clone());
         let options = WriteOptions {
-            conditions: Preconditions::of_request(request),
+            conditions: Preconditions::of_request(&conditions),
             is_encrypted: upload.is_encrypted(),
             ..self.write_options(bucket, &upload.options()).await?
         };
@@ -116,7 +118,7 @@ impl Store<'_> {
             ..Content::default()
         };
         let record = Record { key: String::new(), options: Default::default(), ..upload.record };
-        self.commit(&bucket.name, &input.key, NewObject { draft, record, content }, &options).await
+        self.commit(bucket, &input.key, NewObject { draft, record, content }, &options).await
     }
 
     async fn find_parts(&self, upload: &Upload, listed: &[dto::CompletedPart]) -> Result<Vec<Object>> {

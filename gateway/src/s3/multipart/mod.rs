@@ -35,7 +35,8 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 /// The beginnings of the headers that take effect when an upload is completed.
-const DEFERRED_HEADERS: [&str; 6] = [
+const DEFERRED_HEADERS: [&str; 7] = [
+    "if-",
     "x-amz-acl",
     "x-amz-checksum-algorithm",
     "x-amz-checksum-type",

@@ -23,7 +23,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Data that was not written with encryption may be older than the cluster's, and so is written anew.
+    /// Data that was not written with encryption may be older than the cluster's, and so is written again.
     pub async fn append_to(&self, draft: &mut Draft, range: Range<u64>, is_encrypted: bool) -> FsResult<()> {
         match &self.file {
             Some(file) if is_encrypted && !self.selected.object.is_encrypted() => {
@@ -117,8 +117,7 @@ impl Store<'_> {
 
         let content = Content { upload: String::new(), ..original.content() };
         let content = with_requested_checksum(content, &headers, &draft).await?;
-        let stored =
-            self.commit(&bucket.name, &input.key, NewObject { draft, record, content }, &options).await?;
+        let stored = self.commit(&bucket, &input.key, NewObject { draft, record, content }, &options).await?;
 
         let copy = &stored.object;
         let result = dto::CopyObjectResult {

@@ -7,6 +7,7 @@ use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::slot::{Attempts, Slot};
 use crate::s3::versions::file_versions;
+use crate::s3::versions::label::Label;
 use futures::StreamExt;
 use s3s::{S3Error, S3Request, S3Response, dto};
 
@@ -39,7 +40,7 @@ impl Slot<'_> {
             Some(id) => self.delete_version(id, conditions, bypasses).await?,
             None => self.delete_latest(conditions).await?,
         };
-        Ok(Deleted { marker: label.filter(|label| label.is_marker).map(|marker| marker.id()) })
+        Ok(Deleted { marker: label.filter(|label| label.is_marker).map(Label::id) })
     }
 
     async fn delete_file(&self, version: Option<&str>, conditions: &Preconditions) -> Result<()> {

@@ -6,20 +6,23 @@
 
 use crate::files::Draft;
 use crate::http::text_header;
+use crate::placement::Placement;
 use crate::s3::acl::AclRequest;
 use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::object::Object;
-use crate::s3::placement::Placement;
-use crate::s3::record::{Content, Record};
+use crate::s3::record::{Content, Record, state};
 use crate::s3::slot::{Attempts, Slot};
 use crate::s3::{Store, payload};
-use dfs_client::v1::{ChangeLock, Timestamp};
+use dfs_client::v1::ChangeLock;
 use dfs_client::{Inode, Replacing};
 use hyper::HeaderMap;
 use s3s::{S3Request, S3Response, dto};
-use std::time::SystemTime;
+use std::time::Duration;
+
+/// After a longer upload, the bucket's settings are read again.
+const SETTINGS_TTL: Duration = Duration::from_millis(100);
 
 /// A complete upload.
 pub struct NewObject {
@@ -80,24 +83,28 @@ impl Store<'_> {
     /// Gives a complete draft its key, if the request's conditions hold.
     pub async fn commit(
         &self,
-        bucket: &str,
+        bucket: &Bucket,
         key: &str,
-        new: NewObject,
+        mut new: NewObject,
         options: &WriteOptions,
     ) -> Result<Stored> {
         if key.ends_with('/') && new.draft.size > 0 {
             refuse!(InvalidArgument, "A key that ends with '/' is a directory, and cannot have content.");
         }
 
+        new.content.state = state(&new.draft.stamp(self.fs.now()).await?);
         let mut placement = Placement::new(&new.draft);
         let mut attempts = Attempts::new();
+        let mut is_recent = bucket.loaded_at.elapsed() < SETTINGS_TTL;
         let stored = loop {
-            // The bucket's settings may have changed during the upload.
-            let bucket = match self.bucket(bucket).await {
-                Ok(bucket) => bucket,
+            let reloaded =
+                if std::mem::take(&mut is_recent) { None } else { Some(self.bucket(&bucket.name).await) };
+            let reloaded = match reloaded.transpose() {
+                Ok(reloaded) => reloaded,
                 Err(error) => break Err(error),
             };
-            let slot = self.slot(&bucket, key)?;
+
+            let slot = self.slot(reloaded.as_ref().unwrap_or(bucket), key)?;
             match attempts.outcome(slot.try_commit(&new, options, &mut placement).await).await {
                 Ok(None) => {}
                 Ok(Some(stored)) => break Ok(stored),
@@ -125,8 +132,7 @@ impl Store<'_> {
         let mut draft = self.slot(&bucket, &input.key)?.create_draft().await?;
 
         let content = payload::receive(&mut draft, input.body, &headers, trailing_headers.as_ref()).await?;
-        let stored =
-            self.commit(&bucket.name, &input.key, NewObject { draft, record, content }, &options).await?;
+        let stored = self.commit(&bucket, &input.key, NewObject { draft, record, content }, &options).await?;
 
         let mut headers = super::describe_stored(&stored.object, stored.id.as_deref());
         headers.extend(payload::confirmation(stored.object.checksum()));
@@ -163,9 +169,18 @@ impl Slot<'_> {
             return self.try_commit_version(new, options, placement).await;
         }
 
-        let old = self.current().await?;
-        check_conditions(&options.conditions, old.as_ref()).await?;
-        let (dir, object) = self.prepare(new, options, old.as_ref(), String::new()).await?;
+        // The masters check no condition for the record of a directory.
+        let _turn = if self.is_dir() { Some(self.wait_for_turn().await) } else { None };
+
+        let describe = async {
+            let old = self.current().await?;
+            check_conditions(&options.conditions, old.as_ref()).await?;
+            Result::Ok((self.prepare(new, options, old.as_ref(), String::new()).await?, old))
+        };
+        let (synced, described) = tokio::join!(new.draft.sync(), describe);
+        synced?;
+        let ((dir, object), old) = described?;
+
         let replacing = replacing(old.as_ref(), !options.conditions.is_empty());
         self.publish(&dir, placement, &object.record, replacing).await?;
 
@@ -183,6 +198,7 @@ impl Slot<'_> {
         options: &WriteOptions,
         placement: &mut Placement<'_>,
     ) -> Result<Stored> {
+        new.draft.sync().await?;
         let _turn = self.wait_for_turn().await;
         let history = self.history().await?;
         let old = history.current.as_ref();
@@ -207,7 +223,7 @@ impl Slot<'_> {
         Ok(Stored { object, id: Some(label.id()) })
     }
 
-    /// Does all but give the draft its name. Returns the directory for that, and the object that it will be.
+    /// Gives the draft its permissions and its record. Returns its directory, and the object that it will be.
     async fn prepare(
         &self,
         new: &NewObject,
@@ -218,12 +234,11 @@ impl Slot<'_> {
         let dir = self.make_dirs().await?;
         let granted = self.set_permissions(&new.draft, old, &options.acl).await?;
 
-        let mut record = Record { granted, ..new.record.clone() };
-        let content = Content { version, encrypted: options.is_encrypted, ..new.content.clone() };
-        record.attach(&new.draft, content, Timestamp::from_system(SystemTime::now())).await?;
-        new.draft.file.sync().await?;
-
+        let content =
+            Content { version, place: self.place(), encrypted: options.is_encrypted, ..new.content.clone() };
+        let record = Record { granted, content: Some(content), ..new.record.clone() };
         let inode = new.draft.file.inode().await?;
+        record.store(&inode).await?;
         Ok((dir, Object::new(inode, record, &self.store.tenant.attributes).await?))
     }
 }

@@ -19,9 +19,12 @@ use signature::Claim;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use target::Target;
+use tokio::sync::Semaphore;
 
 /// The library must know a body's length to verify its hash, so a body without one is read into memory.
 const UNKNOWN_LENGTH_BYTES_MAX: usize = 1 << 20;
+/// The bodies that are being read in that way, before their signatures are verified.
+static BUFFERING: Semaphore = Semaphore::const_new(64);
 const OBJECT_SUBRESOURCES: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
 
 pub async fn prepare(
@@ -53,6 +56,9 @@ async fn supply_length(request: &mut Request) -> Result<()> {
     // Nothing reads this length if the body is not signed.
     let mut length = 0;
     if payload != "UNSIGNED-PAYLOAD" {
+        let Ok(_buffering) = BUFFERING.try_acquire() else {
+            refuse!(SlowDown, "Too many signed uploads have no length.")
+        };
         let Ok(body) = request.body_mut().store_all_limited(UNKNOWN_LENGTH_BYTES_MAX).await else {
             refuse!(
                 MissingContentLength,
@@ -76,7 +82,7 @@ pub struct Admission {
 #[async_trait::async_trait]
 impl S3Access for Admission {
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
-        if context.credentials().is_none() != self.service.anonymous.is_some() {
+        if context.credentials().is_none() != self.service.is_anonymous {
             return Err(s3_error!(AccessDenied));
         }
         self.is_verified.store(true, Ordering::Relaxed);

@@ -89,7 +89,12 @@ fn claim_version_2(headers: &HeaderMap, query: &Parameters) -> S3Result<Claim> {
         let is_covered = name.as_str().starts_with("x-amz-") || name.as_str().starts_with("content-");
         is_covered && str::from_utf8(value.as_bytes()).is_err()
     });
-    if has_repeated || has_binary {
+    // The signed text has the values unescaped, so a parameter could be moved into the one before it.
+    let hides_parameter = query.0.iter().any(|(_, value)| {
+        let value = String::from_utf8_lossy(value);
+        ["&versionId=", "&uploadId=", "&response-"].into_iter().any(|name| value.contains(name))
+    });
+    if has_repeated || has_binary || hides_parameter {
         return Err(s3_error!(AccessDenied, "A header or a parameter is not signed."));
     }
     Ok(Claim { access_key: query.text("AWSAccessKeyId").to_owned(), is_version_2: true })

@@ -16,7 +16,7 @@ const LIST_BUCKETS_PARAMETERS: [&str; 4] = ["bucket-region", "continuation-token
 enum Style {
     Path,
     VirtualHost,
-    /// The path has the bucket, unless the client believes that this unlisted host name does.
+    /// The path has the bucket, unless the client has put it into this unlisted host name.
     Unknown(String),
 }
 
@@ -75,6 +75,11 @@ impl S3Host for Target {
 impl Store<'_> {
     /// A virtual-host request that is taken for one in path style would change another bucket.
     pub async fn check_unambiguous(&self, target: &Target, query: &Parameters) -> Result<()> {
+        let may_have_bucket = matches!(&target.style, Style::Unknown(host) if host.contains('.'));
+        if may_have_bucket && !self.gateway.config.s3_domains.is_empty() {
+            refuse!(InvalidRequest, "The host name is not in the gateway's setting s3_domains.");
+        }
+
         for rival in target.rivals(query) {
             if found(self.fs.stat(format!("/{rival}/")).await)?.is_some() {
                 refuse!(

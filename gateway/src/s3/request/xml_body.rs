@@ -32,11 +32,21 @@ impl Fault {
 struct Check {
     left: usize,
     digests: Option<Digests>,
+    /// The two bytes before the next piece.
+    last: [u8; 2],
 }
 
 impl Check {
     /// The last piece fails, because the library may not read beyond it.
     fn pass(&mut self, piece: &[u8]) -> Result<()> {
+        // The library drops CDATA, which would make a rule for one prefix expire the whole bucket.
+        for &byte in piece {
+            if self.last == *b"<!" && byte == b'[' {
+                refuse!(MalformedXML, "CDATA sections are not supported.");
+            }
+            self.last = [self.last[1], byte];
+        }
+
         self.left = self.left.saturating_sub(piece.len());
         if let Some(digests) = &mut self.digests {
             digests.update(piece);
@@ -62,7 +72,7 @@ pub fn watch(request: Request, completes_upload: bool) -> Result<(Request, Fault
         headers if completes_upload => Some(Digests::of_md5(headers)?),
         headers => Some(Digests::new(headers)?),
     };
-    let mut check = Check { left, digests };
+    let mut check = Check { left, digests, last: [0; 2] };
 
     let recorded = fault.clone();
     *fault.0.lock() = Some(s3_error!(IncompleteBody, "The body is cut off, or does not match its SHA-256."));

@@ -1,13 +1,13 @@
 //! The archive: a hidden tree in the bucket, with a directory for each key and a file for each version.
 //!
-//! Whoever may write the bucket may add and delete versions. The archive's top admits only those users, and
+//! The writers of a bucket may add and delete versions. The archive's top admits only those users, and
 //! the directories below it admit all. A bucket's permissions can change through a mount, so each use compares
 //! them, and the gateway corrects the top on its own account.
 
 use crate::files::found;
 use crate::s3::Store;
 use crate::s3::acl::{ALL, Access, SEARCH, WRITE};
-use crate::s3::bucket::{ARCHIVE_NAME, ARCHIVE_XATTR, Bucket, Versioning};
+use crate::s3::bucket::{ARCHIVE_NAME, Bucket, Versioning};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::slot::Slot;
 use bytes::Bytes;
@@ -15,6 +15,8 @@ use dfs_client::v1::SetAttr;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::{ErrorCode, FsResult, Inode, InodeNo};
 
+/// Marks the top. Only root can set it. The number is the format's version.
+const ARCHIVE_XATTR: &[u8] = b"trusted.s3.archive.v1";
 const STICKY: u32 = 0o1000;
 
 async fn wanted_access(bucket: &Inode) -> FsResult<Access> {
@@ -68,7 +70,7 @@ impl Store<'_> {
         if !ino.is_live() || self.is_anonymous || is_in_step(&top, &bucket.dir).await? {
             return Ok(Some(top));
         }
-        correct(&self.gateway.tenants.own_fs().await?.inode_by_number(ino).await?).await?;
+        correct(&self.gateway.tenants.own_inode(&bucket.dir).await?).await?;
         Ok(found(bucket.dir.child(ARCHIVE_NAME).await)?)
     }
 
@@ -86,7 +88,12 @@ impl Store<'_> {
             format!("{}-{:016x}", dfs_client::TEMPORARY_PREFIX, rand::random::<u64>()).into_bytes();
         let top = bucket.dir.make_dir_with_mode(&temporary, 0o700).await?;
         let steps = async {
-            top.set_xattr(ARCHIVE_XATTR, Some(Bytes::from_static(b"1"))).await?;
+            self.gateway
+                .tenants
+                .own_inode(&top)
+                .await?
+                .set_xattr(ARCHIVE_XATTR, Some(Bytes::from_static(b"1")))
+                .await?;
             top.set_xattr(dfs_proto::acl::DEFAULT, None).await?;
             if top.attr().versions > 0 {
                 top.change_tree(Op::SetVersions(0)).await?;

@@ -71,9 +71,7 @@ impl Labels {
 
     /// All of them, beginning with the latest.
     pub fn all(&self) -> impl Iterator<Item = Label> {
-        let is_current = |label: &Label| {
-            self.current.is_some_and(|current| current.is_same(*label) || (current.is_null && label.is_null))
-        };
+        let is_current = |label: &Label| self.current.is_some_and(|current| current.shares_id(*label));
         let older = self.archived.iter().filter(move |label| !is_current(label));
         self.current.or(self.implied_marker()).into_iter().chain(older.copied())
     }
@@ -83,7 +81,14 @@ impl Labels {
     }
 
     pub fn is_archived(&self, label: Label) -> bool {
-        self.archived.iter().any(|archived| archived.is_same(label))
+        self.find_archived(label).is_some()
+    }
+
+    fn find_archived(&self, label: Label) -> Option<&Label> {
+        match self.archived.binary_search_by(|archived| label.cmp(archived)) {
+            Ok(at) => self.archived.get(at),
+            Err(_) => self.archived.iter().find(|archived| archived.is_same(label)),
+        }
     }
 
     /// A new version follows all others, also if the clocks disagree.
@@ -161,7 +166,7 @@ impl Slot<'_> {
 
     /// The archived file of a version or a marker.
     pub async fn archived(&self, history: &History, label: Label) -> Result<Option<Object>> {
-        let stored = history.labels.archived.iter().find(|archived| archived.is_same(label));
+        let stored = history.labels.find_archived(label);
         match (&history.dir, stored) {
             (Some(_), Some(stored)) if stored.is_null => self.load_archived(history.null.clone()).await,
             (Some(dir), Some(stored)) => self.archived_in(dir, *stored).await,

@@ -39,7 +39,9 @@ impl Label {
             is_marker,
             is_null,
         };
-        (label.to_string() == text).then_some(label)
+        let is_canonical =
+            text.len() == 33 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        is_canonical.then_some(label)
     }
 
     pub fn id(self) -> String {
@@ -49,6 +51,11 @@ impl Label {
     /// The time of a version that a mount has written is not fixed until it is archived, so it does not count.
     pub fn has_id(self, id: &str) -> bool {
         if self.is_null { id == NULL_ID } else { Self::parse(id).is_some_and(|other| self.is_same(other)) }
+    }
+
+    /// The archive may still have a version `null` that another has replaced.
+    pub fn shares_id(self, other: Self) -> bool {
+        self.is_same(other) || (self.is_null && other.is_null)
     }
 
     pub fn is_same(self, other: Self) -> bool {

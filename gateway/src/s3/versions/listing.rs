@@ -4,6 +4,7 @@
 use super::file_versions;
 use super::label::{Label, NULL_ID};
 use crate::files::found;
+use crate::http::xml_text;
 use crate::s3::acl::Users;
 use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::errors::{Result, refuse};
@@ -47,7 +48,7 @@ impl Row {
         let is_latest = Some(self.is_latest);
         match self.entry {
             Entry::Prefix => {
-                output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key })
+                output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });
             }
             Entry::Marker { label, .. } => {
                 let last_modified = Some(time(Some(label.time())));
@@ -103,6 +104,14 @@ impl Store<'_> {
             self.find_rows(&bucket, &Selection { prefix, delimiter, after, limit }, after_id).await?;
         let is_truncated = limit > 0 && rows.len() > limit;
         rows.truncate(limit);
+
+        // The client sends the last key back, and one that XML cannot express would arrive changed.
+        if is_truncated
+            && input.encoding_type.is_none()
+            && let Some(last) = rows.iter().rposition(|row| !row.key.contains(xml_text::is_illegal))
+        {
+            rows.truncate(last + 1);
+        }
 
         let last = rows.last().filter(|_| is_truncated);
         let mut output = dto::ListObjectVersionsOutput {
@@ -183,7 +192,9 @@ impl Store<'_> {
         let history = slot.history().await?;
         let all: Vec<_> = history.labels.all().collect();
         let first = if after_id.is_empty() { 0 } else { count_listed(&all, after_id) };
-        let (slot, history, key) = (&slot, &history, &key);
+        let slot = &slot;
+        let history = &history;
+        let key = &key;
 
         let load = |(at, label): (usize, Label)| async move {
             let entry = match slot.version(history, label).await? {

@@ -116,9 +116,17 @@ impl Slot<'_> {
         let (label, object) = match self.history().await {
             Ok(history) => {
                 let label = history.choose(Some(id))?;
+                // A `chmod` of the file does not reach its twin. It must not hide a locked one.
+                if let Some(current) = history.current.as_ref().filter(|current| current.inode.is_file())
+                    && history.labels.current == Some(label)
+                    && !self.bucket.has_object_lock()
+                {
+                    found(current.inode.read().await)?;
+                }
                 (label, self.version(&history, label).await?.ok_or_else(no_such_version)?)
             }
-            Err(error) if error.is_denial() => {
+            // No lock protects the file that has the key, so it cannot stand in for a locked version.
+            Err(error) if error.is_denial() && !self.bucket.has_object_lock() => {
                 let current = self.current().await?;
                 let label = current.as_ref().and_then(stored_label).filter(|label| label.has_id(id));
                 label.zip(current).ok_or(error)?

@@ -7,14 +7,15 @@
 use super::history::History;
 use super::label::{Label, nanos};
 use crate::files::found;
+use crate::placement::Placement;
 use crate::s3::bucket::Versioning;
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::Result;
-use crate::s3::placement::Placement;
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::Replacing;
 use dfs_client::v1::retention::Mode;
 use dfs_client::v1::{ChangeLock, Retention};
+use dfs_proto::attr::FLAG_IMMUTABLE;
 
 impl Slot<'_> {
     pub fn next_label(&self, history: &History, is_marker: bool) -> Label {
@@ -33,33 +34,33 @@ impl Slot<'_> {
     /// Returns the new marker. None: the request has conditions, and the key has no object.
     pub async fn delete_latest(&self, conditions: &Preconditions) -> Result<Option<Label>> {
         let mut attempts = Attempts::new();
-        let history = loop {
-            if let Some(history) = attempts.outcome(self.vacate(conditions).await).await? {
-                break history;
+        let (history, marker) = loop {
+            if let Some(vacated) = attempts.outcome(self.vacate(conditions).await).await? {
+                break vacated;
             }
         };
         if history.current.is_none() && !conditions.is_empty() {
             return Ok(None);
         }
 
-        let marker = self.next_label(&history, true);
-        while attempts.outcome(self.mark(marker).await).await?.is_none() {}
+        while attempts.outcome(self.mark(marker, &history).await).await?.is_none() {}
         self.prune().await;
         Ok(Some(marker))
     }
 
-    /// Takes the key from its object. Returns the history before that.
-    async fn vacate(&self, conditions: &Preconditions) -> Result<History> {
+    /// Takes the key from its object. Returns the history before that, and a marker that no later put precedes.
+    async fn vacate(&self, conditions: &Preconditions) -> Result<(History, Label)> {
         let history = self.history().await?;
+        let marker = self.next_label(&history, true);
         if let Some(current) = &history.current {
             conditions.check(current).await?;
             self.retire(&history).await?;
             self.remove(current, true).await?;
         }
-        Ok(history)
+        Ok((history, marker))
     }
 
-    async fn mark(&self, marker: Label) -> Result<()> {
+    async fn mark(&self, marker: Label, before: &History) -> Result<()> {
         let history = self.history().await?;
         if !history.labels.is_archived(marker) {
             self.add_marker(&history, marker).await?;
@@ -67,7 +68,8 @@ impl Slot<'_> {
 
         // The deletion of an earlier marker may have brought an older version back.
         let history = self.history().await?;
-        let is_older = |label: &Label| *label < marker && history.labels.is_archived(*label);
+        let is_older =
+            |label: &Label| before.labels.is_archived(*label) && history.labels.is_archived(*label);
         match (&history.current, history.labels.current.filter(is_older)) {
             (Some(current), Some(_)) => self.remove(current, true).await,
             _ => Ok(()),
@@ -95,14 +97,31 @@ impl Slot<'_> {
         }
         self.check_may_change().await?;
 
-        // An archived version `null` that the current one has replaced must not come back.
-        let stale_null = history.labels.archived.iter().find(|archived| archived.is_null && label.is_null);
-        self.delete_archived(&history, stale_null.copied().unwrap_or(label), bypasses).await?;
-        self.settle(label).await?;
+        // The key goes first, so that a repeated request still finds the id, and no put archives the version
+        // again. But only the masters can say whether a lock has ended.
+        let twin = self.archived(&history, label).await?;
+        let may_be_locked = twin.is_some_and(|twin| twin.inode.attr().flags & FLAG_IMMUTABLE != 0);
+        let mut installed = None;
+        if may_be_locked {
+            self.delete_archived(&history, label, bypasses).await?;
+        }
+        self.settle(Some(label), &mut installed).await?;
+
+        let deletion = self.delete_entry(label, bypasses).await;
+        self.settle(deletion.is_ok().then_some(label), &mut installed).await?;
+        deletion?;
 
         self.prune_archive().await;
         self.prune().await;
         Ok(Some(label))
+    }
+
+    async fn delete_entry(&self, label: Label, bypasses: bool) -> Result<()> {
+        let history = self.history().await?;
+        match history.labels.archived.iter().find(|archived| archived.shares_id(label)) {
+            Some(archived) => self.delete_archived(&history, *archived, bypasses).await,
+            None => Ok(()),
+        }
     }
 
     /// The archive admits all who may write the bucket, but the key's own directory may not.
@@ -140,25 +159,30 @@ impl Slot<'_> {
         Ok(found(removal).map(drop)?)
     }
 
-    /// Gives the key to the version that is the latest now that one is deleted.
-    async fn settle(&self, deleted: Label) -> Result<()> {
+    /// Gives the key to the latest version besides the deleted one. `installed`: what this request has last put
+    /// at the key, which is a version or nothing.
+    async fn settle(&self, deleted: Option<Label>, installed: &mut Option<Option<Label>>) -> Result<()> {
         let mut attempts = Attempts::new();
-        // What this request has last put at the key: a version, or nothing.
-        let mut installed: Option<Option<Label>> = None;
         loop {
             let history = self.history().await?;
-            let newest = history.labels.archived.first().copied().filter(|label| !label.is_marker);
-            let is_due = match (installed, history.labels.current) {
-                (Some(installed), current) if installed == current => installed != newest,
-                (_, Some(current)) => current.is_same(deleted),
-                (_, None) => deleted.is_marker && newest.is_some_and(|newest| newest < deleted),
+            let remains = |label: &Label| deleted.is_none_or(|deleted| !label.shares_id(deleted));
+            let newest =
+                history.labels.archived.iter().copied().find(remains).filter(|label| !label.is_marker);
+
+            let is_due = match (*installed, history.labels.current, deleted) {
+                (Some(installed), current, _) if installed == current => installed != newest,
+                (_, Some(current), Some(deleted)) => current.is_same(deleted),
+                (_, None, Some(deleted)) => {
+                    deleted.is_marker && newest.is_some_and(|newest| newest < deleted)
+                }
+                (_, _, None) => false,
             };
             if !is_due {
                 return Ok(());
             }
 
             if attempts.outcome(self.install(&history, newest).await).await?.is_some() {
-                installed = Some(newest);
+                *installed = Some(newest);
             }
         }
     }

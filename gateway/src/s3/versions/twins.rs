@@ -3,10 +3,10 @@
 use super::history::History;
 use super::label::Label;
 use crate::files::{Draft, found};
+use crate::placement::Placement;
 use crate::s3::acl::{Access, SEARCH};
 use crate::s3::errors::Result;
 use crate::s3::object::Object;
-use crate::s3::placement::Placement;
 use crate::s3::record::{Content, Record};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::v1::ChangeLock;
@@ -25,12 +25,16 @@ impl Slot<'_> {
         let mut draft = self.create_draft().await?;
         if source.inode.is_file() {
             draft.append_range(&source.inode.read().await?, 0..source.size()).await?;
-            draft.file.inode().await?.inherit(&source.inode).await?;
         }
 
         let mut record = source.record.clone();
-        let content = Content { version: label.to_string(), ..source.content() };
+        let content = Content { version: label.to_string(), place: self.place(), ..source.content() };
         record.attach(&draft, content, source.mtime().unwrap_or_default()).await?;
+
+        // Last, because the mode may forbid writing the record.
+        if source.inode.is_file() {
+            draft.file.inode().await?.inherit(&source.inode).await?;
+        }
         Ok((draft, record))
     }
 
@@ -42,7 +46,7 @@ impl Slot<'_> {
             Access::of_mode(0o600).store(&file).await?;
         }
 
-        draft.file.sync().await?;
+        draft.sync().await?;
         if let Some(lock) = lock {
             file.change_object_lock(lock).await?;
         }
@@ -50,7 +54,7 @@ impl Slot<'_> {
     }
 
     /// Whether a directory on the key's path keeps out users whom the archive would admit.
-    async fn is_behind_closed_dir(&self) -> Result<bool> {
+    pub async fn is_behind_closed_dir(&self) -> Result<bool> {
         let mut parent = self.bucket.dir.clone();
         for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
             let Some(dir) = found(parent.child(name.as_bytes()).await)? else { break };
@@ -93,7 +97,8 @@ impl Slot<'_> {
 
         let twin = self.make_twin(current, label, None).await?;
         // The copy must be of the content that the label stands for.
-        if self.store.fs.stat(&self.path).await?.version != current.inode.attr().version {
+        let now = self.store.fs.stat(&self.path).await?;
+        if now.ino != current.inode.attr().ino || now.version != current.inode.attr().version {
             return Err(dfs_client::FsError::from(ErrorCode::ErrorConflict).into());
         }
         self.store_entry(history, &twin.draft, label).await

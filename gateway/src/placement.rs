@@ -16,7 +16,7 @@ impl<'d> Placement<'d> {
     }
 
     pub async fn place(&mut self, dir: &Inode, name: &[u8], replacing: Replacing<'_>) -> FsResult<()> {
-        self.draft.file.sync().await?;
+        self.draft.sync().await?;
         let file = self.draft.file.inode().await?;
         if self.temporary.is_none() && matches!(replacing, Replacing::Nothing) {
             return dir.link(&file, name).await.map(drop);
