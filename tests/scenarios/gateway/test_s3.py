@@ -1,7 +1,6 @@
 """S3, as Amazon's API reference describes it."""
 
 import base64
-import functools
 import hashlib
 import itertools
 import json
@@ -17,36 +16,13 @@ import pytest
 
 from harness.basics import MIB, ROOT
 
-from .site import HOSTILE, fails, request
+from .site import HOSTILE, Bucket, fails, request
 
 KEY = "a b/c+d%20é.txt"
 
 
-class Bucket:
-    """A new bucket, whose name is passed to each call."""
-
-    def __init__(self, admin, name):
-        self.s3 = admin.s3
-        self.name = name
-        self.dir = admin.site.top / name
-        self.create_bucket()
-
-    def __getattr__(self, call):
-        return functools.update_wrapper(
-            functools.partial(getattr(self.s3, call), Bucket=self.name), getattr(self.s3, call)
-        )
-
-    def read(self, key, **more):
-        return self.get_object(Key=key, **more)["Body"].read()
-
-
 def crc32(data):
     return base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
-
-
-@pytest.fixture
-def bucket(admin):
-    return Bucket(admin, f"objects-{os.urandom(4).hex()}")
 
 
 @pytest.fixture
@@ -107,11 +83,11 @@ def test_refused_calls_change_nothing(bucket, etag):
         ("KeyConflict", {"Key": f"{KEY}/below"}),
         ("KeyTooLongError", {"Key": "x" * 256}),
         ("NotImplemented", {"ServerSideEncryption": "AES256"}),
-        ("NotImplemented", {"ACL": "public-read"}),
+        ("NotImplemented", {"ACL": "log-delivery-write"}),
         *(("InvalidArgument", {"Key": bad}) for bad in ("../x", "a//b", "dir/", ".dfs-uploads-0/x")),
     ]:
         fails(code, bucket.put_object, **{"Key": KEY, "Body": b"new"} | more)
-    fails("NotImplemented", bucket.get_bucket_policy)
+    fails("NotImplemented", bucket.put_bucket_policy, Policy="{}")
     fails("InvalidBucketName", bucket.create_bucket, Bucket="Not_valid")
     fails("BucketNotEmpty", bucket.delete_bucket)
     fails("InvalidRequest", bucket.copy_object, Key=KEY, CopySource={"Bucket": bucket.name, "Key": KEY})
@@ -302,7 +278,7 @@ def test_versions_are_listed_and_read(site, admin):
     site.json("set", "--versions", "5", "/versions")
     ids = [bucket.put_object(Key="file", Body=body)["VersionId"] for body in (b"one", b"two", b"three")]
     assert [bucket.read("file", VersionId=id) for id in ids] == [b"one", b"two", b"three"]
-    assert bucket.get_bucket_versioning()["Status"] == "Enabled"
+    assert "Status" not in bucket.get_bucket_versioning()
 
     listed = list(
         admin.s3.get_paginator("list_object_versions")

@@ -1,0 +1,151 @@
+"""Object Lock holds against S3, WebDAV, root on a mount and a full cluster."""
+
+import errno
+import os
+import subprocess
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness.basics import MIB, run, wait_for
+from harness.calls import write_synced
+
+from .site import Bucket, User, fails, start_site
+
+
+def locker(site, *options, limit="1GiB"):
+    name = f"locker-{os.urandom(4).hex()}"
+    site.top.chmod(0o1777)
+    user = User(site, name, "--user", "1001:1001")
+    site.dfs("access", "lock", name, "--max-retention", "30d", "--max-bytes", limit, *options)
+    return user
+
+
+def locked_bucket(user):
+    return Bucket(user, ObjectLockEnabledForBucket=True)
+
+
+def after(**period):
+    return datetime.now(UTC).replace(microsecond=0) + timedelta(**period)
+
+
+def retained(mode="COMPLIANCE", **period):
+    return {"ObjectLockMode": mode, "ObjectLockRetainUntilDate": after(**period or {"days": 1})}
+
+
+def test_the_admin_limits_who_locks_how_much_and_how_long(site, ann):
+    fails("AccessDenied", locked_bucket, user=ann)
+    user = locker(site, limit="1MiB")
+    fails("InvalidRequest", Bucket(user).write, key="key", **retained())
+
+    bucket = locked_bucket(user)
+    fails("AccessDenied", bucket.write, key="long", **retained(days=31))
+    version = bucket.write("first", bytes(MIB), **retained())
+    fails("QuotaExceeded", bucket.write, key="second", **retained())
+    fails("InvalidBucketState", bucket.versioned, status="Suspended")
+    assert bucket.versions() == [version]
+
+    site.dfs("access", "revoke", user.name)
+    assert site.json("access", "lock", user.name)["locked_bytes"] == MIB
+
+
+@pytest.mark.parametrize(("mode", "options"), [("COMPLIANCE", []), ("GOVERNANCE", ["--no-bypass"])])
+def test_a_retention_can_only_grow(site, mode, options):
+    bucket = locked_bucket(locker(site, *options))
+    version = {"Key": "key", "VersionId": bucket.write("key", **retained(mode))}
+    bypass = version | {"BypassGovernanceRetention": True}
+    fails("AccessDenied", bucket.delete_object, **bypass)
+    shorter = {"Mode": mode, "RetainUntilDate": after(hours=1)}
+    fails("AccessDenied", bucket.put_object_retention, **bypass, Retention=shorter)
+    assert bucket.read("key") == b"data"
+
+    longer = {"Mode": mode, "RetainUntilDate": after(days=2)}
+    bucket.put_object_retention(**version, Retention=longer)
+    assert bucket.get_object_retention(**version)["Retention"] == longer
+
+
+def test_a_bypass_ends_governance_but_no_legal_hold(site):
+    bucket = locked_bucket(locker(site))
+    version = {"Key": "key", "VersionId": bucket.write("key", **retained("GOVERNANCE"))}
+    bucket.put_object_legal_hold(**version, LegalHold={"Status": "ON"})
+    fails("AccessDenied", bucket.delete_object, **version, BypassGovernanceRetention=True)
+
+    bucket.put_object_legal_hold(**version, LegalHold={"Status": "OFF"})
+    fails("AccessDenied", bucket.delete_object, **version)
+    bucket.delete_object(**version, BypassGovernanceRetention=True)
+    bucket.delete_bucket()
+    assert "retention=NONE until_ms=0 bypass" in site.dfs("audit").stdout
+
+
+def test_a_retention_ends_at_its_date(site):
+    bucket = locked_bucket(locker(site))
+    lock = retained(seconds=10)
+    version = bucket.write("key", **lock)
+
+    def is_deleted():
+        return "Deleted" in bucket.delete_objects(Delete={"Objects": [{"Key": "key", "VersionId": version}]})
+
+    wait_for("the version can be deleted", is_deleted)
+    assert datetime.now(UTC) >= lock["ObjectLockRetainUntilDate"]
+    bucket.delete_bucket()
+
+
+def test_the_default_retention_covers_every_upload_and_cannot_vanish(site):
+    bucket = locked_bucket(locker(site))
+    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+    bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    (bucket.dir / ".dfs-upload-settings").chmod(0)
+
+    bucket.write("put")
+    bucket.copy_object(Key="copy", CopySource=f"{bucket.name}/put")
+    bucket.complete_multipart_upload(**bucket.begin_upload("parts"))
+    for key in ("put", "copy", "parts"):
+        assert bucket.head_object(Key=key)["ObjectLockRetainUntilDate"] > after(hours=23)
+
+    (bucket.dir / ".dfs-upload-settings").unlink()
+    fails("InvalidBucketState", bucket.write, key="unprotected")
+
+
+def test_a_locked_version_survives_root(site, admin):
+    bucket = locked_bucket(locker(site))
+    site.dfs("snapshot", "create", f"/{bucket.name}", "empty")
+    version = bucket.write("dir/key", **retained())
+    (twin,) = bucket.dir.glob(".dfs-uploaded/dir/key/*")
+
+    for command in (["chattr", "-i"], ["truncate", "-s0"], ["rm", "-f"], ["shred"], ["chmod", "0"]):
+        assert run(*command, twin, check=False).returncode != 0, command
+    for path in [twin, *twin.parents[:4]]:
+        with pytest.raises(PermissionError):
+            path.rename(path.with_name("away"))
+    run("chattr", "+A", bucket.dir)
+
+    (bucket.dir / "dir/key").write_bytes(b"evil")
+    moved = admin.dav("MOVE", f"/{bucket.name}", Destination="/away")
+    assert moved.status == 403, moved.data
+    assert admin.dav("DELETE", f"/{bucket.name}/dir").status == 204
+    assert not site.succeeds("snapshot", "restore", f"/{bucket.name}", "empty")
+    assert run("rm", "-rf", bucket.dir, check=False).returncode != 0
+    assert bucket.read("dir/key", VersionId=version) == b"data"
+    site.fsck()
+
+
+def test_a_locked_version_survives_a_full_cluster(sandbox):
+    site = start_site(sandbox)
+    site.kill("chunkd-1")
+    with (site.logs / "small.log").open("w") as log:
+        small = os.environ | {"DFS_CHUNKD__CAPACITY": "48MiB"}
+        subprocess.Popen(["dfs-chunkd", "--config", site.config("chunkd-1")], env=small, stderr=log)
+
+    bucket = locked_bucket(locker(site))
+    data = os.urandom(8 * MIB)
+    version = bucket.write("key", data, **retained())
+    bucket.delete_object(Key="key")
+
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        for number in range(100):
+            write_synced(site.top / str(number), bytes(4 * MIB))
+    with pytest.raises(ClientError, match="InsufficientStorage"):
+        bucket.write("more", data)
+
+    assert bucket.through(User(site, "admin").s3).read("key", VersionId=version) == data

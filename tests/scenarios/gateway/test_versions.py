@@ -1,0 +1,192 @@
+"""S3's versioning, and its lifecycle rules."""
+
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness.basics import size, wait_for
+
+from .site import Bucket, fails, further_gateway
+
+
+@pytest.fixture
+def bucket(ann):
+    return Bucket(ann).versioned()
+
+
+@pytest.mark.parametrize("key", ["key", "a/b/key"])
+def test_a_delete_adds_a_marker_and_deleting_that_undoes_it(bucket, key):
+    first, second = [bucket.write(key, body, Metadata={"n": body}) for body in ("1", "2")]
+    marker = bucket.delete_object(Key=key)["VersionId"]
+    fails("NoSuchKey", bucket.get_object, Key=key)
+    fails("MethodNotAllowed", bucket.get_object, Key=key, VersionId=marker)
+    fails("BucketNotEmpty", bucket.delete_bucket)
+    assert (bucket.names(), bucket.versions(), bucket.versions("DeleteMarkers")) == ([], [second, first], [marker])
+
+    assert bucket.delete_object(Key=key, VersionId=marker)["DeleteMarker"]
+    assert (bucket.dir / key).read_bytes() == b"2"
+    bucket.delete_object(Key=key, VersionId=second)
+    head = bucket.head_object(Key=key)
+    assert (head["VersionId"], head["Metadata"]) == (first, {"n": "1"})
+    fails("NoSuchVersion", bucket.get_object, Key=key, VersionId=second)
+
+    bucket.delete_object(Key=key, VersionId=first)
+    bucket.delete_bucket()
+
+
+def test_suspension_replaces_only_the_null_version(ann):
+    bucket = Bucket(ann)
+    bucket.write("key", b"before")
+    kept = bucket.versioned().write("key", b"kept")
+    assert bucket.read("key", VersionId="null") == b"before"
+
+    bucket.versioned("Suspended").write("key", b"after")
+    assert bucket.versions() == ["null", kept]
+    assert bucket.read("key", VersionId="null") == b"after"
+
+    bucket.delete_object(Key="key")
+    assert (bucket.versions(), bucket.versions("DeleteMarkers")) == ([kept], ["null"])
+    bucket.delete_object(Key="key", VersionId="null")
+    assert bucket.read("key") == b"kept"
+
+
+def test_no_count_limits_the_versions_and_pages_omit_none(site, bucket):
+    site.dfs("set", "--versions", "2", f"/{bucket.name}")
+    counts = {"a": size(1100, 12), "a\x01": 1, "a b": 2, "b/": 1, "b/c": 2}
+    wanted = [one for key, count in counts.items() for one in reversed([bucket.write(key, b"") for _ in range(count)])]
+    for page in (3, 1000):
+        assert bucket.versions(MaxKeys=page) == wanted
+    assert bucket.list_object_versions(Prefix="b", Delimiter="/")["CommonPrefixes"] == [{"Prefix": "b/"}]
+
+
+def test_versions_survive_mounts_and_webdav(ann, bucket):
+    path = bucket.dir / "key"
+    changes = [
+        lambda: path.write_bytes(b"edit"),
+        path.unlink,
+        lambda: ann.dav("PUT", f"/{bucket.name}/key", b"new"),
+        lambda: path.rename(bucket.dir / "moved"),
+    ]
+    for change in changes:
+        version = bucket.write("key")
+        change()
+        assert bucket.read("key", VersionId=version) == b"data"
+
+    assert bucket.head_object(Key="moved")["VersionId"] != version
+    assert b"edit" in [bucket.read("key", VersionId=one) for one in bucket.versions(Prefix="key")]
+    assert ann.dav("DELETE", f"/{bucket.name}").status == 409
+    assert ann.api("POST", "delete", path=f"/{bucket.name}").status == 409
+    assert bucket.names() == ["moved"]
+
+
+def test_a_read_only_file_from_a_mount_becomes_a_version(bucket):
+    (bucket.dir / "key").write_bytes(b"fixed")
+    os.chown(bucket.dir / "key", 1001, 2000)
+    (bucket.dir / "key").chmod(0o444)
+    bucket.delete_object(Key="key")
+    assert bucket.read("key", VersionId="null") == b"fixed"
+
+
+def test_a_refused_undelete_keeps_its_marker(site, bucket):
+    bucket.write("key", bytes(100_000))
+    marker = bucket.delete_object(Key="key")["VersionId"]
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "150000")
+    fails("QuotaExceeded", bucket.delete_object, Key="key", VersionId=marker)
+    assert bucket.versions("DeleteMarkers") == [marker]
+
+
+def test_two_gateways_delete_all_versions_at_once(site, ann, bucket):
+    versions = [bucket.write("dir/key") for _ in range(16)]
+    with further_gateway(site) as url, ThreadPoolExecutor(4) as pool:
+        both = 8 * [bucket, bucket.through(ann.client(url))]
+        list(pool.map(lambda one, version: one.delete_object(Key="dir/key", VersionId=version), both, versions[::-1]))
+    assert bucket.versions() == bucket.names() == []
+
+
+def set_rules(bucket, *rules):
+    complete = [{"Status": "Enabled", "Filter": {}} | rule for rule in rules]
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": complete})
+
+
+@pytest.fixture
+def short_days(site):
+    """Two gateways sweep each second, which they take for a day."""
+    with further_gateway(site, 7400, lifecycle_day_s=1), further_gateway(site, 7410, lifecycle_day_s=1):
+        yield
+
+
+def test_rules_expire_only_what_they_select(ann, short_days):
+    bucket = Bucket(ann)
+    for key in ("disabled", "late", "tmp-not", "tmp/a/b"):
+        bucket.write(key)
+    bucket.write("z-tagged", Tagging="kind=scratch")
+    for key in ("tmp/upload", "upload"):
+        bucket.begin_upload(key)
+
+    soon = {"Expiration": {"Days": 1}}
+    set_rules(
+        bucket,
+        {"Prefix": "tmp/", "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}} | soon,
+        {"Filter": {"Tag": {"Key": "kind", "Value": "scratch"}}} | soon,
+        {"Status": "Disabled"} | soon,
+        {"ID": "late", "Filter": {"Prefix": "late"}, "Expiration": {"Days": 9999}},
+    )
+    assert 'rule-id="late"' in bucket.head_object(Key="late")["Expiration"]
+    wait_for("the upload expires", lambda: len(bucket.list_multipart_uploads()["Uploads"]) == 1)
+    wait_for("the objects expire", lambda: not {"tmp/a/b", "z-tagged"} & {*bucket.names()})
+    assert bucket.names() == ["disabled", "late", "tmp-not"]
+
+
+def test_old_versions_and_lone_markers_expire(bucket, short_days):
+    kept = [bucket.write("kept") for _ in range(5)]
+    marked = bucket.write("marked")
+    bucket.write("gone")
+    bucket.delete_object(Key="gone")
+
+    old = {"NoncurrentDays": 1}
+    set_rules(
+        bucket,
+        {"Prefix": "kept", "NoncurrentVersionExpiration": old | {"NewerNoncurrentVersions": 2}},
+        {"Prefix": "marked", "Expiration": {"Days": 1}},
+        {"Prefix": "gone", "NoncurrentVersionExpiration": old, "Expiration": {"ExpiredObjectDeleteMarker": True}},
+    )
+    wait_for("the lone marker expires", lambda: not bucket.versions("DeleteMarkers", Prefix="gone"))
+    wait_for("the versions expire", lambda: bucket.names() == ["kept"] and len(bucket.versions()) <= 4)
+    assert bucket.versions() == [*kept[:1:-1], marked]
+
+
+def test_a_version_is_noncurrent_from_the_rename_that_replaces_it(bucket, short_days):
+    days = 4
+    replaced = bucket.write("live/key")
+    bucket.write("staged/key")
+    clock = bucket.write("clock")
+    bucket.write("clock")
+    set_rules(bucket, {"NoncurrentVersionExpiration": {"NoncurrentDays": days}})
+    wait_for("the period has passed", lambda: clock not in bucket.versions())
+
+    began = time.monotonic()
+    (bucket.dir / "staged/key").rename(bucket.dir / "live/key")
+    wait_for("the version expires", lambda: replaced not in bucket.versions())
+    assert time.monotonic() - began >= days
+
+
+def test_rules_that_others_could_have_written_are_not_applied(site, bucket):
+    bucket.write("key")
+    set_rules(bucket, {"ID": "all", "Expiration": {"Days": 1}})
+    (bucket.dir / ".dfs-upload-settings").chmod(0o664)
+    with further_gateway(site, lifecycle_day_s=1):
+        wait_for("the gateway warns", lambda: site.log("gateway-7400").count("store its rules again") > 3)
+        assert bucket.names() == ["key"]
+
+        set_rules(bucket, {"ID": "all", "Expiration": {"Days": 1}})
+        wait_for("the object expires", lambda: not bucket.names())
+
+
+def test_a_rule_that_cannot_be_followed_is_refused(ann, bucket):
+    rule = "<Status>Enabled</Status><Prefix><![CDATA[tmp/]]></Prefix><Expiration><Days>1</Days></Expiration>"
+    xml = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>"
+    assert b"CDATA" in ann.signed("PUT", f"/{bucket.name}?lifecycle", xml.encode()).data
+    fails("NotImplemented", lambda: set_rules(bucket, {"Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}))
+    fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
