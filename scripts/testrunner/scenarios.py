@@ -18,6 +18,7 @@ Value = TypeVar("Value")
 TESTS = ROOT / "tests"
 FAULT_SUITES = {
     "faults/programs": ["test_programs.py", "test_checks.py"],
+    "faults/gateways": ["test_gateways.py"],
     "faults/outages": ["outages"],
     "faults/old_mounts": ["test_old_mounts.py"],
 }
@@ -64,6 +65,7 @@ EXTRA_PACKAGES = {
     "install/packages": PODMAN | {"lintian": "lintian"},
     "install/containers": PODMAN | {"podman-compose": "podman-compose"},
     "gateway/webdav": {"litmus": "litmus"},
+    "gateway/failures": {"rclone": "rclone"},
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
     "gateway/console": {"chromium": "chromium"},
     "history/snapshot_mounts": {"restic": "restic"},

@@ -12,6 +12,7 @@ from namespaces import PORT
 
 from .actor import PATIENCE, Actor
 from .basics import PROGRAMS, detach, mounted, need, run, wait_for
+from .sandbox import NAMESPACES, call_libc
 from .settings import write_settings
 
 # The `dfs` command runs on the last of these machines, which no fault reaches.
@@ -19,7 +20,7 @@ CLIENTS = ["ka", "kb", "kc", "admin"]
 
 
 class Node:
-    """A master, a chunk daemon or a mount. `process` is None while it is meant to be down."""
+    """A master, a chunk daemon, a gateway or a mount. `process` is None while it is meant to be down."""
 
     def __init__(self, cluster, name, command):
         self.cluster = cluster
@@ -126,6 +127,7 @@ class NetworkedCluster:
         self.masters = []
         self.chunkds = []
         self.mounts = []
+        self.gateways = []
         self.cleanup = contextlib.ExitStack()
         sandbox.cleanup.callback(self.close)
         sandbox.log_directories.append(self.logs)
@@ -161,7 +163,7 @@ class NetworkedCluster:
 
     def mount(self, *options, programs=None):
         """Mounts on the next client machine."""
-        name = CLIENTS[len(self.mounts)]
+        name = CLIENTS[len(self.mounts + self.gateways)]
         credential = self.work / f"{name}.credential"
         self.dfs("access", "create", f"machine-{name}", "--out", credential)
         # Another machine cannot open the daemons' files, and may start while the masters are away.
@@ -172,6 +174,21 @@ class NetworkedCluster:
         self.mounts.append(mount)
         mount.start()
         return mount
+
+    def gateway(self):
+        """Serves S3 at the address of the next client machine."""
+        name = CLIENTS[len(self.mounts + self.gateways)]
+        config = self._configure(name, self._identity(name, "admin") | {"s3": self.address(name)})
+
+        gateway = Node(self, name, [self.programs / "dfs-gateway", "--config", config])
+        self.gateways.append(gateway)
+        gateway.start()
+        return gateway
+
+    def enter(self):
+        """Moves the calling thread to the machine that no fault reaches."""
+        with open(f"/run/netns/{self.network.tag}{CLIENTS[-1]}") as namespace:
+            call_libc("setns", namespace.fileno(), NAMESPACES["net"])
 
     def address(self, name):
         return f"{self.network.address[name]}:{PORT}"
@@ -219,7 +236,7 @@ class NetworkedCluster:
     def crashes(self):
         """The nodes that exited or panicked by themselves."""
         found = []
-        for node in self.mounts + self.masters + self.chunkds:
+        for node in self.gateways + self.mounts + self.masters + self.chunkds:
             if node.process and node.process.poll() is not None:
                 found.append(f"{node.name} exited with {node.process.returncode}")
             if node.log.exists() and b"panicked" in node.log.read_bytes():
@@ -228,6 +245,6 @@ class NetworkedCluster:
 
     def close(self):
         # The mounts end first, which releases every process that waits in one.
-        for node in self.masters + self.chunkds + self.mounts:
+        for node in self.masters + self.chunkds + self.gateways + self.mounts:
             self.cleanup.callback(node.kill)
         self.cleanup.close()
