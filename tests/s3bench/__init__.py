@@ -1,0 +1,1 @@
+"""The benchmark of small S3 objects: `scripts/bench --s3`."""
