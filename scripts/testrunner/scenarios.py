@@ -64,6 +64,7 @@ EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
     "install/packages": PODMAN | {"lintian": "lintian"},
     "install/containers": PODMAN | {"podman-compose": "podman-compose"},
+    "gateway/versions": {"faketime": "faketime"},
     "gateway/webdav": {"litmus": "litmus"},
     "gateway/failures": {"rclone": "rclone"},
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},

@@ -8,7 +8,7 @@ use dfs_env::Env;
 use dfs_env::tls::credential::PrivateKey;
 use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::FsResult;
-use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow, LockGrant};
+use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow, LockGrant, TimeSkip};
 use tokio::sync::watch;
 
 /// The right to act as an identity. It lasts an hour, unless [`Delegation::refresh`] extends it.
@@ -24,15 +24,21 @@ pub struct Delegation {
 }
 
 /// What the leader said at the last refresh.
-#[derive(Clone, Copy)]
 struct Terms {
     lock_grant: Option<LockGrant>,
     is_encrypted: bool,
+    now_ms: u64,
+    skips: Vec<TimeSkip>,
 }
 
 impl Terms {
     fn of(reply: &DelegateReply) -> Self {
-        Self { lock_grant: reply.lock_grant, is_encrypted: reply.is_encrypted }
+        Self {
+            lock_grant: reply.lock_grant,
+            is_encrypted: reply.is_encrypted,
+            now_ms: reply.now_ms,
+            skips: reply.skips.clone(),
+        }
     }
 }
 
@@ -99,6 +105,14 @@ impl Delegation {
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.terms.borrow().is_encrypted
+    }
+
+    /// A cluster time plus what has elapsed since, as of the last refresh. A jump of the clocks does not count.
+    #[must_use]
+    pub fn now_since(&self, start_ms: u64) -> u64 {
+        let terms = self.terms.borrow();
+        let skipped_ms = terms.skips.iter().map(|skip| skip.to_ms.saturating_sub(skip.from_ms.max(start_ms)));
+        terms.now_ms.saturating_sub(skipped_ms.sum())
     }
 
     /// Checks that both identities are still valid, and renews the certificate if it is due.

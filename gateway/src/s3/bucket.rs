@@ -24,6 +24,7 @@ pub const SETTINGS_NAME: &[u8] = b".dfs-upload-settings";
 pub const ARCHIVE_NAME: &[u8] = b".dfs-uploaded";
 /// The number is the format's version.
 const XATTR: &[u8] = b"user.s3.bucket.v1";
+pub const OPEN_SETTINGS: &str = "Other users may write the bucket's settings: store its rules again.";
 /// How often the settings are looked up again because they were replaced meanwhile.
 const READS_MAX: usize = 16;
 
@@ -252,6 +253,13 @@ impl Store<'_> {
         loop {
             let bucket = self.own_bucket(name).await?;
             check(&bucket)?;
+
+            // The new file would make rules trusted that another user may have written.
+            let rules = dto::BucketLifecycleConfiguration::NAME;
+            if bucket.has_open_settings() && D::NAME != rules && bucket.settings.0.contains_key(rules) {
+                refuse!(InvalidBucketState, "{OPEN_SETTINGS}");
+            }
+
             let mut settings = bucket.settings.clone();
             settings.set(document);
             if settings == bucket.settings && !bucket.has_open_settings() {

@@ -154,7 +154,11 @@ impl Slot<'_> {
             });
         }
 
-        if let Some(content) = object.record.content.as_mut().filter(|content| content.place != self.place())
+        // A renamed bucket has taken its archive along.
+        let has_moved = object.record.content.as_ref().is_some_and(|content| content.place != self.place());
+        if has_moved
+            && !self.has_twin_of(&object).await?
+            && let Some(content) = &mut object.record.content
         {
             content.version.clear();
             content.place.clear();

@@ -47,11 +47,14 @@ impl AccessControl {
             delegated: true,
         };
 
+        let time = self.master.clock.reading();
         let mut reply = DelegateReply {
             identity: Some(identity),
             authorities: subject.authorities,
             lock_grant: object_lock::grant(&*self.namespace.kv(), subject.id).map_err(internal)?,
             is_encrypted: self.master.cluster().is_ok_and(|cluster| cluster.data_key != 0),
+            now_ms: time.now_ms,
+            skips: time.steps.skips,
             ..DelegateReply::default()
         };
 

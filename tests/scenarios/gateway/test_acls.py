@@ -45,6 +45,14 @@ def test_an_existing_bucket_keeps_its_modes_until_its_owner_sets_an_acl(ann, ben
     fails("AccessDenied", visitor.write, key="dir/later")
 
 
+def test_a_grant_does_not_open_the_versions_of_an_emptied_bucket(ann, ben):
+    bucket = Bucket(ann).versioned()
+    version = bucket.write("key")
+    bucket.delete_object(Key="key")
+    bucket.put_bucket_acl(GrantWrite="id=ben")
+    fails("AccessDenied", bucket.through(ben.s3).read, key="key", VersionId=version)
+
+
 def test_writers_replace_each_others_private_versions(ann, ben):
     bucket = Bucket(ann, GrantFullControl="id=ben").versioned()
     theirs = bucket.through(ben.s3).write("key")

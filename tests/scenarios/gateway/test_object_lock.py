@@ -120,6 +120,7 @@ def test_a_locked_version_survives_root(site, admin):
             path.rename(path.with_name("away"))
     run("chattr", "+A", bucket.dir)
 
+    twin.with_name(twin.name.replace(version, "7" + version[1:])).write_bytes(b"evil")
     (bucket.dir / "dir/key").write_bytes(b"evil")
     moved = admin.dav("MOVE", f"/{bucket.name}", Destination="/away")
     assert moved.status == 403, moved.data

@@ -3,12 +3,13 @@
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from harness.basics import size, wait_for
 
-from .site import Bucket, fails, further_gateway
+from .site import Bucket, User, fails, further_gateway, start_site
 
 
 @pytest.fixture
@@ -79,6 +80,13 @@ def test_versions_survive_mounts_and_webdav(ann, bucket):
     assert ann.dav("DELETE", f"/{bucket.name}").status == 409
     assert ann.api("POST", "delete", path=f"/{bucket.name}").status == 409
     assert bucket.names() == ["moved"]
+
+
+def test_a_renamed_bucket_keeps_its_ids(bucket):
+    version = bucket.write("key")
+    bucket.name += "-renamed"
+    bucket.dir.rename(bucket.dir.with_name(bucket.name))
+    assert bucket.versions() == [version]
 
 
 def test_a_read_only_file_from_a_mount_becomes_a_version(bucket):
@@ -176,6 +184,7 @@ def test_rules_that_others_could_have_written_are_not_applied(site, bucket):
     bucket.write("key")
     set_rules(bucket, {"ID": "all", "Expiration": {"Days": 1}})
     (bucket.dir / ".dfs-upload-settings").chmod(0o664)
+    fails("InvalidBucketState", bucket.versioned, status="Suspended")
     with further_gateway(site, lifecycle_day_s=1):
         wait_for("the gateway warns", lambda: site.log("gateway-7400").count("store its rules again") > 3)
         assert bucket.names() == ["key"]
@@ -190,3 +199,36 @@ def test_a_rule_that_cannot_be_followed_is_refused(ann, bucket):
     assert b"CDATA" in ann.signed("PUT", f"/{bucket.name}?lifecycle", xml.encode()).data
     fails("NotImplemented", lambda: set_rules(bucket, {"Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}))
     fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
+
+
+def test_the_sweep_keeps_the_id_of_a_removal_by_a_mount(bucket, short_days):
+    bucket.write("key")
+    (bucket.dir / "key").unlink()
+    (marker,) = bucket.versions("DeleteMarkers")
+    set_rules(bucket, {"Expiration": {"Days": 9999}})
+    wait_for("the marker is stored", lambda: len(os.listdir(bucket.dir / ".dfs-uploaded/key")) > 1)
+
+    bucket.delete_object(Key="key", VersionId=marker)
+    assert bucket.read("key") == b"data"
+
+
+@pytest.mark.needs("faketime")
+def test_a_jump_of_the_clock_expires_nothing(sandbox):
+    site = start_site(sandbox)
+    admin = User(site, "admin")
+    young = Bucket(admin, "first")
+    due = Bucket(admin, "second")
+    for bucket, expiration in [(young, {"Days": 1}), (due, {"Date": "2020-01-01T00:00:00Z"})]:
+        bucket.write("key")
+        set_rules(bucket, {"Expiration": expiration})
+    site.down()
+
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    os.environ.update(LD_PRELOAD=str(library), FAKETIME="+3d", FAKETIME_DONT_FAKE_MONOTONIC="1", NO_FAKE_STAT="1")
+    site.up()
+    (site.top / "now").touch()
+    assert (site.top / "now").stat().st_mtime > time.time() + 2 * 86400
+
+    with further_gateway(site, upload_expiry_s=1):
+        wait_for("the sweep has passed both buckets", lambda: not (due.dir / "key").exists())
+    assert (young.dir / "key").exists()

@@ -116,11 +116,12 @@ impl Store<'_> {
     pub async fn set_bucket_grants(&self, bucket: &Bucket, grants: &Grants, closes: bool) -> Result<()> {
         let top = &bucket.dir;
         let former = Management::of(top).await?;
+        let has_versions = self.archive(bucket).await?.is_some_and(|archive| archive.attr().size > 0);
         let management = match former {
             Management::Foreign => {
                 refuse!(NotImplemented, "The bucket has a default ACL that S3 cannot express: use setfacl.")
             }
-            _ if self.tenant.dirs.names(top).await?.is_empty() => Management::FromStart,
+            _ if !has_versions && self.tenant.dirs.names(top).await?.is_empty() => Management::FromStart,
             Management::FromStart if !closes => Management::FromStart,
             _ => Management::Later,
         };
@@ -130,14 +131,14 @@ impl Store<'_> {
         let new =
             Access::of_mode(if stays_searchable { 0o711 } else { 0o700 }).with_grants(grants, top.attr());
 
+        // Below the bucket first: a repeated request recognises those directories by the bucket's old ACL.
+        management.default_acl().store_default(top).await?;
+        self.update_dirs(top, &old, &new, management).await?;
+
         // A grant lets its grantee search the bucket, and so read each file that has the usual mode.
         if management == Management::Later && !grants.0.is_empty() {
             self.close_files(top).await?;
         }
-
-        // Below the bucket first: a repeated request recognises those directories by the bucket's old ACL.
-        management.default_acl().store_default(top).await?;
-        self.update_dirs(top, &old, &new, management).await?;
         Ok(new.store(top).await?)
     }
 

@@ -256,9 +256,13 @@ impl Slot<'_> {
             return Ok(false);
         }
 
-        let mut resets_acl = request.is_deliberate;
+        // The upload may have begun before the bucket got its ACL.
+        let has_usual_mode = draft.file.stat().await?.mode & 0o777 == crate::files::FILE_MODE;
+        let is_managed =
+            (has_usual_mode || old.is_some()) && Management::of(&self.bucket.dir).await?.is_managed();
+        let mut resets_acl = request.is_deliberate || is_managed;
+
         if let Some(old) = old {
-            let is_managed = Management::of(&self.bucket.dir).await?.is_managed();
             let is_plainly_writable = self.store.owns(&old.inode) && old.inode.attr().mode >> 6 & WRITE != 0;
             if !is_managed && !is_plainly_writable {
                 old.inode.check_writable().await?;
@@ -268,7 +272,7 @@ impl Slot<'_> {
             // An upload by another protocol keeps the ACL, and loses the record.
             let is_public = Access::load(&old.inode).await?.anonymous() != 0;
             let ends_acl = old.record.granted || request.is_given || is_public;
-            resets_acl |= is_managed || (ends_acl && old.inode.attr().has_acl);
+            resets_acl |= ends_acl && old.inode.attr().has_acl;
         }
         if !resets_acl && request.grants.0.is_empty() {
             return Ok(false);

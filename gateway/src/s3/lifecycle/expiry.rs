@@ -61,8 +61,9 @@ impl Store<'_> {
 }
 
 impl Slot<'_> {
-    fn has_passed(&self, end_ms: Option<u64>) -> bool {
-        end_ms.is_some_and(|end_ms| end_ms <= self.store.fs.now().millis())
+    /// Whether a period has ended. Time that the cluster has skipped since its start does not count (I20).
+    fn has_passed(&self, start_ms: u64, end_ms: Option<u64>) -> bool {
+        end_ms.is_some_and(|end_ms| end_ms <= self.store.tenant.delegation.now_since(start_ms))
     }
 
     async fn apply_rules(&self, rules: &Rules) -> Result<()> {
@@ -70,7 +71,7 @@ impl Slot<'_> {
             return self.expire_current(rules, self.current().await?.as_ref()).await;
         }
 
-        let history = self.history().await?;
+        let mut history = self.history().await?;
         // The versions have been noncurrent since an unknown time, which counts from now.
         if history.labels.implied_marker().is_some() {
             return self.confirm_removal(&history).await;
@@ -79,8 +80,11 @@ impl Slot<'_> {
         // So have those that a mount has replaced. The new twin records that time.
         let is_from_mount = history.current.as_ref().is_some_and(|object| stored_label(object).is_none());
         let lacks_twin = history.labels.current.is_some_and(|label| !history.labels.is_archived(label));
-        if is_from_mount && lacks_twin && !history.labels.archived.is_empty() {
-            return self.preserve(&history).await;
+        let replaces_expiring =
+            !history.labels.archived.is_empty() && rules.earliest_noncurrent_expiry(self.key, 0).is_some();
+        if is_from_mount && lacks_twin && replaces_expiring {
+            self.preserve(&history).await?;
+            history = self.history().await?;
         }
 
         self.expire_noncurrent(rules, &history).await?;
@@ -89,7 +93,7 @@ impl Slot<'_> {
         let all: Vec<_> = history.labels.all().take(2).collect();
         if let [only] = all[..]
             && only.is_marker
-            && self.has_passed(rules.lone_marker_expiry(self.key, only.time().millis()))
+            && self.has_passed(only.time().millis(), rules.lone_marker_expiry(self.key, only.time().millis()))
         {
             self.delete_archived(&history, only, false).await?;
             self.prune_archive().await;
@@ -100,7 +104,7 @@ impl Slot<'_> {
     async fn expire_current(&self, rules: &Rules, current: Option<&Object>) -> Result<()> {
         let Some(object) = current else { return Ok(()) };
         let expiry = rules.expiry(subject(self.key, object), created_ms(object));
-        if !self.has_passed(expiry.map(|(end_ms, _)| end_ms)) {
+        if !self.has_passed(created_ms(object), expiry.map(|(end_ms, _)| end_ms)) {
             return Ok(());
         }
 
@@ -115,6 +119,8 @@ impl Slot<'_> {
     async fn arrival_ms(&self, history: &History, successor: Label, replaced: Label) -> Result<u64> {
         let time = match &history.current {
             Some(current) if successor < replaced => current.inode.attr().ctime,
+            // A mount has changed the key during this pass.
+            _ if !successor.is_null && !history.labels.is_archived(successor) => Some(self.store.fs.now()),
             _ => self.archived(history, successor).await?.and_then(|twin| twin.inode.attr().btime),
         };
         Ok(time.unwrap_or_default().millis())
@@ -126,7 +132,7 @@ impl Slot<'_> {
         for (newer, pair) in all.windows(2).enumerate().rev() {
             let since_ms = pair[0].time().millis().max(pair[1].time().millis());
             let label = pair[1];
-            if !self.has_passed(rules.earliest_noncurrent_expiry(since_ms)) {
+            if !self.has_passed(since_ms, rules.earliest_noncurrent_expiry(self.key, since_ms)) {
                 continue;
             }
 
@@ -137,13 +143,18 @@ impl Slot<'_> {
             } else {
                 subject(self.key, &twin)
             };
-            if !self.has_passed(rules.noncurrent_expiry(subject, since_ms, newer)) {
+            if !self.has_passed(since_ms, rules.noncurrent_expiry(subject, since_ms, newer)) {
                 continue;
             }
 
             match self.delete_archived(history, label, false).await {
                 Err(Error::FileSystem(error)) if error.code == ErrorCode::ErrorNotPermitted => {}
                 deleted => deleted.map(|()| self.store.gateway.metrics.expired_objects.add(1))?,
+            }
+
+            // An undelete may have made it the latest version meanwhile.
+            if self.current().await?.as_ref().and_then(stored_label) == Some(label) {
+                self.preserve(&self.history().await?).await?;
             }
         }
         Ok(())

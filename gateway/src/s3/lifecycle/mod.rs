@@ -10,6 +10,7 @@ use super::Store;
 use super::bucket::Bucket;
 use super::errors::{Result, custom};
 use super::object::Object;
+use super::versions::stored_label;
 use crate::http;
 use chrono::DateTime;
 use hyper::{HeaderMap, StatusCode};
@@ -29,7 +30,8 @@ fn created_ms(object: &Object) -> u64 {
     let was_put_here = object.record.content.as_ref().is_some_and(|content| !content.place.is_empty());
     let is_dated = was_put_here && object.inode.is_file();
     let time = if is_dated { object.mtime() } else { object.inode.attr().ctime };
-    time.unwrap_or_default().millis()
+    let labelled_ms = stored_label(object).map_or(0, |label| label.time().millis());
+    time.unwrap_or_default().millis().max(labelled_ms)
 }
 
 impl Store<'_> {

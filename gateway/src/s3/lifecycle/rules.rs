@@ -207,8 +207,9 @@ impl Rules {
     }
 
     /// No version expires before this, whatever its content is.
-    pub fn earliest_noncurrent_expiry(&self, since_ms: u64) -> Option<u64> {
-        self.rules.iter().filter_map(|rule| rule.noncurrent_days).min().map(|days| self.end(since_ms, days))
+    pub fn earliest_noncurrent_expiry(&self, key: &str, since_ms: u64) -> Option<u64> {
+        let rules = self.rules.iter().filter(|rule| key.starts_with(&rule.filter.prefix));
+        rules.filter_map(|rule| rule.noncurrent_days).min().map(|days| self.end(since_ms, days))
     }
 
     /// Of a delete marker that is its key's only version.

@@ -9,7 +9,7 @@ use crate::Gateway;
 use crate::files::found;
 use crate::identities::{self, Identity};
 use crate::s3::Store;
-use crate::s3::bucket::Bucket;
+use crate::s3::bucket::{Bucket, OPEN_SETTINGS};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::multipart::{Staging, is_expired};
 use crate::s3::record::Record;
@@ -83,7 +83,7 @@ async fn sweep_bucket(gateway: &Gateway, root: InodeNo, bucket: &Bucket, uids: &
 
     let Some(author) = bucket.settings_file.as_ref().filter(|_| rules.is_some()) else { return Ok(()) };
     if bucket.has_open_settings() {
-        refuse!(AccessDenied, "Other users may write the bucket's settings: store its rules again.");
+        refuse!(AccessDenied, "{OPEN_SETTINGS}");
     }
 
     let is_author = |one: &&Identity| one.root == root && one.uid == author.attr().uid && !one.is_read_only;

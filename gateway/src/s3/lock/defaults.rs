@@ -44,15 +44,28 @@ fn without_default() -> Configuration {
 
 impl Store<'_> {
     /// A retention in the request takes the place of the bucket's.
-    pub fn lock_for_new_version(&self, bucket: &Bucket, requested: Option<ChangeLock>) -> Option<ChangeLock> {
-        let default =
-            bucket.settings.get().and_then(|configuration| default_retention(&configuration).ok()?);
-        let Some((mode, seconds)) = default else { return requested };
+    pub fn lock_for_new_version(
+        &self,
+        bucket: &Bucket,
+        requested: Option<ChangeLock>,
+    ) -> Result<Option<ChangeLock>> {
+        let default = match bucket.settings.get() {
+            Some(configuration) => default_retention(&configuration)?,
+            // A mount has removed the settings, which may have had a default retention.
+            None if bucket.dir.is_pinned() => {
+                refuse!(
+                    InvalidBucketState,
+                    "The bucket has lost its Object Lock configuration: put it again."
+                )
+            }
+            None => None,
+        };
+        let Some((mode, seconds)) = default else { return Ok(requested) };
 
         let mut lock = requested.unwrap_or_default();
         let until_ms = self.fs.now().millis().saturating_add(seconds.saturating_mul(1000));
         lock.retention.get_or_insert(Retention { mode: mode.into(), until_ms });
-        Some(lock)
+        Ok(Some(lock))
     }
 
     /// The pin records it where not even root can undo it.

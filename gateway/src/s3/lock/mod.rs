@@ -109,11 +109,7 @@ impl Store<'_> {
             require_object_lock(bucket)?;
         }
 
-        // A mount has removed the settings, which may have had a default retention.
-        if bucket.dir.is_pinned() && bucket.settings.get::<dto::ObjectLockConfiguration>().is_none() {
-            refuse!(InvalidBucketState, "The bucket has lost its Object Lock configuration: put it again.");
-        }
-        if self.lock_for_new_version(bucket, lock).is_some() {
+        if self.lock_for_new_version(bucket, lock)?.is_some() {
             self.require_lock_grant()?;
         }
         Ok(lock)

@@ -14,6 +14,8 @@ use crate::s3::objects::{NewObject, Stored, WriteOptions, describe_stored};
 use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
 use crate::s3::{Store, key};
+use dfs_client::Inode;
+use dfs_proto::attr::FLAG_IMMUTABLE;
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::{S3Request, S3Response, dto, s3_error};
@@ -69,9 +71,10 @@ impl Store<'_> {
         }
 
         let selected = self.select(bucket, &input.key, None).await?;
+        let is_protected = |twin: Inode| !bucket.has_object_lock() || twin.attr().flags & FLAG_IMMUTABLE != 0;
         let is_unfinished = bucket.versioning == Versioning::Enabled
             && Staging::new(self.fs, &bucket.dir).find(&input.upload_id).await?.is_some()
-            && slot.twin_of(&selected).await?.is_none();
+            && !slot.twin_of(&selected).await?.is_some_and(is_protected);
         Ok((is_done(&selected.object) && !is_unfinished)
             .then_some(Stored { object: selected.object, id: selected.id }))
     }

@@ -215,7 +215,7 @@ impl Slot<'_> {
             return Ok(Stored { object, id: None });
         }
 
-        let lock = self.store.lock_for_new_version(self.bucket, options.lock);
+        let lock = self.store.lock_for_new_version(self.bucket, options.lock)?;
         self.ensure_archive_dir(lock.is_some()).await?;
         let twin = self.make_twin(&object, label, lock).await?;
         self.publish(&dir, placement, &object.record, replacing(old, true)).await?;

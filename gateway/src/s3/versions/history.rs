@@ -9,6 +9,7 @@ use crate::s3::record::Record;
 use crate::s3::slot::Slot;
 use crate::sorted_dirs::View;
 use dfs_client::Inode;
+use dfs_proto::attr::FLAG_IMMUTABLE;
 use dfs_proto::tree::S3_TAGS_XATTR;
 use s3s::crypto::{Checksum, Md5};
 
@@ -71,20 +72,26 @@ impl Labels {
 
     /// All of them, beginning with the latest.
     pub fn all(&self) -> impl Iterator<Item = Label> {
-        let is_current = |label: &Label| self.current.is_some_and(|current| current.shares_id(*label));
-        let older = self.archived.iter().filter(move |label| !is_current(label));
+        let twin = self.current.and_then(|current| self.find_archived(current));
+        let replaces_null = self.current.is_some_and(|current| current.is_null);
+        let older = self
+            .archived
+            .iter()
+            .filter(move |label| Some(*label) != twin && !(replaces_null && label.is_null));
         self.current.or(self.implied_marker()).into_iter().chain(older.copied())
     }
 
+    /// The exact name comes first: a mount can add files beside a locked twin.
     pub fn find(&self, id: &str) -> Option<Label> {
-        self.all().find(|label| label.has_id(id))
+        let exact = Label::parse(id).filter(|label| !label.is_null && self.archived.contains(label));
+        exact.or_else(|| self.all().find(|label| label.has_id(id)))
     }
 
     pub fn is_archived(&self, label: Label) -> bool {
         self.find_archived(label).is_some()
     }
 
-    fn find_archived(&self, label: Label) -> Option<&Label> {
+    pub(super) fn find_archived(&self, label: Label) -> Option<&Label> {
         match self.archived.binary_search_by(|archived| label.cmp(archived)) {
             Ok(at) => self.archived.get(at),
             Err(_) => self.archived.iter().find(|archived| archived.is_same(label)),
@@ -146,8 +153,13 @@ impl Slot<'_> {
         }
 
         archived.sort_unstable_by(|a, b| b.cmp(a));
-        let label_of =
-            |object| stored_label(object).unwrap_or_else(|| Unlabelled::of(object).label(&archived));
+        let is_null_locked = null.as_ref().is_some_and(|file| file.attr().flags & FLAG_IMMUTABLE != 0);
+        let hides_locked = |label: &Label| label.is_null && is_null_locked && !archived.contains(label);
+        let label_of = |object| {
+            stored_label(object)
+                .filter(|label| !hides_locked(label))
+                .unwrap_or_else(|| Unlabelled::of(object).label(&archived))
+        };
         let labels = Labels { current: current.as_ref().map(label_of), archived };
         Ok(History { labels, current, dir, null })
     }
@@ -162,6 +174,16 @@ impl Slot<'_> {
         let label =
             stored_label(&object).filter(|label| label.is_null).unwrap_or(Label { time_ns, ..unknown });
         Ok(Some((object.inode, label)))
+    }
+
+    /// Whether this key's archive has the twin of a labelled object.
+    pub async fn has_twin_of(&self, object: &Object) -> Result<bool> {
+        let Some(label) = stored_label(object).filter(|label| !label.is_null) else { return Ok(false) };
+        let twin = async {
+            let Some(dir) = self.archive_dir().await? else { return Ok(None) };
+            Ok(found(dir.child(&self.version_name(label)).await)?)
+        };
+        Ok(super::unless_denied(twin.await)?.flatten().is_some())
     }
 
     /// The archived file of a version or a marker.

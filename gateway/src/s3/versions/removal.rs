@@ -66,8 +66,14 @@ impl Slot<'_> {
             self.add_marker(&history, marker).await?;
         }
 
-        // The deletion of an earlier marker may have brought an older version back.
+        // A sweep may have confirmed this removal before it had its marker.
         let history = self.history().await?;
+        if let Some(removed) = before.labels.current {
+            self.delete_archived(&history, Label { is_marker: true, is_null: false, ..removed }, false)
+                .await?;
+        }
+
+        // The deletion of an earlier marker may have brought an older version back.
         let is_older =
             |label: &Label| before.labels.is_archived(*label) && history.labels.is_archived(*label);
         match (&history.current, history.labels.current.filter(is_older)) {
@@ -78,8 +84,9 @@ impl Slot<'_> {
 
     /// Records a removal that has left no marker, so that its time is known.
     pub async fn confirm_removal(&self, history: &History) -> Result<()> {
-        let marker = Label { is_null: false, ..self.next_label(history, true) };
-        self.add_marker(history, marker).await
+        let Some(marker) = history.labels.implied_marker() else { return Ok(()) };
+        // Another gateway may have been first.
+        Attempts::new().outcome(self.add_marker(history, marker).await).await.map(drop)
     }
 
     /// Returns its label, if the key had such a version.
@@ -138,7 +145,7 @@ impl Slot<'_> {
         let (Some(dir), Some(twin)) = (&history.dir, self.archived(history, label).await?) else {
             return Ok(());
         };
-        let name = self.version_name(label);
+        let name = self.version_name(history.labels.find_archived(label).copied().unwrap_or(label));
 
         if bypasses {
             let lock = twin.inode.object_lock().await?;

@@ -178,6 +178,10 @@ fn a_pin_cannot_be_imitated_or_cleared_and_lets_writers_lock() {
     lock(&w, dir, pin()).unwrap();
     assert_eq!(set_flags(FLAG_NOATIME).unwrap().flags, FLAG_NOATIME | FLAG_PINNED);
     assert_eq!(code(w.rename(&root(), (ROOT, "dir"), (ROOT, "away"), "")), ErrorNotPermitted);
+    w.link(&root(), shared, dir, "second").unwrap();
+    assert_eq!(code(lock_as(&w, &user(5), shared, hold(true))), ErrorAccess);
+
+    w.unlink(&root(), dir, "second", false).unwrap();
     lock_as(&w, &user(5), shared, hold(true)).unwrap();
 }
 

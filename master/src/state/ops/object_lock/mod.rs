@@ -133,7 +133,8 @@ fn may_lock(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode) -> OpResult<bo
     let parent = if inode.is_dir() {
         Some(InodeNo(inode.attr.parent))
     } else {
-        parent_index::next_parent(&s.tx, inode.ino(), InodeNo(0))?
+        // A writer could have linked it into a bucket of its own.
+        parent_index::next_parent(&s.tx, inode.ino(), InodeNo(0))?.filter(|_| inode.attr.nlink == 1)
     };
     let Some(parent) = parent else { return Ok(false) };
     Ok(s.tx.inode(parent)?.has_flag(FLAG_PINNED) && permissions::permits(&s.tx, by.cred, inode, WRITE)?)
