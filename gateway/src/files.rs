@@ -247,7 +247,13 @@ impl Draft {
 
     /// Appends by reference: both files then share the chunks, and no data passes through the gateway.
     pub async fn append_range(&mut self, source: &File, range: Range<u64>) -> FsResult<()> {
-        self.file.clone_range(self.size, source, range.clone()).await?;
+        match self.file.clone_range(self.size, source, range.clone()).await {
+            // The source's chunks have too few replicas at the moment.
+            Err(error) if error.code == ErrorCode::ErrorNotSupported => {
+                return self.append_copy(source, range).await;
+            }
+            cloned => cloned?,
+        }
         self.size += range.end - range.start;
         Ok(())
     }

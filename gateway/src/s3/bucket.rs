@@ -25,6 +25,7 @@ pub const ARCHIVE_NAME: &[u8] = b".dfs-uploaded";
 /// The number is the format's version.
 const XATTR: &[u8] = b"user.s3.bucket.v1";
 pub const OPEN_SETTINGS: &str = "Other users may write the bucket's settings: store its rules again.";
+const BIRTH_KEY: &str = "born";
 /// How often the settings are looked up again because they were replaced meanwhile.
 const READS_MAX: usize = 16;
 
@@ -124,21 +125,43 @@ async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Opt
 
 /// For the other protocols, which would remove a bucket's files and then fail at its hidden ones.
 pub async fn check_removable(fs: &dfs_client::FileSystem, path: &[u8]) -> std::result::Result<(), Failure> {
-    for name in [SETTINGS_NAME, ARCHIVE_NAME] {
-        if fs.stat(crate::files::join(path, name)).await.is_ok() {
-            return Err(Failure::new(
-                StatusCode::CONFLICT,
-                "This bucket has S3 settings: delete it with an S3 client.",
-            ));
+    let mut pending = Vec::from_iter(fs.inode(path).await.ok().map(|top| (top, 0)));
+    while let Some((dir, cookie)) = pending.pop() {
+        // The removal reports what it cannot read.
+        let Ok(page) = dir.entries(cookie).await else { continue };
+        pending.extend(page.entries.last().filter(|_| !page.end).map(|last| (dir.clone(), last.cookie)));
+
+        for entry in page.entries {
+            if [SETTINGS_NAME, ARCHIVE_NAME].contains(&&entry.name[..]) {
+                return Err(Failure::new(
+                    StatusCode::CONFLICT,
+                    "A bucket here has S3 settings: delete it with an S3 client.",
+                ));
+            }
+            if entry.kind() == dfs_client::v1::Kind::Dir {
+                pending.extend(found(dir.child(&entry.name).await)?.map(|below| (below, 0)));
+            }
         }
     }
     Ok(())
 }
 
+/// The settings name their file's birth time, which a copy or a restore from a snapshot does not keep.
+fn birth_of(file: &Inode) -> String {
+    let born = file.attr().btime.unwrap_or_default();
+    format!("{}.{:09}", born.seconds, born.nanos)
+}
+
 impl Bucket {
     pub async fn load(name: &str, dir: Inode, attributes: &Attributes) -> FsResult<Self> {
         let (settings_file, json) = read_settings(&dir, attributes).await?;
-        let settings = json.map(|json| Settings::decode(&json)).unwrap_or_default();
+        let mut settings = json.map(|json| Settings::decode(&json)).unwrap_or_default();
+
+        // A restore must neither bring back a deleted rule nor end a default retention.
+        if settings.0.remove(BIRTH_KEY) != settings_file.as_ref().map(birth_of) {
+            settings.set::<dto::BucketLifecycleConfiguration>(None);
+            settings.set::<dto::ObjectLockConfiguration>(None);
+        }
 
         // Losing the settings must not make the next delete final.
         let status = settings.get::<dto::VersioningConfiguration>().and_then(|document| document.status);
@@ -181,13 +204,16 @@ impl Bucket {
             return Ok(self.dir.unlink_unchanged(SETTINGS_NAME, old).await?);
         }
 
-        let json = settings.encode();
+        let draft = Draft::new(self.dir.clone()).await?;
+        let file = draft.file.inode().await?;
+        let mut stored = settings.clone();
+        stored.0.insert(BIRTH_KEY.to_owned(), birth_of(&file));
+
+        let json = stored.encode();
         if json.len() > XATTR_VALUE_MAX {
             refuse!(InvalidRequest, "A bucket's settings may have at most 64 KiB together.");
         }
 
-        let draft = Draft::new(self.dir.clone()).await?;
-        let file = draft.file.inode().await?;
         file.set_xattr(XATTR, Some(json.into())).await?;
         // Every user of the bucket must obey them, whatever its default ACL is.
         file.set_xattr(dfs_proto::acl::ACCESS, None).await?;

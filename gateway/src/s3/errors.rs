@@ -61,6 +61,8 @@ fn translate(error: &FsError) -> S3Error {
             let message = "A name cannot be both an object and the directory of other keys.";
             custom(StatusCode::CONFLICT, "KeyConflict", message)
         }
+        // A failover has taken the draft away, or a race a file. Neither means that the key is missing.
+        ErrorCode::ErrorStale => S3Error::with_message(S3ErrorCode::ServiceUnavailable, explain(error)),
         ErrorCode::ErrorQuota => custom(StatusCode::FORBIDDEN, "QuotaExceeded", explain(error)),
         ErrorCode::ErrorNoSpace => custom(status, "InsufficientStorage", explain(error)),
         _ => S3Error::with_message(standard_code(status), explain(error)),
@@ -104,5 +106,10 @@ mod tests {
             assert_eq!(error.status_code().unwrap(), status);
             assert_eq!(error.source().unwrap().downcast_ref::<FsError>().unwrap().code, cause);
         }
+    }
+
+    #[test]
+    fn a_lost_draft_is_retried() {
+        assert_eq!(*translate(&ErrorCode::ErrorStale.into()).code(), S3ErrorCode::ServiceUnavailable);
     }
 }

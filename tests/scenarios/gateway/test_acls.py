@@ -93,6 +93,9 @@ def test_anonymous_reading_needs_the_operator_and_the_owner(site, ann):
         assert [status(url, key) for key in ("public", "usual", "absent", "")] == [200, 403, 403, 403]
         assert status(url, "public", "PUT") == status(url, "public", "DELETE") == 403
 
+        site.dfs("snapshot", "create", f"/{bucket.name}", "earlier")
+        assert status(url, ".snapshots/earlier/public") == 403
+
         ann.dav("PUT", f"/{bucket.name}/public", b"edited")
         bucket.write("public", ACL="private")
         assert status(url, "public") == 403

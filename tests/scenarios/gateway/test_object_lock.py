@@ -107,6 +107,29 @@ def test_the_default_retention_covers_every_upload_and_cannot_vanish(site):
     fails("InvalidBucketState", bucket.write, key="unprotected")
 
 
+@pytest.mark.parametrize("key", ["new", "old"])
+def test_an_upload_that_a_quota_refuses_leaves_nothing(site, key):
+    bucket = locked_bucket(locker(site))
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "10MiB")
+    versions = [bucket.write("large", bytes(3 * MIB)), bucket.write("old")]
+    fails("QuotaExceeded", bucket.write, key=key, body=bytes(3 * MIB), **retained())
+    assert (bucket.versions(), bucket.read("old")) == (versions, b"data")
+
+
+def test_a_restore_neither_ends_a_default_retention_nor_brings_rules_back(site):
+    bucket = locked_bucket(locker(site))
+    rules = [{"Status": "Enabled", "Prefix": "", "Expiration": {"Days": 1}}]
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules})
+    site.dfs("snapshot", "create", f"/{bucket.name}", "before")
+    bucket.delete_bucket_lifecycle()
+
+    site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
+    fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
+    fails("InvalidBucketState", bucket.write, key="key")
+    bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    bucket.write("key")
+
+
 def test_a_locked_version_survives_root(site, admin):
     bucket = locked_bucket(locker(site))
     site.dfs("snapshot", "create", f"/{bucket.name}", "empty")

@@ -81,6 +81,11 @@ def test_versions_survive_mounts_and_webdav(ann, bucket):
     assert ann.api("POST", "delete", path=f"/{bucket.name}").status == 409
     assert bucket.names() == ["moved"]
 
+    assert ann.dav("MKCOL", "/parent").status == 201
+    below = bucket.dir.rename(bucket.dir.with_name("parent") / "bucket")
+    assert ann.dav("DELETE", "/parent").status == 409
+    assert (below / "moved").exists()
+
 
 def test_a_renamed_bucket_keeps_its_ids(bucket):
     version = bucket.write("key")

@@ -10,6 +10,7 @@ use crate::s3::Store;
 use crate::s3::bucket::Bucket;
 use crate::s3::errors::{Result, custom, refuse};
 use dfs_client::Inode;
+use dfs_proto::tree::SNAPSHOTS_DIR;
 use hyper::StatusCode;
 use s3s::dto::{self, PublicAccessBlockConfiguration as Block};
 
@@ -34,7 +35,10 @@ pub fn screen(bucket: &Bucket, grants: &mut Grants) -> Result<()> {
 }
 
 async fn is_public(bucket: &Bucket, inode: &Inode) -> Result<bool> {
-    Ok(!ignores_public_acls(bucket.settings.get().as_ref())
+    // A grant in a snapshot could not be withdrawn.
+    let is_live = dfs_client::InodeNo(inode.attr().ino).is_live();
+    Ok(is_live
+        && !ignores_public_acls(bucket.settings.get().as_ref())
         && Access::load(inode).await?.lets_anonymous_read())
 }
 
@@ -45,7 +49,9 @@ impl Store<'_> {
             // Anyone could otherwise have an object served as a web page.
             "GetObject" | "HeadObject" => !query.0.iter().any(|(name, _)| name.starts_with("response-")),
             "HeadBucket" | "ListObjects" | "ListObjectsV2" => {
-                self.is_listable_by_all(&self.bucket(bucket).await?).await?
+                let enters_snapshots =
+                    query.text("prefix").split('/').any(|name| name.as_bytes() == SNAPSHOTS_DIR);
+                !enters_snapshots && self.is_listable_by_all(&self.bucket(bucket).await?).await?
             }
             _ => false,
         };

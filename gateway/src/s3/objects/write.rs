@@ -219,7 +219,12 @@ impl Slot<'_> {
         self.ensure_archive_dir(lock.is_some()).await?;
         let twin = self.make_twin(&object, label, lock).await?;
         self.publish(&dir, placement, &object.record, replacing(old, true)).await?;
-        self.archive_twin(&twin).await?;
+        if let Err(error) = self.archive_twin(&twin).await {
+            if let Err(cause) = self.withdraw(label, history.labels.current).await {
+                tracing::warn!(%cause, path = ?self.path, "a failed upload could not be withdrawn");
+            }
+            return Err(error);
+        }
         Ok(Stored { object, id: Some(label.id()) })
     }
 

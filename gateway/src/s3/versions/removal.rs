@@ -194,6 +194,19 @@ impl Slot<'_> {
         }
     }
 
+    /// Undoes a put whose twin was refused, as by a quota. A client that synchronises would take the object for
+    /// complete, although it is neither archived nor locked.
+    pub async fn withdraw(&self, label: Label, former: Option<Label>) -> Result<()> {
+        let history = self.history().await?;
+        if history.labels.current != Some(label) || self.install(&history, former).await.is_ok() {
+            return Ok(());
+        }
+
+        // The quota has no space for both files.
+        self.install(&history, None).await?;
+        self.install(&History { current: None, ..history }, former).await
+    }
+
     async fn install(&self, history: &History, version: Option<Label>) -> Result<()> {
         let Some(label) = version else {
             let Some(current) = &history.current else { return Ok(()) };
