@@ -124,6 +124,12 @@ class Bench:
             backup.unlink()
 
         self.compare(sites, "lookups by a new mount", "/s", self.look_up_anew, least=0.6)
+        if sites[1].disk_bytes() < 0.75 * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"):
+            with sites[0].in_page_cache(), sites[1].in_page_cache():
+                self.compare(sites, "the same, from the page cache", "/s", self.look_up_anew, least=0.6)
+        else:
+            print("# the store does not fit in the page cache")
+
         self.run_job(sites[1], "automatic backup", PROGRAMS / "dfs", "backup", "now")
         self.end(*sites)
 

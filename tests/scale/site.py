@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import mmap
 import os
 import re
 import shutil
@@ -14,6 +15,7 @@ from harness.basics import PROGRAMS, run
 from harness.loopback import Cluster, simulate_reboot
 
 HOURS = 6 * 3600
+MAP_LOCKED = 0x2000
 PORTS = itertools.count(10_000)
 
 
@@ -98,6 +100,20 @@ class Site(Cluster):
             with path.open("rb") as file:
                 os.fsync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    @contextlib.contextmanager
+    def in_page_cache(self):
+        """Locks the state store's files in memory. A virtual machine may reclaim its page cache early."""
+        with contextlib.ExitStack() as mappings:
+            for path in self.data("master-1").glob("state-*/**/*"):
+                with contextlib.suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+                    if path.stat().st_size:
+                        flags = mmap.MAP_SHARED | MAP_LOCKED
+                        mappings.enter_context(mmap.mmap(file.fileno(), 0, flags, mmap.PROT_READ))
+            yield
+
+        # A child process would inherit this peak of the resident size.
+        Path("/proc/self/clear_refs").write_text("5")
 
     def restart_cold(self):
         self.stop("mount", "master-1")
