@@ -15,6 +15,8 @@ from harness.calls import sync
 from harness.garage import URL, Garage
 from harness.loopback import Cluster
 
+from . import stored_buckets
+
 MASTERS = 3
 CHUNKDS = 3
 # The row tags of the first release, which every fixture has. Tag 00 is a checkpoint's header, not one of its
@@ -186,6 +188,8 @@ def verify(cluster, tree):
     if "./removal" in tree:
         assert len(cluster.json("trash", "ls", "/removal")) == 321
         assert len(cluster.json("trash", "ls", "--trees", "/removal")) == 1
+    if "./locked" in tree:
+        stored_buckets.verify(cluster)
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:

@@ -20,6 +20,7 @@ from .json_tours import TOURS
 FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 # Commands and keys that 0.2.0 lacks. These commands must run with their ARGUMENTS, or with none.
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
+ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", "1GiB"]}
 ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
 ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
@@ -114,9 +115,10 @@ def test_output_is_that_of_the_release(sandbox, tour):
 
 
 def test_newer_commands_print_what_is_documented(sandbox):
-    cluster = Cluster(sandbox).up()
+    cluster = Cluster(sandbox, settings={"authentication": "optional"}).up()
+    cluster.as_admin("access", "create", "locker", "--out", sandbox.work / "locker")
     for command in sorted(ADDED_COMMANDS):
-        _, values = parse(cluster.dfs("--json", *command.split(), *ARGUMENTS.get(command, [])).stdout)
+        _, values = parse(cluster.as_admin("--json", *command.split(), *ARGUMENTS.get(command, [])))
         assert values[0], command
         read_catalog().check(command, shape_of(values))
 
