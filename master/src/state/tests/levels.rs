@@ -40,7 +40,7 @@ fn a_cluster_starts_at_the_level_of_its_first_batch() {
         (FeatureLevel::V4, 11, 4),
         (FeatureLevel::V5, 12, 5),
         (FeatureLevel::V6, 13, 6),
-        (FeatureLevel::V7, 16, 7),
+        (FeatureLevel::V7, 17, 7),
     ] {
         assert_eq!(feature_level::batch_version(at), version);
         assert_eq!(cluster_row(&started_at(at).kv).unwrap().unwrap().format, format);
