@@ -33,8 +33,9 @@ pub fn root_of(row: &IdentityRow) -> InodeNo {
     if row.root == 0 { InodeNo::ROOT } else { InodeNo(row.root) }
 }
 
+/// The gateway cannot act as a master or a chunk daemon.
 fn is_valid(row: &IdentityRow, now_ms: u64) -> bool {
-    row.revoked_ms == 0 && (row.expires_ms == 0 || row.expires_ms > now_ms)
+    row.is_active(now_ms) && !row.role().is_node()
 }
 
 struct Listing {
@@ -94,5 +95,14 @@ mod tests {
             uid(IdentityRow { user: Some(Cred { uid: 7, ..Cred::default() }), ..IdentityRow::default() }),
             7
         );
+    }
+
+    #[test]
+    fn the_identities_of_servers_are_left_out() {
+        use dfs_client::v1::Role;
+
+        let verdicts = [Role::Admin, Role::Master, Role::Chunkd]
+            .map(|role| is_valid(&IdentityRow { role: role.into(), ..IdentityRow::default() }, 10));
+        assert_eq!(verdicts, [true, false, false]);
     }
 }
