@@ -76,7 +76,7 @@ impl<'k> Survey<'k> {
                 let place = self.place(path)?;
                 let needs_snapshot = needs_snapshot && place.dir.is_some();
                 let tenancy = self.tenancy(&place.path)?;
-                let account = self.account(&place.path, files)?;
+                let account = self.account(&place.path, files, earlier)?;
                 // Without an allowance as its bound, one user's cleanup would keep the cluster full.
                 let holds_space = account.is_some();
                 found.push(Area { place, needs_snapshot, tenancy, account, holds_space });
@@ -85,15 +85,28 @@ impl<'k> Survey<'k> {
         self.within_allowances(found)
     }
 
-    /// The log lacks the author's groups, so that of a lost file stands for them.
-    fn account(&self, path: &Bytes, files: &[LostFile]) -> io::Result<Option<HistoryAccount>> {
+    /// The log lacks the author's groups, so that of a lost file stands for them. A used-up allowance may have
+    /// purged those files already. The group is then the one that the alert has charged before.
+    fn account(
+        &self,
+        path: &Bytes,
+        files: &[LostFile],
+        earlier: &[v1::Protection],
+    ) -> io::Result<Option<HistoryAccount>> {
         if self.is_operator() {
             return Ok(None);
         }
 
         let dir = self.nearest(path)?;
         let lost = files.iter().rfind(|file| is_within(&file.dir, path)).map_or(dir, |file| file.ino);
-        let sample = state::attr(self.kv, lost)?.or(state::attr(self.kv, dir)?).unwrap_or_default();
+        let sample = match state::attr(self.kv, lost)? {
+            Some(file) => file,
+            None => {
+                let dir = state::attr(self.kv, dir)?.unwrap_or_default();
+                Attr { gid: charged_group(earlier).unwrap_or(dir.gid), ..dir }
+            }
+        };
+
         let owner = Attr { uid: self.uid.unwrap_or(sample.uid), ..sample };
         at_one_moment(self.kv, |kv| trim::account_of(&Tx::new(kv), dir, &owner))
     }
@@ -195,6 +208,11 @@ impl<'k> Survey<'k> {
     }
 }
 
+fn charged_group(protections: &[v1::Protection]) -> Option<u32> {
+    let mut subjects = protections.iter().rev().filter_map(|one| one.account).map(|account| account.subject);
+    subjects.find_map(|subject| u32::try_from(subject.checked_sub(usage::allowance::group(0))?).ok())
+}
+
 /// Never before the first protection: an attack itself makes the tenant's own snapshots grow.
 fn is_overdrawn(kv: &dyn Kv, account: HistoryAccount) -> io::Result<bool> {
     if state::audit::read::alerts(kv)?.protections.iter().all(|one| one.account != Some(account)) {
@@ -204,4 +222,19 @@ fn is_overdrawn(kv: &dyn Kv, account: HistoryAccount) -> io::Result<bool> {
     let tx = Tx::new(kv);
     let protected = Protected::load(&tx, &state::cluster_row(kv)?.unwrap_or_default())?;
     trim::is_overdrawn(&tx, &protected, account)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use usage::allowance::{group, user};
+
+    #[test]
+    fn only_the_account_of_a_group_names_one() {
+        let protections = [group(7), user(8), 0].map(|subject| v1::Protection {
+            account: Some(HistoryAccount { dir: 1, subject }),
+            ..v1::Protection::default()
+        });
+        assert_eq!([charged_group(&protections), charged_group(&protections[1..])], [Some(7), None]);
+    }
 }
