@@ -15,6 +15,10 @@ pub const SNAPSHOTS_MAX: usize = 4096;
 pub const KEEP_MAX: u32 = 1000;
 /// How long after a file has left its name the next file there continues its versions.
 pub const HANDOVER_SECONDS: u64 = 60;
+/// The file in a bucket that has its S3 settings.
+pub const S3_SETTINGS: &[u8] = b".dfs-upload-settings";
+/// The directory in a bucket that has its S3 versions.
+pub const S3_ARCHIVE: &[u8] = b".dfs-uploaded";
 /// The xattr in which the gateway describes an S3 object.
 pub const S3_XATTR: &[u8] = b"user.s3.v1";
 /// The tags of a stored S3 version, once they have been changed.

@@ -2,6 +2,7 @@
 
 use super::diff::is_same_inode;
 use super::{History, PARALLEL, Restored, Target, is_dir};
+use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use futures::StreamExt;
@@ -138,8 +139,15 @@ impl Restore<'_> {
     ) -> FsResult<()> {
         let history = self.history;
         let mut files = Vec::new();
-        let wanted = history.entries(source).await?;
+        let mut wanted = history.entries(source).await?;
         let mut present = history.entries(dir).await?;
+
+        // A bucket keeps its settings, such as a block of public access, and the versions that it has gained.
+        if present.remove(S3_SETTINGS).is_some() {
+            wanted.remove(S3_SETTINGS);
+        }
+        let is_in_archive = path.split(|byte| *byte == b'/').any(|name| name == S3_ARCHIVE);
+
         for (name, source) in wanted {
             let pair = Pair {
                 live: present.remove(&name),
@@ -154,7 +162,8 @@ impl Restore<'_> {
             }
         }
 
-        if self.new_files == NewFiles::Remove {
+        if self.new_files == NewFiles::Remove && !is_in_archive {
+            present.remove(S3_ARCHIVE);
             for (name, attr) in present {
                 let target = Target::below(InodeNo(dir.ino), path, name);
                 let removed = self.remove(target.clone(), attr).await;

@@ -125,6 +125,11 @@ def test_a_restore_neither_ends_a_default_retention_nor_brings_rules_back(site):
 
     site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
     fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
+    bucket.write("key")
+
+    (bucket.dir / ".dfs-upload-settings").unlink()
+    site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
+    fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
     fails("InvalidBucketState", bucket.write, key="key")
     bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
     bucket.write("key")
@@ -148,7 +153,7 @@ def test_a_locked_version_survives_root(site, admin):
     moved = admin.dav("MOVE", f"/{bucket.name}", Destination="/away")
     assert moved.status == 403, moved.data
     assert admin.dav("DELETE", f"/{bucket.name}/dir").status == 204
-    assert not site.succeeds("snapshot", "restore", f"/{bucket.name}", "empty")
+    site.dfs("snapshot", "restore", f"/{bucket.name}", "empty")
     assert run("rm", "-rf", bucket.dir, check=False).returncode != 0
     assert bucket.read("dir/key", VersionId=version) == b"data"
     site.fsck()

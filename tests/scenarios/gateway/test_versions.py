@@ -87,6 +87,19 @@ def test_versions_survive_mounts_and_webdav(ann, bucket):
     assert (below / "moved").exists()
 
 
+def test_a_restore_keeps_later_versions_and_settings(site, bucket):
+    deleted = bucket.write("key", b"old")
+    site.dfs("snapshot", "create", f"/{bucket.name}", "before")
+    later = {key: bucket.write(key, b"new") for key in ("key", "dir/other")}
+    bucket.delete_object(Key="key", VersionId=deleted)
+    bucket.put_public_access_block(PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+
+    site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
+    assert (bucket.names(), bucket.read("key", VersionId=deleted), bucket.read("key")) == (["key"], b"old", b"old")
+    assert [bucket.read(key, VersionId=version) for key, version in later.items()] == [b"new", b"new"]
+    assert bucket.get_public_access_block()["PublicAccessBlockConfiguration"]["IgnorePublicAcls"]
+
+
 def test_a_renamed_bucket_keeps_its_ids(bucket):
     version = bucket.write("key")
     bucket.name += "-renamed"
