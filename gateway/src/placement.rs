@@ -3,22 +3,28 @@
 use crate::files::Draft;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing, TEMPORARY_PREFIX};
 
-/// A link cannot replace, so a draft that does gets a temporary name first. It keeps that name between
-/// attempts, because a file that has lost its last name can get no other.
+/// A link neither replaces nor has a condition, so such a draft gets a temporary name first. It keeps that
+/// name between attempts, because a file that has lost its last name can get no other.
 pub struct Placement<'d> {
     draft: &'d Draft,
     temporary: Option<(Inode, Vec<u8>)>,
+    original: Option<&'d Inode>,
 }
 
 impl<'d> Placement<'d> {
     pub fn new(draft: &'d Draft) -> Self {
-        Self { draft, temporary: None }
+        Self::of_copy(draft, None)
+    }
+
+    /// The copy is placed only while its original is unchanged, so that it brings no deleted version back.
+    pub fn of_copy(draft: &'d Draft, original: Option<&'d Inode>) -> Self {
+        Self { draft, temporary: None, original }
     }
 
     pub async fn place(&mut self, dir: &Inode, name: &[u8], replacing: Replacing<'_>) -> FsResult<()> {
         self.draft.sync().await?;
         let file = self.draft.file.inode().await?;
-        if self.temporary.is_none() && matches!(replacing, Replacing::Nothing) {
+        if self.temporary.is_none() && self.original.is_none() && matches!(replacing, Replacing::Nothing) {
             return dir.link(&file, name).await.map(drop);
         }
 
@@ -30,7 +36,7 @@ impl<'d> Placement<'d> {
             self.temporary = Some((dir.clone(), temporary.clone()));
         }
 
-        dir.rename(&temporary, name, replacing).await?;
+        dir.rename_copy(&temporary, name, replacing, self.original).await?;
         self.temporary = None;
         Ok(())
     }

@@ -154,7 +154,7 @@ impl mutation::Op {
                 destructive: true,
                 write_path: false,
                 idempotent: false,
-                execution: conditional(op.expected),
+                execution: conditional(op.expected.or(op.original)),
             },
             Self::Link(op) => Description {
                 names: [name(op.new_parent, &op.new_name, Effect::Add), None],

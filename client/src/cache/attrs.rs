@@ -50,6 +50,7 @@ impl Cache {
         let term = self.leases.term(ino);
         self.seen(attr, term.or_else(|| self.leases.tenure(ino)));
         self.replace_attr(self.attr_shard(ino), CachedAttr { attr: *attr, term });
+        self.busy_dirs.count_change(ino);
     }
 
     /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`:
@@ -74,6 +75,7 @@ impl Cache {
         change(&mut attr);
         shard.put(before.ino, CachedAttr { attr, term });
         drop(shard);
+        self.busy_dirs.count_change(ino);
         self.seen(&attr, term.or_else(|| self.leases.tenure(ino)));
         attr
     }
@@ -134,6 +136,7 @@ impl Cache {
     pub fn disown_attr(&self, ino: InodeNo) {
         self.changed(ino);
         self.attr_shard(ino).pop(&ino.get());
+        self.busy_dirs.count_change(ino);
     }
 
     /// Updates a directory's cached attributes after this client's own mutation at `time` (master clock). The

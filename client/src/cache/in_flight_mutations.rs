@@ -26,6 +26,11 @@ impl Touched {
         Self::default().and_name(dir, name)
     }
 
+    /// The inodes, without the directories of the names.
+    pub(super) fn changed_themselves(&self) -> impl Iterator<Item = InodeNo> {
+        self.inos.iter().copied().filter(|ino| self.names.iter().all(|(dir, _)| dir != ino))
+    }
+
     /// Adds an inode, if one is given.
     #[must_use]
     pub fn and(mut self, ino: Option<InodeNo>) -> Self {
@@ -99,6 +104,11 @@ impl InFlightMutations {
     /// Whether an in-flight mutation touches an inode.
     pub fn touches(&self, ino: InodeNo, now: Duration) -> bool {
         self.any(now, |touched| touched.inos.contains(&ino))
+    }
+
+    /// Whether an in-flight mutation changes more of an inode than its entries.
+    pub fn changes_itself(&self, ino: InodeNo, now: Duration) -> bool {
+        self.any(now, |touched| touched.changed_themselves().any(|changed| changed == ino))
     }
 
     /// Whether an in-flight mutation touches a name.

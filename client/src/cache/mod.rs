@@ -13,6 +13,7 @@
 //!   (`in_flight_mutations.rs`).
 
 mod attrs;
+mod busy_dirs;
 mod dir_entries;
 mod in_flight_mutations;
 mod names;
@@ -71,6 +72,7 @@ pub struct Cache {
     learned: AttrWaiters,
     names: Vec<Mutex<LruCache<(u64, Bytes), CachedName>>>,
     entries: Mutex<DirEntries>,
+    busy_dirs: busy_dirs::BusyDirs,
 }
 
 /// Wakes tasks that wait for attributes. Without waiters, a cache update pays only one atomic load.
@@ -173,7 +175,12 @@ impl MutationGuard {
     /// Call this just before the mutation is sent.
     #[must_use]
     pub fn begin(cache: &Arc<Cache>, touched: Touched) -> Self {
-        Self { cache: Arc::clone(cache), mutation_id: cache.in_flight.begin(touched), answered: false }
+        let changed: Vec<_> = touched.changed_themselves().collect();
+        let mutation_id = cache.in_flight.begin(touched);
+        for ino in changed {
+            cache.busy_dirs.count_change(ino);
+        }
+        Self { cache: Arc::clone(cache), mutation_id, answered: false }
     }
 }
 
@@ -203,6 +210,7 @@ impl Cache {
             learned: AttrWaiters::default(),
             names: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),
             entries: Mutex::new(DirEntries::new(hash_key)),
+            busy_dirs: busy_dirs::BusyDirs::new(),
         }
     }
 

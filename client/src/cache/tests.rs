@@ -279,3 +279,28 @@ fn an_own_change_that_ends_after_the_leases_have_timed_out_is_not_taken_for_a_co
     leases.end();
     assert_eq!([7, 8, 9].map(|ino| leases.lost_at(InodeNo(ino))), [Some(6), Some(6), Some(5)]);
 }
+
+#[test]
+fn permissions_outlast_changes_of_entries_but_no_other_change() {
+    let (cache, _, clock) = cache(&[7]);
+    let dir = InodeNo(7);
+    let read = || cache.put_permissions(attr(7, 1), cache.permissions_edition(dir).unwrap());
+
+    read();
+    let _link = MutationGuard::begin(&cache, Touched::name(dir, b"new").and(Some(InodeNo(8))));
+    assert!(cache.permissions(dir).is_some());
+
+    let mut chmod = MutationGuard::begin(&cache, Touched::inode(dir));
+    assert_eq!(cache.permissions_edition(dir), None);
+    chmod.answered = true;
+    drop(chmod);
+    assert_eq!(cache.permissions(dir), None);
+
+    read();
+    cache.apply_local(&attr(7, 2));
+    assert_eq!(cache.permissions(dir), None);
+
+    read();
+    clock.pass(Duration::from_secs(60));
+    assert_eq!(cache.permissions(dir), None);
+}

@@ -2,7 +2,8 @@
 
 use super::path::{self, READ, SEARCH, Target};
 use super::{FileLock, Inode, to_completion};
-use dfs_proto::v1::{ErrorCode, InodeVersion, Kind, NameChange};
+use bytes::Bytes;
+use dfs_proto::v1::{ErrorCode, InodeVersion, Kind, NameChange, Rename};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 
 /// What a rename may replace.
@@ -18,6 +19,10 @@ pub enum Replacing<'i> {
     Unchanged(&'i Inode),
 }
 
+fn version_of(inode: &Inode) -> InodeVersion {
+    InodeVersion { ino: inode.attr.ino, version: inode.attr.version }
+}
+
 impl Inode {
     /// Fails unless the user may list this directory.
     pub async fn check_listable(&self) -> FsResult<()> {
@@ -29,6 +34,14 @@ impl Inode {
     pub async fn changes_since(&self, version: u64) -> FsResult<Option<Vec<NameChange>>> {
         self.check_listable().await?;
         self.fs.client.name_changes(&self.fs.cred, self.ino(), version).await
+    }
+
+    /// As [`Inode::child`], for a directory whose entries are to be changed. It needs no query while other tasks
+    /// change them too, but the size, links, times and version in its attributes may lack those changes.
+    pub async fn child_to_change(&self, name: &[u8]) -> FsResult<Self> {
+        self.fs.require(&self.attr, SEARCH).await?;
+        let attr = self.fs.client.lookup_for_change(&self.fs.cred, self.ino(), name).await?;
+        Ok(Self { fs: self.fs.clone(), attr })
     }
 
     /// Creates a directory in this one. The `umask` applies unless this one has a default ACL.
@@ -69,6 +82,18 @@ impl Inode {
 
     /// Renames an entry within this directory.
     pub async fn rename(&self, from: &[u8], to: &[u8], replacing: Replacing<'_>) -> FsResult<()> {
+        self.rename_copy(from, to, replacing, None).await
+    }
+
+    /// As [`Inode::rename`], for a copy of `original`. `ErrorConflict`: that file has been changed, renamed or
+    /// removed since its handle was made. This condition needs feature level 7.
+    pub async fn rename_copy(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        replacing: Replacing<'_>,
+        original: Option<&Self>,
+    ) -> FsResult<()> {
         let no_replace = matches!(replacing, Replacing::Nothing);
         let (expected, _lock) = match replacing {
             Replacing::Unchanged(old) => self.expect(to, old).await?,
@@ -77,13 +102,21 @@ impl Inode {
 
         let fs = self.fs.clone();
         let dir = self.ino();
-        let from = from.to_vec();
-        let to = to.to_vec();
+        let change = Rename {
+            parent: dir.get(),
+            name: Bytes::copy_from_slice(from),
+            new_parent: dir.get(),
+            new_name: Bytes::copy_from_slice(to),
+            no_replace,
+            expected,
+            original: original.map(version_of),
+            ..Rename::default()
+        };
         to_completion(async move {
-            match expected {
-                Some(expected) => fs.client.rename_over(&fs.cred, dir, &from, &to, expected).await,
-                None => fs.client.rename(&fs.cred, dir, &from, dir, &to, no_replace, false).await,
+            if change.expected.or(change.original).is_some() {
+                return fs.client.rename_if(&fs.cred, &change).await;
             }
+            fs.client.rename(&fs.cred, dir, &change.name, dir, &change.new_name, no_replace, false).await
         })
         .await
     }
@@ -101,7 +134,6 @@ impl Inode {
 
     /// The condition for the masters, or else a lock under which it has been checked.
     async fn expect(&self, name: &[u8], file: &Self) -> FsResult<(Option<InodeVersion>, Option<FileLock>)> {
-        let version_of = |inode: &Self| InodeVersion { ino: inode.attr.ino, version: inode.attr.version };
         if self.fs.feature_level() >= FeatureLevel::V7 {
             return Ok((Some(version_of(file)), None));
         }

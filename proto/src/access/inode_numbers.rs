@@ -17,8 +17,11 @@ macro_rules! inodes_of_mutation {
             | Self::Commit(v1::Commit { ino, .. })
             | Self::Tree(v1::TreeChange { ino, .. })
             | Self::Fallocate(v1::Fallocate { ino, .. }) => vec![ino],
-            Self::Rename(v1::Rename { parent: from, new_parent: to, .. })
-            | Self::Link(v1::Link { ino: from, new_parent: to, .. })
+            Self::Rename(v1::Rename { parent, new_parent, original, .. }) => {
+                let original = original.$iter().map(|v1::InodeVersion { ino, .. }| ino);
+                [parent, new_parent].into_iter().chain(original).collect()
+            }
+            Self::Link(v1::Link { ino: from, new_parent: to, .. })
             | Self::CopyRange(v1::CopyRange { from, to, .. }) => vec![from, to],
             Self::Touch(touch) => touch.items.$iter().map(|v1::TouchItem { ino, .. }| ino).collect(),
             Self::AllocChunks(_) | Self::ReserveInos(_) => Vec::new(),

@@ -346,6 +346,7 @@ impl ClientState {
             exchange: false,
             whiteout: false,
             expected: None,
+            original: None,
         };
 
         let new_name = change.new_name.clone();

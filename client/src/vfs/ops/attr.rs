@@ -33,6 +33,30 @@ impl Client {
         }
     }
 
+    /// As [`Client::lookup`], but a directory's size, links, times and version may lack this client's changes
+    /// of its entries. The caller has checked the permission to search `parent`.
+    pub(crate) async fn lookup_for_change(
+        &self,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+    ) -> FsResult<Attr> {
+        let cache = &self.inner.cache;
+        let Some((ino, _)) = self.cached_name(parent, name) else {
+            return self.lookup(cred, parent, name).await;
+        };
+        if let Some(attr) = cache.permissions(ino) {
+            return Ok(attr);
+        }
+
+        let edition = cache.permissions_edition(ino);
+        let attr = self.lookup(cred, parent, name).await?;
+        if let Some(edition) = edition.filter(|_| attr.ino == ino.get() && attr.kind() == v1::Kind::Dir) {
+            cache.put_permissions(attr, edition);
+        }
+        Ok(attr)
+    }
+
     fn may_search_everywhere(&self, cred: &Cred) -> bool {
         cred.uid == 0 && !self.inner.session.squashes_root()
     }

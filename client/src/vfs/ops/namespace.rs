@@ -263,23 +263,18 @@ impl Client {
         self.rename_sync(cred, &v1::Rename { no_replace, whiteout: true, ..change }).await
     }
 
-    /// Renames a file within a directory, if the new name refers to the expected inode.
-    pub(crate) async fn rename_over(
-        &self,
-        cred: &Cred,
-        dir: InodeNo,
-        name: &[u8],
-        new_name: &[u8],
-        expected: v1::InodeVersion,
-    ) -> FsResult<()> {
-        check_name(name)?;
-        check_name(new_name)?;
+    /// Renames a file within a directory, if the conditions of the change hold.
+    pub(crate) async fn rename_if(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
+        let dir = InodeNo(change.parent);
+        check_name(&change.name)?;
+        check_name(&change.new_name)?;
         self.inner.session.before_change(&[dir], true).await?;
-        self.inner.flush_named(cred, dir, name).await?;
-        self.inner.flush_if_dirty(InodeNo(expected.ino)).await?;
 
-        let change = rename_of((dir, name), (dir, new_name));
-        self.rename_sync(cred, &v1::Rename { expected: Some(expected), ..change }).await
+        self.inner.flush_named(cred, dir, &change.name).await?;
+        for compared in change.expected.iter().chain(&change.original) {
+            self.inner.flush_if_dirty(InodeNo(compared.ino)).await?;
+        }
+        self.rename_sync(cred, change).await
     }
 
     /// Removes a file's name, if it refers to the expected inode.

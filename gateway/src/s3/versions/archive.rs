@@ -14,10 +14,10 @@ use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::{ErrorCode, FsResult, Inode, InodeNo};
+use dfs_proto::attr::STICKY;
 
 /// Marks the top. Only root can set it. The number is the format's version.
 const ARCHIVE_XATTR: &[u8] = b"trusted.s3.archive.v1";
-const STICKY: u32 = 0o1000;
 
 async fn wanted_access(bucket: &Inode) -> FsResult<Access> {
     let may_write = |permission| if permission & (WRITE | SEARCH) == WRITE | SEARCH { ALL } else { 0 };

@@ -6,11 +6,11 @@
 
 use super::history::History;
 use super::label::{Label, nanos};
-use crate::files::found;
+use crate::files::{found, is_lost_race};
 use crate::placement::Placement;
 use crate::s3::bucket::Versioning;
 use crate::s3::conditions::Preconditions;
-use crate::s3::errors::Result;
+use crate::s3::errors::{Error, Result};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::Replacing;
 use dfs_client::v1::retention::Mode;
@@ -85,8 +85,11 @@ impl Slot<'_> {
     /// Records a removal that has left no marker, so that its time is known.
     pub async fn confirm_removal(&self, history: &History) -> Result<()> {
         let Some(marker) = history.labels.implied_marker() else { return Ok(()) };
-        // Another gateway may have been first.
-        Attempts::new().outcome(self.add_marker(history, marker).await).await.map(drop)
+        match self.add_marker(history, marker).await {
+            // Another gateway was first.
+            Err(Error::FileSystem(error)) if is_lost_race(&error) => Ok(()),
+            added => added,
+        }
     }
 
     /// Returns its label, if the key had such a version.
@@ -221,7 +224,7 @@ impl Slot<'_> {
         let replacing =
             history.current.as_ref().map_or(Replacing::Nothing, |old| Replacing::Unchanged(&old.inode));
 
-        let mut placement = Placement::new(&draft);
+        let mut placement = Placement::of_copy(&draft, Some(&twin.inode));
         let published = self.publish(&dir, &mut placement, &record, replacing).await;
         placement.finish().await;
         published

@@ -96,12 +96,12 @@ impl Slot<'_> {
         }
 
         let twin = self.make_twin(current, label, None).await?;
-        // The copy must be of the content that the label stands for.
+        // The copy must be of the content that the label stands for. This lookup recalls buffered writes.
         let now = self.store.fs.stat(&self.path).await?;
         if now.ino != current.inode.attr().ino || now.version != current.inode.attr().version {
             return Err(dfs_client::FsError::from(ErrorCode::ErrorConflict).into());
         }
-        self.store_entry(history, &twin.draft, label).await
+        self.store_entry(history, Placement::of_copy(&twin.draft, Some(&current.inode)), label).await
     }
 
     /// Archives a marker.
@@ -111,15 +111,14 @@ impl Slot<'_> {
             let content = Content { version: label.to_string(), ..Content::default() };
             Record::default().attach(&draft, content, label.time()).await?;
         }
-        self.store_entry(history, &draft, label).await
+        self.store_entry(history, Placement::new(&draft), label).await
     }
 
     /// A new version `null` takes the place of the archived one.
-    async fn store_entry(&self, history: &History, draft: &Draft, label: Label) -> Result<()> {
+    async fn store_entry(&self, history: &History, mut placement: Placement<'_>, label: Label) -> Result<()> {
         let dir = self.ensure_archive_dir(false).await?;
         let replaced = history.null.as_ref().filter(|_| label.is_null);
 
-        let mut placement = Placement::new(draft);
         let replacing = replaced.map_or(Replacing::Nothing, Replacing::Unchanged);
         let placed = placement.place(&dir, &self.version_name(label), replacing).await;
         placement.finish().await;

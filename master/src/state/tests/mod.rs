@@ -164,6 +164,7 @@ impl World {
             exchange: flags.contains("exchange"),
             whiteout: flags.contains("whiteout"),
             expected: None,
+            original: None,
         };
         self.mutate(cred, mutation::Op::Rename(op)).map(|body| match body {
             answer::Body::Renamed(renamed) => renamed,

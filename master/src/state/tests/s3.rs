@@ -229,6 +229,27 @@ fn a_conditional_change_needs_the_same_inode_unchanged() {
 }
 
 #[test]
+fn the_copy_of_a_removed_file_does_not_get_its_name() {
+    let w = World::new();
+    let ino = file(&w, "original");
+    file(&w, "copy");
+    let original = Some(v1::InodeVersion { ino, version: w.attr(ino).unwrap().version });
+    let rename = |from: &'static str, to: &'static str| {
+        let names = v1::Rename { name: from.into(), new_name: to.into(), ..Default::default() };
+        w.mutate(
+            &root(),
+            mutation::Op::Rename(v1::Rename { parent: ROOT, new_parent: ROOT, original, ..names }),
+        )
+    };
+
+    rename("copy", "key").unwrap();
+    w.unlink(&root(), ROOT, "original", false).unwrap();
+    assert_eq!(code(rename("key", "late")), ErrorConflict);
+    w.reap_all();
+    assert_eq!(code(rename("key", "late")), ErrorConflict);
+}
+
+#[test]
 fn only_a_time_that_follows_an_overwrite_counts_as_a_backdated_edit() {
     let w = World::new();
     let ino = file(&w, "song");
@@ -249,6 +270,7 @@ fn locks_and_conditions_need_level_7() {
     for op in [
         mutation::Op::Unlink(v1::Unlink { expected, ..Default::default() }),
         mutation::Op::Rename(v1::Rename { expected, ..Default::default() }),
+        mutation::Op::Rename(v1::Rename { original: expected, ..Default::default() }),
         mutation::Op::SetXattr(v1::SetXattr { lock: Some(pin()), ..Default::default() }),
     ] {
         assert_eq!(op.describe().execution.feature.unwrap().level, dfs_proto::FeatureLevel::V7);

@@ -66,6 +66,9 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
         by.expects_unchanged(target)?;
     }
     check_expected(op.expected, target.as_ref())?;
+    if let Some(original) = op.original {
+        check_expected(op.original, s.tx.find_inode(InodeNo(original.ino))?.as_ref())?;
+    }
 
     let ends = Ends { from: from.ino(), to: to.ino(), moved, target };
     check_loops(&s.tx, &ends, op.exchange)?;
