@@ -27,7 +27,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
@@ -44,6 +44,8 @@ pub struct Tenant {
     pub dirs: SortedDirs,
     pub attributes: Arc<Attributes>,
     pub turns: Turns,
+    /// How many S3 puts in a row have found their key unused.
+    pub new_keys: AtomicU32,
     pub locks: LockTable,
     user: Cred,
     /// Connected only for a caller who has proved the secret key.
@@ -59,6 +61,7 @@ impl Tenant {
             dirs: SortedDirs::new(),
             attributes: Attributes::new(),
             turns: Turns::default(),
+            new_keys: AtomicU32::new(0),
             locks: LockTable::default(),
             user,
             session: OnceCell::new(),

@@ -19,9 +19,9 @@ use s3s::{dto, xml};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-pub const SETTINGS_NAME: &[u8] = b".dfs-upload-settings";
+pub const SETTINGS_NAME: &[u8] = dfs_proto::tree::S3_SETTINGS;
 /// The directory that has the bucket's versions.
-pub const ARCHIVE_NAME: &[u8] = b".dfs-uploaded";
+pub const ARCHIVE_NAME: &[u8] = dfs_proto::tree::S3_ARCHIVE;
 /// The number is the format's version.
 const XATTR: &[u8] = b"user.s3.bucket.v1";
 pub const OPEN_SETTINGS: &str = "Other users may write the bucket's settings: store its rules again.";
@@ -237,7 +237,21 @@ impl Store<'_> {
     }
 
     pub async fn bucket(&self, name: &str) -> Result<Bucket> {
-        let bucket = Bucket::load(name, self.bucket_dir(name).await?, &self.tenant.attributes).await?;
+        self.load_bucket(name, self.bucket_dir(name).await?).await
+    }
+
+    /// For a put. It must not be listed, because the version of its directory may be outdated.
+    pub async fn bucket_to_change(&self, name: &str) -> Result<Bucket> {
+        key::check_name(name)?;
+        let dir = async { self.fs.inode("/").await?.child_to_change(name.as_bytes()).await };
+        match found(dir.await)?.filter(Inode::is_dir) {
+            Some(dir) => self.load_bucket(name, dir).await,
+            None => self.bucket(name).await,
+        }
+    }
+
+    async fn load_bucket(&self, name: &str, dir: Inode) -> Result<Bucket> {
+        let bucket = Bucket::load(name, dir, &self.tenant.attributes).await?;
         if bucket.settings_file.is_none() || !bucket.settings.0.is_empty() {
             return Ok(bucket);
         }

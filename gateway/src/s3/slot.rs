@@ -104,13 +104,19 @@ impl Slot<'_> {
         self.store.tenant.turns.queue(&self.path).lock_owned().await
     }
 
-    /// From the bucket's handle: while other puts change the bucket, each lookup of it costs a query.
-    async fn resolve(&self, key: &str) -> FsResult<Inode> {
-        let mut inode = self.bucket.dir.clone();
-        for name in key.split_terminator('/') {
-            inode = inode.child(name.as_bytes()).await?;
+    /// One of the key's directories. While other puts change it, an ordinary lookup would cost a query.
+    async fn resolve_dir(&self, prefix: &str) -> FsResult<Inode> {
+        let mut dir = self.bucket.dir.clone();
+        for name in prefix.split_terminator('/') {
+            dir = dir.child_to_change(name.as_bytes()).await?;
         }
-        Ok(inode)
+        Ok(dir)
+    }
+
+    async fn resolve(&self) -> FsResult<Inode> {
+        let key = self.key.trim_end_matches('/');
+        let (prefix, name) = key.rsplit_once('/').unwrap_or(("", key));
+        self.resolve_dir(prefix).await?.child(name.as_bytes()).await
     }
 
     /// The object that has the key now. The key `a` never finds the directory `a/`.
@@ -119,7 +125,7 @@ impl Slot<'_> {
     pub async fn current(&self) -> Result<Option<Object>> {
         let mut attempts = Attempts::new();
         loop {
-            let inode = found(self.resolve(self.key).await)?;
+            let inode = found(self.resolve().await)?;
             let is_of_kind = |inode: &Inode| if self.is_dir() { inode.is_dir() } else { inode.is_file() };
             let Some(inode) = inode.filter(is_of_kind) else { return Ok(None) };
             match Object::load(inode, &self.store.tenant.attributes).await? {
@@ -171,7 +177,7 @@ impl Slot<'_> {
     pub async fn create_draft(&self) -> Result<Draft> {
         let ends = self.key.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| at);
         for end in ends.chain([0]) {
-            match async { Draft::new(self.resolve(&self.key[..end]).await?).await }.await {
+            match async { Draft::new(self.resolve_dir(&self.key[..end]).await?).await }.await {
                 Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
                 draft => return Ok(draft?),
             }
@@ -183,7 +189,7 @@ impl Slot<'_> {
     pub async fn make_dirs(&self) -> Result<Inode> {
         let mut dir = self.bucket.dir.clone();
         for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
-            dir = match found(dir.child(name.as_bytes()).await)? {
+            dir = match found(dir.child_to_change(name.as_bytes()).await)? {
                 Some(existing) if existing.is_dir() => existing,
                 Some(_) => return Err(Error::FileSystem(ErrorCode::ErrorNotDir.into())),
                 None => {

@@ -144,3 +144,16 @@ def test_a_large_listing_follows_each_change(bucket):
         bucket.write(f"put-{number}")
         (bucket.dir / str(number)).rename(bucket.dir / f"moved-{number}")
         assert bucket.names() == sorted(os.listdir(bucket.dir))
+
+
+def test_an_overwrite_after_many_new_keys_keeps_the_mode_and_follows_the_bucket(ann):
+    bucket = Bucket(ann)
+    for number in range(20):
+        bucket.write(f"dir/{number}")
+    (bucket.dir / "dir/0").chmod(0o600)
+    bucket.write("dir/0", b"new")
+    assert (bucket.read("dir/0"), (bucket.dir / "dir/0").stat().st_mode & 0o777) == (b"new", 0o600)
+
+    bucket.dir.chmod(0)
+    fails("AccessDenied", bucket.write, key="dir/1")
+    bucket.dir.chmod(0o755)

@@ -19,10 +19,13 @@ use dfs_client::v1::ChangeLock;
 use dfs_client::{Inode, Replacing};
 use hyper::HeaderMap;
 use s3s::{S3Request, S3Response, dto};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// After a longer upload, the bucket's settings are read again.
 const SETTINGS_TTL: Duration = Duration::from_millis(100);
+/// After this many new keys in a row, a put assumes that its key is new too. Its link fails if it is not.
+const NEW_KEYS_MIN: u32 = 16;
 
 /// A complete upload.
 pub struct NewObject {
@@ -97,15 +100,15 @@ impl Store<'_> {
         let mut attempts = Attempts::new();
         let mut is_recent = bucket.loaded_at.elapsed() < SETTINGS_TTL;
         let stored = loop {
-            let reloaded =
-                if std::mem::take(&mut is_recent) { None } else { Some(self.bucket(&bucket.name).await) };
+            let is_first = std::mem::take(&mut is_recent);
+            let reloaded = if is_first { None } else { Some(self.bucket(&bucket.name).await) };
             let reloaded = match reloaded.transpose() {
                 Ok(reloaded) => reloaded,
                 Err(error) => break Err(error),
             };
 
             let slot = self.slot(reloaded.as_ref().unwrap_or(bucket), key)?;
-            match attempts.outcome(slot.try_commit(&new, options, &mut placement).await).await {
+            match attempts.outcome(slot.try_commit(&new, options, &mut placement, is_first).await).await {
                 Ok(None) => {}
                 Ok(Some(stored)) => break Ok(stored),
                 Err(error) => {
@@ -127,7 +130,7 @@ impl Store<'_> {
     ) -> Result<S3Response<dto::PutObjectOutput>> {
         let S3Request { input, headers, trailing_headers, .. } = request;
         let record = Record::from_request(&headers)?;
-        let bucket = self.bucket(&input.bucket).await?;
+        let bucket = self.bucket_to_change(&input.bucket).await?;
         let options = self.write_options(&bucket, &headers).await?;
         let mut draft = self.slot(&bucket, &input.key)?.create_draft().await?;
 
@@ -159,11 +162,28 @@ fn replacing(old: Option<&Object>, is_exact: bool) -> Replacing<'_> {
 }
 
 impl Slot<'_> {
+    /// The object that a put replaces. `may_guess`: a wrong "none" would only cost another attempt.
+    async fn predecessor(&self, may_guess: bool) -> Result<Option<Object>> {
+        let new_keys = &self.store.tenant.new_keys;
+        if may_guess && new_keys.load(Ordering::Relaxed) >= NEW_KEYS_MIN {
+            return Ok(None);
+        }
+
+        let old = self.current().await?;
+        if old.is_some() {
+            new_keys.store(0, Ordering::Relaxed);
+        } else {
+            new_keys.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(old)
+    }
+
     async fn try_commit(
         &self,
         new: &NewObject,
         options: &WriteOptions,
         placement: &mut Placement<'_>,
+        is_first: bool,
     ) -> Result<Stored> {
         if self.bucket.versioning != Versioning::Off {
             return self.try_commit_version(new, options, placement).await;
@@ -172,8 +192,9 @@ impl Slot<'_> {
         // The masters check no condition for the record of a directory.
         let _turn = if self.is_dir() { Some(self.wait_for_turn().await) } else { None };
 
+        let is_plain = !self.is_dir() && options.conditions.is_empty() && !options.acl.is_deliberate();
         let describe = async {
-            let old = self.current().await?;
+            let old = self.predecessor(is_first && is_plain).await?;
             check_conditions(&options.conditions, old.as_ref()).await?;
             Result::Ok((self.prepare(new, options, old.as_ref(), String::new()).await?, old))
         };
