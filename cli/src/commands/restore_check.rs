@@ -8,6 +8,7 @@ use dfs_client::history::{Difference, NewFiles};
 use dfs_client::v1::{AllowanceUsage, Attr, Kind};
 use dfs_proto::FsResult;
 use dfs_proto::quota::Account;
+use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use std::io::IsTerminal;
 
 /// What a restore moves to the trash.
@@ -88,7 +89,8 @@ async fn displaced(remote: &Remote, source: Attr, live: Attr, new_files: NewFile
     let mut displaced = Displaced::default();
     for (path, difference) in remote.history().diff(source, live).await? {
         let is_removed = difference == Difference::Added && matches!(new_files, NewFiles::Remove);
-        if !is_removed && difference != Difference::Modified {
+        let stays = path.split(|byte| *byte == b'/').any(|name| [S3_ARCHIVE, S3_SETTINGS].contains(&name));
+        if stays || (!is_removed && difference != Difference::Modified) {
             continue;
         }
 

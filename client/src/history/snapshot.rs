@@ -104,6 +104,13 @@ impl Restore<'_> {
             self.remove(target.clone(), other_kind).await?;
         }
 
+        // A block of public access has taken grants from the bucket, and its settings depend on its owner.
+        if let Some(bucket) = live.filter(|live| is_dir(live) && is_same_inode(source, live))
+            && history.client.lookup(history.cred, InodeNo(bucket.ino), S3_SETTINGS).await.is_ok()
+        {
+            return self.restore_entries(source, &bucket, &target.path, pending).await.map(|()| None);
+        }
+
         if is_dir(source) {
             self.outcome.restored += u64::from(live.is_none());
             let dir = history.prepare_directory(source, target, live).await?;

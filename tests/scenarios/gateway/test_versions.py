@@ -93,11 +93,27 @@ def test_a_restore_keeps_later_versions_and_settings(site, bucket):
     later = {key: bucket.write(key, b"new") for key in ("key", "dir/other")}
     bucket.delete_object(Key="key", VersionId=deleted)
     bucket.put_public_access_block(PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    bucket.dir.chmod(0o700)
 
     site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
     assert (bucket.names(), bucket.read("key", VersionId=deleted), bucket.read("key")) == (["key"], b"old", b"old")
     assert [bucket.read(key, VersionId=version) for key, version in later.items()] == [b"new", b"new"]
     assert bucket.get_public_access_block()["PublicAccessBlockConfiguration"]["IgnorePublicAcls"]
+    assert bucket.dir.stat().st_mode & 0o777 == 0o700
+
+
+def test_a_restored_object_gets_a_new_period(site, ann, short_days):
+    days = 3
+    bucket = Bucket(ann)
+    bucket.write("key")
+    site.dfs("snapshot", "create", f"/{bucket.name}", "before")
+    set_rules(bucket, {"Expiration": {"Days": days}})
+    wait_for("the object expires", lambda: not bucket.names())
+
+    began = time.monotonic()
+    site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
+    wait_for("it expires again", lambda: not bucket.names())
+    assert time.monotonic() - began >= days
 
 
 def test_a_renamed_bucket_keeps_its_ids(bucket):

@@ -31,7 +31,9 @@ fn created_ms(object: &Object) -> u64 {
     let is_dated = was_put_here && object.inode.is_file();
     let time = if is_dated { object.mtime() } else { object.inode.attr().ctime };
     let labelled_ms = stored_label(object).map_or(0, |label| label.time().millis());
-    time.unwrap_or_default().millis().max(labelled_ms)
+    // A restored file is a new inode. The rule that has expired it must not do so again at once.
+    let born_ms = object.inode.attr().btime.unwrap_or_default().millis();
+    time.unwrap_or_default().millis().max(labelled_ms).max(born_ms)
 }
 
 impl Store<'_> {

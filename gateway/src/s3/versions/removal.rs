@@ -121,6 +121,11 @@ impl Slot<'_> {
         self.settle(deletion.is_ok().then_some(label), &mut installed).await?;
         deletion?;
 
+        // Another gateway may have given it the key, and a put may have archived it from there.
+        if !label.is_null {
+            self.delete_entry(label, bypasses).await?;
+        }
+
         self.prune_archive().await;
         self.prune().await;
         Ok(Some(label))

@@ -101,7 +101,10 @@ impl Slot<'_> {
         if now.ino != current.inode.attr().ino || now.version != current.inode.attr().version {
             return Err(dfs_client::FsError::from(ErrorCode::ErrorConflict).into());
         }
-        self.store_entry(history, Placement::of_copy(&twin.draft, Some(&current.inode)), label).await
+
+        // A directory's version also follows the keys below it.
+        let original = Some(&current.inode).filter(|inode| inode.is_file());
+        self.store_entry(history, Placement::of_copy(&twin.draft, original), label).await
     }
 
     /// Archives a marker.
