@@ -101,6 +101,10 @@ impl Session {
         })
     }
 
+    pub(crate) fn has_unanswered_change(&self, ino: dfs_proto::InodeNo) -> bool {
+        self.shared.state().async_meta.tracker.of(ino.get()) != Barrier::Nothing
+    }
+
     pub(crate) fn save_journals(&self) -> Vec<takeover::Journal> {
         self.shared.state().fencing.attached_journals().collect()
     }

@@ -18,6 +18,18 @@ impl Client {
         self.inner.session.is_connected()
     }
 
+    /// Whether the end of this process would lose neither an acknowledged change of an inode, nor the error of
+    /// one.
+    #[must_use]
+    pub fn is_stored(&self, ino: InodeNo) -> bool {
+        let inner = &self.inner;
+        // In this order, because a change that fails has its error before it stops being pending.
+        inner.data.dirty(ino).is_none()
+            && !inner.session.has_unanswered_change(ino)
+            && inner.data.last_failure(ino).is_none()
+            && inner.session.last_failure(ino).is_none()
+    }
+
     /// Commits buffered data, asynchronous metadata operations and access times. Errors stay pending for the
     /// programs that they concern. The caller bounds the wait.
     pub async fn write_back_all(&self) {
