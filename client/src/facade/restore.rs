@@ -5,7 +5,7 @@ use crate::Removal;
 use crate::history::{History, NewFiles, Restored, Selection, Target, TrashListing};
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{Snapshot, TrashEntry};
+use dfs_proto::v1::{SetAttr, Snapshot, TrashEntry};
 use dfs_proto::{FsResult, InodeNo};
 
 /// The trash records the root as an empty path.
@@ -65,6 +65,19 @@ impl Inode {
         let with_inode =
             |snapshot: Snapshot| snapshot.attr.map(|attr| (snapshot, Self { fs: self.fs.clone(), attr }));
         Ok(self.query_tree(Topic::Snapshots).await?.snapshots.into_iter().filter_map(with_inode).collect())
+    }
+
+    /// Makes this directory equal to a snapshot of another one, by reference. It removes what the snapshot lacks,
+    /// and can be repeated after an interruption.
+    pub async fn clone_tree(&self, snapshot: &Self) -> FsResult<Restored> {
+        let fs = self.fs.clone();
+        let source = snapshot.attr;
+        let live = self.set(SetAttr { uid: Some(source.uid), ..SetAttr::default() }).await?;
+        let target = Target { dir: InodeNo(live.parent), name: Bytes::new(), path: Vec::new() };
+        to_completion(async move {
+            fs.history().restore_snapshot(source, target, Some(live), NewFiles::Remove).await
+        })
+        .await
     }
 
     /// Brings back an entry of [`Inode::history`]. A directory keeps the files that the snapshot lacks.
