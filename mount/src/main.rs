@@ -7,6 +7,7 @@
 //! process/   command line and options ── lifecycle (connect, mount, serve, flush, unmount) ── fuse/
 //! ```
 
+mod crash_table;
 mod detached_mount;
 mod fuse;
 mod id_map;
@@ -18,7 +19,9 @@ use dfs_env::Env;
 use process::cli::{Action, MountRequest};
 use process::daemonize::{Role, StartupNotifier};
 use process::failure::Failure;
+use process::mountpoint::Mount;
 use process::namespace::MountNamespace;
+use process::recovery::{Held, holder, systemd};
 use process::{
     cli, daemonize, lifecycle, logging, mountpoint, remount, syscall_helper, takeover, unmount, watchdog,
 };
@@ -45,7 +48,8 @@ fn main() -> ExitCode {
                 takeover::command::run(&place, &MountNamespace::open(namespace.as_deref())?).map(|()| 0)
             }
             Action::Watchdog => watchdog::run().map(|()| 0).map_err(Failure::operation),
-            Action::Succeed(request) => takeover::successor::run(*request),
+            Action::Succeed(request) => lifecycle::succeed(*request),
+            Action::Hold(place) => holder::run(&place).map(|()| 0),
             Action::Mount(request) => mount(&request),
         });
     match result {
@@ -55,6 +59,30 @@ fn main() -> ExitCode {
             ExitCode::from(failure.status)
         }
     }
+}
+
+/// How a process gets its mount.
+enum Start {
+    Mount,
+    Adopt(Mount),
+    Recover(Mount, Box<Held>),
+}
+
+fn choose_start(request: &MountRequest, namespace: &MountNamespace) -> Result<Start, Failure> {
+    if !request.adopts && !request.options.recover && !request.only_recovers {
+        return Ok(Start::Mount);
+    }
+
+    let stored = systemd::take();
+    let Some(mount) = namespace.run(|| Ok(mountpoint::find_dfs(&request.place)))? else {
+        return Ok(Start::Mount);
+    };
+    if takeover::control_socket::connect(nix::unistd::geteuid().as_raw(), &mount).is_some() {
+        return Ok(if request.adopts { Start::Adopt(mount) } else { Start::Mount });
+    }
+
+    let held = stored.filter(|held| held.belongs_to(&mount)).or_else(|| holder::fetch(&mount));
+    Ok(held.map_or(Start::Mount, |held| Start::Recover(mount, Box::new(held))))
 }
 
 /// Everything that can be checked without a thread is checked before the process goes to the background.
@@ -72,7 +100,13 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
     }
 
     let filter = logging::filter(request)?;
-    let place = namespace.run(|| mountpoint::check(&request.place))?;
+    let start = choose_start(request, &namespace)?;
+    let place = match &start {
+        Start::Adopt(mount) | Start::Recover(mount, _) => mount.place.clone(),
+        Start::Mount if request.only_recovers => return Err(Failure::usage("no crashed mount is there")),
+        Start::Mount => namespace.run(|| mountpoint::check(&request.place))?,
+    };
+
     // A process with a file of its own mount open deadlocks when it is killed: the close waits for the
     // process itself.
     if let Some(log) = request.log_file.as_ref().filter(|log| mountpoint::covers(&place, log)) {
@@ -111,5 +145,11 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
             "mounted without _netdev: at shutdown, systemd may stop the network before this mount is flushed"
         );
     }
-    Ok(lifecycle::serve(request, namespace, place, config, &telemetry, startup))
+
+    let launch = lifecycle::Launch { request, namespace, place, config, telemetry: &telemetry };
+    Ok(match start {
+        Start::Mount => lifecycle::serve(launch, startup),
+        Start::Adopt(mount) => lifecycle::adopt(launch, &mount, startup),
+        Start::Recover(mount, held) => lifecycle::recover(launch, &mount, *held, startup),
+    })
 }

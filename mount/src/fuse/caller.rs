@@ -21,7 +21,7 @@ const NO_ID: u32 = u32::MAX;
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     pub uid: u32,
-    gid: u32,
+    pub gid: u32,
     pub thread: u32,
     /// The owner of the inode that the request creates, if it creates one.
     owner: Option<Owner>,

@@ -3,6 +3,7 @@
 //! SQLite journal.
 
 use super::caller::Caller;
+use super::ops::files::File;
 use super::state::MountState;
 use crate::kernel_cache::aliases::NameKey;
 use crate::procfs;
@@ -18,14 +19,14 @@ use std::sync::Arc;
 const FOREIGN: u32 = 0;
 
 /// Whether a thread belongs to a process. It needs neither `/proc` nor the right to signal the process.
-fn is_thread_of(thread: u32, process: u32) -> bool {
+pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
     // SAFETY: tgkill takes no pointers, and signal 0 is never delivered.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
     matches!(Errno::result(result), Ok(_) | Err(Errno::EPERM | Errno::EACCES))
 }
 
 /// The same, but processes outside the pid namespace cannot be told apart.
-fn may_be_thread_of(thread: u32, process: u32) -> bool {
+pub(super) fn may_be_thread_of(thread: u32, process: u32) -> bool {
     if process == FOREIGN { thread == FOREIGN } else { is_thread_of(thread, process) }
 }
 
@@ -114,6 +115,9 @@ impl MountState {
         names: &[(InodeNo, &[u8])],
         change: impl Future<Output = FsResult<T>> + Unpin,
     ) -> FsResult<T> {
+        // After a crash, the names of locked files are unknown.
+        self.crash.check_locks(caller.thread, None)?;
+
         let fences = names.iter().filter_map(|(dir, name)| self.fence_for_name(caller, *dir, name));
         match fences.max_by_key(Fence::is_raised) {
             Some(fence) => fence.guard(change).await,
@@ -130,14 +134,16 @@ impl MountState {
         Ok(())
     }
 
+    /// An unknown handle is one that a crash has cost its data or its locks.
     pub fn is_fenced(&self, handle: fuser::FileHandle) -> bool {
-        self.files.get(handle).is_some_and(|file| file.open.fence().is_raised())
+        self.files.get(handle).is_none_or(|file| file.open.fence().is_raised())
     }
 
     /// Whether a file has fenced descriptors, which must find nothing in the page cache.
     pub fn has_fenced_descriptors(&self, ino: InodeNo) -> bool {
-        self.client.has_lost_locks_on(ino)
-            && self.files.any(|file| file.open.ino == ino && file.open.fence().is_raised())
+        let is_fenced = |file: &File| file.open.ino == ino && file.open.fence().is_raised();
+        (self.client.has_lost_locks_on(ino) && self.files.any(is_fenced))
+            || self.crash.has_lost_descriptors(ino)
     }
 
     /// The journal that a name stands for. Its fence is raised for a former holder of the database's lock.
@@ -151,6 +157,7 @@ impl MountState {
         if !Journal::is_name(name) {
             return Ok(None);
         }
+        self.crash.check_locks(caller.thread, None)?;
         let Some(journal) = Box::pin(self.client.journal(cred, dir, name)).await? else { return Ok(None) };
 
         if self.is_former_holder(caller, journal.fence.ino()) {
@@ -171,6 +178,7 @@ impl MountState {
             return open().await;
         }
 
+        self.crash.check_locks(caller.thread, Some(ino))?;
         if let Some(alias) = self.inodes.aliases.latest(ino, Journal::is_name)
             && let Some(journal) = self.journal(caller, cred, alias.dir, &alias.name).await?
         {

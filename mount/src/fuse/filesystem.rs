@@ -87,6 +87,10 @@ impl Filesystem for Dfs {
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
+        if handle.is_some() && size.is_some() && file.is_none() {
+            return reply.error(Errno::EIO);
+        }
+
         let by_handle = file.as_ref().is_some_and(|file| file.open.flags.write);
         let times = atime.is_some() || atime_now || mtime.is_some() || mtime_now;
 
@@ -317,7 +321,7 @@ impl Filesystem for Dfs {
         self.0.inodes.attr_dropped(self.inode(node));
 
         let Some(file) = self.0.files.get(handle) else {
-            return reply.error(Errno::EBADF);
+            return reply.error(Errno::EIO);
         };
 
         self.0.check_atime_flags(request.pid(), node, &file.open);
@@ -356,14 +360,14 @@ impl Filesystem for Dfs {
         self.0.size_recipients.saw_request(request.pid());
         // It grows, perhaps.
         self.0.inodes.attr_dropped(self.inode(node));
-        let to = WriteTo { handle, offset, write_flags, open_flags: flags.0 };
+        let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
         self.0.write(request, to, data, reply);
     }
 
     fn flush(
         &self,
         request: &Request,
-        _node: fuser::INodeNo,
+        node: fuser::INodeNo,
         handle: FileHandle,
         owner: LockOwner,
         reply: ReplyEmpty,
@@ -374,7 +378,7 @@ impl Filesystem for Dfs {
             file.lockers.closed_by(owner);
         }
         self.0.serve(request, reply, InterruptPolicy::KilledOrDying, move |fs, answer| async move {
-            fs.flush(thread, handle, owner.0, answer).await;
+            fs.flush(thread, fs.inodes.inode(node), handle, owner.0, answer).await;
         });
     }
 
@@ -389,6 +393,7 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _measured = measure("release");
+        self.0.crash.released(self.inode(node), handle);
         // Before the next request is read, which may be for the same lock.
         let owners = self.0.files.get(handle).map(|file| file.lockers.take()).unwrap_or_default();
         let locks: Vec<_> =
@@ -423,6 +428,7 @@ impl Filesystem for Dfs {
         let (reader, mode) = fs.open_listing(request.pid(), ino);
         let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(fs), reader));
         fs.atime.dir_opened(handle, flags.0);
+        fs.crash.dir_opened(ino, handle, flags.0, Caller::of(request));
 
         reply.opened(
             handle,
@@ -488,6 +494,7 @@ impl Filesystem for Dfs {
         if let Some(dir) = self.0.dirs.remove(handle) {
             dir.record_close(&self.0.listings);
             self.0.atime.dir_closed(handle);
+            self.0.crash.released(dir.ino, handle);
         }
         reply.ok();
     }
@@ -508,6 +515,7 @@ impl Filesystem for Dfs {
         self.change(request, reply, move |fs, _| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let synced = if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await };
+            let synced = synced.and_then(|()| fs.report_crash_to_sync(ino));
             let unseen = fs.dirs.get(handle).and_then(|dir| dir.errors.catch_up(&fs.client, ino).take());
             unseen.map_or(synced, Err)
         });

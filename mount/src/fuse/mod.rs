@@ -6,6 +6,7 @@
 mod atime;
 mod caller;
 mod convert;
+mod crash;
 pub mod errno;
 mod fencing;
 mod file_growth;
@@ -18,6 +19,7 @@ mod ops;
 mod reply;
 mod state;
 pub mod takeover;
+mod xattr_cache;
 
 pub use atime::AtimePolicy;
 pub use invalidation::relocation::PathResolver;

@@ -193,6 +193,7 @@ impl<R: AttrReply> Responder<R> {
     /// Replies to a setattr. The kernel stores this reply without checking for newer ones, so it must not be
     /// cacheable.
     pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
+        fs.crash.changed(InodeNo(attr.ino));
         self.attr_for(fs, attr, Duration::ZERO);
     }
 
@@ -219,6 +220,7 @@ impl MountState {
         let slot = ReplySlot::new(reply);
         let interrupt = Arc::clone(&slot) as Arc<dyn Interrupt>;
         let unique = request.request_id().0;
+        self.crash.saw_request(unique);
         let thread = request.pid();
         let work = metrics::take_over().finish_with(work(Arc::clone(self), Responder { slot, thread }));
         // A reply that is dropped is EIO.
@@ -266,7 +268,7 @@ impl MountState {
 
 /// A number of the kernel's that names no open file.
 pub fn bad_handle() -> FsError {
-    FsError::new(ErrorCode::ErrorStale, "no such open file")
+    FsError::new(ErrorCode::ErrorIo, "the descriptor was lost when dfs-mount crashed")
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::atime::AtimePolicy;
 use super::caller::Caller;
+use super::crash::CrashTracker;
 use super::file_growth::SizeRecipients;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
@@ -12,6 +13,7 @@ use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
+use super::xattr_cache::XattrCache;
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
@@ -70,6 +72,7 @@ const WANTED: [InitFlags; 16] = [
 /// | `invalidation/` | invalidate names, attributes and pages |
 /// | `file_growth.rs`, `atime.rs`, `fencing.rs` | report sizes; count reads; stop former lock holders |
 /// | `takeover/` | save and restore all of this |
+/// | `crash/` | record what a crash would lose; continue after one |
 ///
 /// # Lock order
 ///
@@ -94,6 +97,8 @@ pub struct MountState {
     pub dirs: Handles<Dir>,
     /// The directory listings that the kernel may have cached.
     pub listings: DirCache,
+    /// Recent values of xattrs.
+    pub xattrs: XattrCache,
     /// The waiting requests, shared with the thread that interrupts them and times them out.
     pub registry: Arc<PendingRequests>,
     /// Runs the requests that have to wait.
@@ -128,6 +133,8 @@ pub struct MountState {
     pub readers: ReaderGate,
     /// Blocked lock requests, which a takeover passes on.
     pub lock_waits: LockWaits,
+    /// What a new process needs after a crash.
+    pub crash: CrashTracker,
     /// Set by FUSE_INIT.
     pub connection: OnceLock<Connection>,
     /// Set once the mount is there.
@@ -154,6 +161,7 @@ impl Dfs {
             files: Handles::default(),
             dirs: Handles::default(),
             listings: DirCache::default(),
+            xattrs: XattrCache::new(),
             registry,
             runtime,
             has_selinux: procfs::has_selinux(),
@@ -171,6 +179,7 @@ impl Dfs {
             idmap,
             readers: ReaderGate::default(),
             lock_waits: LockWaits::default(),
+            crash: CrashTracker::default(),
             connection: OnceLock::new(),
             kernel: OnceLock::new(),
         }))
@@ -183,7 +192,9 @@ impl Dfs {
     }
 
     pub fn inode(&self, node: fuser::INodeNo) -> InodeNo {
-        self.0.inodes.inode(node)
+        let ino = self.0.inodes.inode(node);
+        self.0.inodes.adopt(ino);
+        ino
     }
 
     /// Serves an operation that needs the caller's identity and has an empty reply.

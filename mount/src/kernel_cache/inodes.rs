@@ -13,6 +13,7 @@ use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use parking_lot::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The kernel's number for the root of a mount.
@@ -28,6 +29,8 @@ pub struct InodeTable {
     root: InodeNo,
     began: Instant,
     pub ids: NodeIds,
+    /// The kernel may reference inodes from a process that has crashed.
+    is_incomplete: AtomicBool,
     pub names: NameTable,
     pub aliases: AliasTable,
     shards: Vec<Mutex<IdMap<InodeNo, InodeEntry>>>,
@@ -145,6 +148,7 @@ impl InodeTable {
             root,
             began: Instant::now(),
             ids: NodeIds::default(),
+            is_incomplete: AtomicBool::new(false),
             names: NameTable::default(),
             aliases: AliasTable::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
@@ -190,6 +194,20 @@ impl InodeTable {
         known.lookups += 1;
         known.is_dir = is_dir;
         known.add_recipient(thread, now);
+    }
+
+    /// Call it in a mount that has had a crash.
+    pub fn expect_unknown(&self) {
+        self.is_incomplete.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds an inode that the kernel knows from a crashed process. It may have cached anything of it.
+    pub fn adopt(&self, ino: InodeNo) {
+        if self.is_incomplete.load(Ordering::Relaxed) {
+            let cached =
+                InodeEntry { has_pages: true, reads_pages: true, has_attr: true, ..InodeEntry::default() };
+            self.shard(ino).entry(ino).or_insert(InodeEntry { lookups: 1, ..cached });
+        }
     }
 
     /// The kernel is about to remove a name.
@@ -252,6 +270,7 @@ impl InodeTable {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.gives_rights |= gives_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
+            known.is_dir = reported.kind() == Kind::Dir;
             known.attr = seconds(passed + attr);
             known.size = reported.size;
         }

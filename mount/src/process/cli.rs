@@ -13,10 +13,13 @@ use std::path::{Path, PathBuf};
 const USAGE: &str = "\
 dfs-mount [OPTIONS] [SOURCE] <MOUNTPOINT>
        dfs-mount --unmount [--lazy] [--force] <MOUNTPOINT>
-       dfs-mount --takeover <MOUNTPOINT>";
+       dfs-mount --takeover <MOUNTPOINT>
+       dfs-mount --hold <MOUNTPOINT>";
 
 /// Precedes the original arguments in the new process of a takeover.
 pub const SUCCESSOR_FLAG: &str = "--successor";
+/// Precedes them when the watchdog starts the mount again.
+pub const CRASHED_FLAG: &str = "--crashed";
 
 const AFTER_HELP: &str = "\
 Options of -o (separated by commas):
@@ -37,6 +40,8 @@ Options of -o (separated by commas):
   soft, timeout=SECONDS  Fail with EIO or ETIMEDOUT if the cluster does not respond for this long
                          (default: soft, 60)
   hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)
+  recover                Continue after a crash of dfs-mount, without a remount. With --foreground,
+                         calls wait until the command is run again (norecover turns it off)
   dirsync                Make changes of names and attributes durable before they return, not only
                          on fsync
   overlay                Recommended if overlayfs uses directories of the mount as layers. A rename
@@ -99,6 +104,15 @@ struct Cli {
         "options", "masters", "foreground", "log_file", "pid_file", "log", "unmount", "lazy", "force", "fake",
     ])]
     takeover: bool,
+    /// If dfs is mounted there already, take that mount over from its process
+    #[arg(long, conflicts_with_all = ["takeover", "unmount"])]
+    adopt: bool,
+    /// Keep a mount with `-o recover` alive even if its whole container is killed; returns when the mount ends
+    #[arg(long, conflicts_with_all = ["options", "takeover", "unmount", "adopt", "namespace"])]
+    hold: bool,
+    /// Only recovers a crashed mount.
+    #[arg(long, hide = true)]
+    crashed: bool,
     /// Runs as the new process of a takeover.
     #[arg(long, hide = true)]
     successor: bool,
@@ -144,6 +158,7 @@ pub enum Action {
         place: PathBuf,
         namespace: Option<PathBuf>,
     },
+    Hold(PathBuf),
     /// Continue a mount that was made with this request.
     Succeed(Box<MountRequest>),
     /// A call that dfs-mount cannot make itself.
@@ -168,6 +183,11 @@ pub struct MountRequest {
     pub is_mount_helper: bool,
     pub options: Options,
     pub foreground: bool,
+    pub adopts: bool,
+    /// Nothing is mounted unless a crashed mount is there.
+    pub only_recovers: bool,
+    /// Where the command was run.
+    pub directory: PathBuf,
     /// Check everything, mount nothing.
     pub fake: bool,
     pub log_file: Option<PathBuf>,
@@ -209,6 +229,9 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
         return Ok(Action::Assist { task, place, namespace: cli.namespace });
     }
 
+    if cli.hold {
+        return Ok(Action::Hold(place));
+    }
     if cli.takeover {
         if source.is_some() {
             return Err(Failure::usage("--takeover takes one mount point"));
@@ -256,11 +279,19 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
         is_mount_helper,
         options,
         foreground: cli.foreground,
+        adopts: cli.adopt && !cli.crashed,
+        only_recovers: cli.crashed,
+        directory: std::env::current_dir().unwrap_or_default(),
         fake: cli.fake,
         log_file: cli.log_file.map(absolute).transpose()?,
         pid_file: cli.pid_file.map(absolute).transpose()?,
         log: cli.log,
     })))
+}
+
+/// The arguments with which the mount was made.
+pub fn original_arguments() -> impl Iterator<Item = OsString> {
+    std::env::args_os().skip(1).skip_while(|argument| argument == SUCCESSOR_FLAG || argument == CRASHED_FLAG)
 }
 
 /// The first line of clap's error, which names the cause.

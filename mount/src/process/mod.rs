@@ -9,6 +9,7 @@ pub mod logging;
 pub mod mountpoint;
 pub mod namespace;
 pub mod options;
+pub mod recovery;
 pub mod remount;
 pub mod syscall_helper;
 pub mod takeover;

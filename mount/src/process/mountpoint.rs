@@ -63,6 +63,23 @@ pub fn mounted_on(place: &Path) -> io::Result<Option<Mount>> {
     Ok(mounts.into_iter().rev().find(|mount| mount.place == place))
 }
 
+/// The dfs that is mounted on a path. It sends no request to that mount, which may have no process.
+#[must_use]
+pub fn find_dfs(named: &Path) -> Option<Mount> {
+    const SYMLINKS_MAX: usize = 40;
+
+    let mut place = std::path::absolute(named).ok()?;
+    for _ in 0..SYMLINKS_MAX {
+        let parent = place.parent()?.canonicalize().ok()?;
+        place = parent.join(place.file_name()?);
+        if let Some(mount) = mounted_on(&place).ok()? {
+            return Some(mount).filter(|mount| mount.fs_type == FS_TYPE);
+        }
+        place = parent.join(place.read_link().ok()?);
+    }
+    None
+}
+
 /// A mount point at which the file system with this device number is the topmost.
 ///
 /// # Errors

@@ -137,3 +137,18 @@ pub fn read_mountinfo() -> io::Result<Vec<u8>> {
     unsafe { File::from_raw_fd(descriptor) }.read_to_end(&mut text)?;
     Ok(text)
 }
+
+/// Names this process's pid namespace.
+pub fn pid_namespace() -> bytes::Bytes {
+    std::fs::read_link("/proc/self/ns/pid").unwrap_or_default().into_os_string().into_encoded_bytes().into()
+}
+
+/// The kernel numbers a mount's callers as its first process saw them. In another namespace, those numbers
+/// would give a caller the groups of some other process.
+pub fn check_pid_namespace(original: &[u8]) -> io::Result<()> {
+    if pid_namespace() == original {
+        Ok(())
+    } else {
+        Err(io::Error::other("it was mounted in another pid namespace"))
+    }
+}

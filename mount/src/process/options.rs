@@ -63,6 +63,8 @@ pub struct Options {
     pub noexpire: bool,
     /// Idmapped mounts of this mount can be made.
     pub idmap: bool,
+    /// The mount outlasts a crash of its process.
+    pub recover: bool,
     /// Addresses, separated by commas.
     pub masters: Option<String>,
     pub config: Option<PathBuf>,
@@ -204,6 +206,8 @@ impl Options {
             "overlay" => self.overlay = true,
             "noexpire" => self.noexpire = true,
             "idmap" => self.idmap = true,
+            "recover" => self.recover = true,
+            "norecover" => self.recover = false,
             "hard" => {
                 self.operation_timeout = Some(None);
                 self.soft = false;

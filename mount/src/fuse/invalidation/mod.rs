@@ -117,6 +117,7 @@ impl MountState {
         // kernel has stored.
         let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
         for ino in inos {
+            self.crash.changed(ino);
             if self.inodes.changed(ino, thread) && !is_open(ino) {
                 self.invalidate_attr(ino);
             }

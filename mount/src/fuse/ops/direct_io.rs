@@ -107,6 +107,13 @@ impl WriteReply {
         }
     }
 
+    /// Fails a write through a descriptor that was lost in a crash. Such a descriptor cannot truncate either.
+    pub fn refuse_lost(reply: ReplyWrite, to: WriteTo, pages: WrittenPages) {
+        let is_copied =
+            !to.write_flags.intersects(WriteFlags::FUSE_WRITE_CACHE | WriteFlags::FUSE_WRITE_LOCKOWNER);
+        Self { reply, direct: None, pages: is_copied.then_some(pages) }.refuse(Errno::EIO);
+    }
+
     pub fn written(self, bytes: u32) {
         self.reply.written(bytes);
     }

@@ -64,6 +64,7 @@ impl Drop for InflightGuard {
 /// The data of a write, and the position that the kernel assumes for it.
 #[derive(Clone, Copy)]
 pub struct WriteTo {
+    pub ino: InodeNo,
     pub handle: FileHandle,
     pub offset: u64,
     pub write_flags: WriteFlags,
@@ -71,6 +72,18 @@ pub struct WriteTo {
 }
 
 impl File {
+    /// `flags`: those of open(2).
+    pub fn new(open: Arc<OpenFile>, flags: i32, append: bool, opener: u32) -> Self {
+        if flags & libc::O_NOATIME != 0 {
+            open.leave_atime();
+        }
+
+        let lockers = LockOwners::default();
+        let refusal = FailedDirectWrite::default();
+        let writes_directly = append || flags & libc::O_DIRECT != 0;
+        Self { open, opener, append, writes_directly, lockers, refusal }
+    }
+
     /// Opened for direct I/O: nothing that is read or written stays in the kernel.
     pub fn is_direct(&self) -> bool {
         self.append
@@ -124,7 +137,7 @@ impl MountState {
                 }
 
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
-                let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller.thread);
+                let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller);
                 if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the
                     // first page.
@@ -151,7 +164,7 @@ impl MountState {
             Ok(entry) => entry,
             Err(error) => return answer.fail(&error),
         };
-        let (handle, open_mode) = self.opened(open, flags, caller.thread);
+        let (handle, open_mode) = self.opened(open, flags, caller);
 
         match self.kernel_attr(&entry.attr) {
             Ok(shown) => {
@@ -183,12 +196,9 @@ impl MountState {
         }
     }
 
-    fn opened(&self, open: Arc<OpenFile>, flags: i32, opener: u32) -> (FileHandle, FopenFlags) {
+    fn opened(&self, open: Arc<OpenFile>, flags: i32, caller: Caller) -> (FileHandle, FopenFlags) {
         let append =
             flags & libc::O_APPEND != 0 || open.fence().is_raised() || self.has_fenced_descriptors(open.ino);
-        if flags & libc::O_NOATIME != 0 {
-            open.leave_atime();
-        }
 
         // An append-only open adds no pages to the kernel's cache.
         let has_pages = !append || open.flags.read;
@@ -207,15 +217,16 @@ impl MountState {
             (false, false) => FopenFlags::empty(),
         };
 
-        let lockers = LockOwners::default();
-        let refusal = FailedDirectWrite::default();
-        let writes_directly = append || flags & libc::O_DIRECT != 0;
-        (self.files.insert(File { open, opener, append, writes_directly, lockers, refusal }), open_mode)
+        let ino = open.ino;
+        let handle = self.files.insert(File::new(open, flags, append, caller.thread));
+        self.crash.file_opened(ino, handle, flags, append, caller);
+        (handle, open_mode)
     }
 
     /// Closes a file whose handle never reached the kernel.
     async fn close_unused(&self, handle: FileHandle) {
         let Some(file) = self.files.remove(handle) else { return };
+        self.crash.released(file.open.ino, handle);
         if let Err(error) = self.client.release(Arc::clone(&file.open)).await {
             tracing::warn!(ino = %file.open.ino, %error, "a file could not be closed");
         }
@@ -223,14 +234,13 @@ impl MountState {
 
     /// Buffers a write at once if the buffer has space; otherwise continues on the runtime.
     pub fn write(self: &Arc<Self>, request: &Request, to: WriteTo, data: &[u8], reply: ReplyWrite) {
-        let Ok(file) = self.file(to.handle) else {
-            return reply.refuse(Errno::EBADF);
-        };
-
-        let ino = file.open.ino;
+        let ino = to.ino;
         let id = request.request_id().0;
+        self.crash.saw_request(id);
+
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
         let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
+        let Ok(file) = self.file(to.handle) else { return WriteReply::refuse_lost(reply, to, pages) };
         let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
 
         // Shared pages are written back through any handle, at their own place.
@@ -259,6 +269,7 @@ impl MountState {
 
             match std::panic::catch_unwind(now) {
                 Ok(Some(Ok(()))) => {
+                    self.crash.changed(ino);
                     if write_back || !self.requests.written_at_once(ino, id, &range) {
                         return reply.written(written);
                     }
@@ -331,6 +342,7 @@ impl MountState {
                 fs.invalidate_privileges(ino);
             }
 
+            fs.crash.changed(ino);
             answer.send_result(done, |reply, ()| reply.written(written));
             // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
             // all pages.
@@ -489,16 +501,16 @@ impl MountState {
     pub async fn flush(
         self: &Arc<Self>,
         thread: u32,
+        ino: InodeNo,
         handle: FileHandle,
         owner: u64,
         answer: Responder<ReplyEmpty>,
     ) {
+        let mut unlocked = self.client.release_locks(ino, owner).await;
         let Ok(file) = self.file(handle) else {
-            return answer.refuse(Errno::EBADF);
+            return answer.empty(self.crash.close_lost(ino, handle, thread).and(unlocked));
         };
 
-        let ino = file.open.ino;
-        let mut unlocked = self.client.release_locks(ino, owner).await;
         if file.open.fence().is_raised() {
             unlocked = unlocked.and(Box::pin(self.close_fenced(thread, ino, &file.lockers.save())).await);
         }
@@ -534,16 +546,17 @@ impl MountState {
         handle: FileHandle,
         answer: Responder<ReplyEmpty>,
     ) {
-        let file = self.files.get(handle);
+        let Some(file) = self.files.get(handle) else {
+            return answer.empty(self.report_crash_to_sync(ino).and(Err(bad_handle())));
+        };
+
         // A former holder may have opened the file once more, as sync(1) does.
         let check_fences = |file: &File| file.open.fence().check().and(self.fence_for(caller, ino).check());
-        let respond = |synced: DataResult<()>| match &file {
-            Some(file) => file
-                .open
-                .errors()
-                .catch_up(&self.client, ino)
-                .report_fsync(synced, |synced| answer.deliver(self, ino, synced.and(check_fences(file)))),
-            None => answer.deliver(self, ino, synced.map_err(FsError::from)),
+        let respond = |synced: DataResult<()>| {
+            file.open.errors().catch_up(&self.client, ino).report_fsync(synced, |synced| {
+                let checked = synced.and(check_fences(&file)).and_then(|()| self.report_crash_to_sync(ino));
+                answer.deliver(self, ino, checked)
+            })
         };
         self.client.fsync_classified_for(ino, respond).await;
     }
@@ -584,6 +597,7 @@ impl MountState {
         let cred = caller.cred(self);
         let allocate = pin!(self.client.fallocate(&cred, &file.open, offset, length, keep, punch, zero));
         let done = file.open.fence().guard(allocate).await;
+        self.crash.changed(file.open.ino);
         if ends_privileges {
             self.invalidate_privileges(file.open.ino);
         }
@@ -655,6 +669,7 @@ impl MountState {
             let cred = caller.cred(self);
             let copy = pin!(self.client.copy_range(&cred, &source.open, from.1, &target.open, to.1, length));
             let copied = target.open.fence().guard(copy).await;
+            self.crash.changed(target.open.ino);
 
             if ends_privileges {
                 self.invalidate_privileges(target.open.ino);

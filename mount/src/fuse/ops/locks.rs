@@ -112,6 +112,9 @@ impl MountState {
     ) {
         match taken {
             Ok(()) => {
+                if lock.r#type() != lock::Type::Unlock {
+                    self.crash.locked(ino, lock.pid);
+                }
                 if !answer.send(ReplyEmpty::ok) && lock.r#type() != lock::Type::Unlock {
                     // A non-blocking request was killed or timed out, so its caller will not release the
                     // lock.

@@ -5,8 +5,11 @@ use crate::fuse::convert::name;
 use crate::fuse::errno::errno;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::{Responder, at_once};
-use crate::fuse::state::Dfs;
+use crate::fuse::state::{Dfs, MountState};
+use crate::fuse::xattr_cache::{Key, Validity, is_plain};
+use bytes::Bytes;
 use dfs_proto::v1::ErrorCode;
+use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -26,7 +29,7 @@ impl Dfs {
     ) {
         let ino = self.inode(node);
         let key = name(key);
-        let value = bytes::Bytes::copy_from_slice(value);
+        let value = Bytes::copy_from_slice(value);
         let create = flags & libc::XATTR_CREATE != 0;
         let replace = flags & libc::XATTR_REPLACE != 0;
         self.change(request, reply, move |fs, caller| async move {
@@ -60,7 +63,7 @@ impl Dfs {
         let key = name(key);
         let caller = Caller::of(request);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            match fs.client.getxattr(&caller.reader(&fs), ino, &key).await {
+            match fs.getxattr(caller, ino, key).await {
                 Ok(value) => answer.value(&value, buffer_size),
                 Err(error) if error.code == ErrorCode::ErrorNoData => answer.refuse(none),
                 Err(error) => answer.fail(&error),
@@ -91,5 +94,28 @@ impl Dfs {
                 Err(error) => answer.fail(&error),
             }
         });
+    }
+}
+
+impl MountState {
+    async fn getxattr(&self, caller: Caller, ino: InodeNo, name: Bytes) -> FsResult<Bytes> {
+        let leased = || Some((self.client.cached_attr(ino)?.0, self.client.lease_term(ino)?));
+        let Some((attr, term)) = leased().filter(|_| is_plain(&name)) else {
+            return self.client.getxattr(&caller.reader(self), ino, &name).await;
+        };
+
+        let key = Key { ino: ino.get(), uid: caller.uid, name };
+        let validity = Validity::new(&attr, term);
+        let known = if attr.bare { Some(None) } else { self.xattrs.get(&key, validity) };
+        if let Some(value) = known {
+            return value.ok_or_else(|| ErrorCode::ErrorNoData.into());
+        }
+
+        let value = self.client.getxattr(&caller.reader(self), ino, &key.name).await;
+        let is_answered = value.as_ref().err().is_none_or(|error| error.code == ErrorCode::ErrorNoData);
+        if is_answered && leased().is_some_and(|(attr, term)| Validity::new(&attr, term) == validity) {
+            self.xattrs.put(key, validity, value.as_deref().ok());
+        }
+        value
     }
 }

@@ -36,6 +36,10 @@ impl ReaderGate {
         self.changed.notify_all();
     }
 
+    pub fn is_open(&self) -> bool {
+        !self.lock().closed
+    }
+
     /// Parks the calling reader while the gate is closed.
     pub fn pass(&self) {
         let mut state = self.lock();

@@ -123,7 +123,7 @@ impl MountState {
         }
     }
 
-    fn restore_dir(&self, saved: takeover::DirHandle) -> Dir {
+    pub(in crate::fuse) fn restore_dir(&self, saved: takeover::DirHandle) -> Dir {
         let ino = InodeNo(saved.ino);
         let mut reader = DirReader::inherited();
         // The kernel may still add entries of the old process's last reply to its cache.

@@ -1,6 +1,14 @@
 //! Mount lifecycle: connect and mount, or take a mount over; serve; then flush and unmount, or hand the mount
 //! over.
 
+mod config;
+mod recover;
+mod succeed;
+
+pub use config::{settings, telemetry};
+pub use recover::recover;
+pub use succeed::{adopt, succeed};
+
 use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
 use super::direct_mount;
@@ -8,23 +16,22 @@ use super::failure::Failure;
 use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
+use super::recovery::Held;
 use super::syscall_helper::{HelperTask, Resolver, assist};
 use super::takeover::control_socket::ControlSocket;
 use super::takeover::predecessor::Predecessor;
-use super::takeover::successor::Successor;
 use super::watchdog::Watchdog;
 use crate::fuse::interrupt::PendingRequests;
 use crate::fuse::metrics::Metrics;
-use crate::fuse::takeover::reader_gate::READERS;
-use crate::fuse::takeover::replay::Replay;
 use crate::fuse::{AtimePolicy, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
+use config::{kernel_config, source};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use dfs_telemetry::{Program, Settings as Telemetry};
-use fuser::{Config, MountOption, Session, SessionACL};
+use fuser::{Config, MountOption, Session};
 use futures::FutureExt;
 use std::fs::File;
 use std::io;
@@ -47,67 +54,18 @@ const UNMOUNT_RETRY: Duration = Duration::from_millis(100);
 /// How long the kernel may take to hand over pages that were written to shared mappings.
 const KERNEL_FLUSH: Duration = Duration::from_secs(30);
 
-/// The client's settings: the file's and the environment's, then what the options say.
-///
-/// # Errors
-/// They are invalid.
-pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
-    use dfs_client::settings::{MASTERS_VARIABLE, load_with_credential, parse_masters};
-
-    if let Some(masters) = &options.masters {
-        parse_masters(masters, "masters").map_err(Failure::usage)?;
-    }
-
-    let masters = options.masters.clone().or_else(|| std::env::var(MASTERS_VARIABLE).ok());
-    let loaded = load_with_credential(
-        env,
-        options.config.as_deref(),
-        masters.as_deref(),
-        options.credential.as_deref(),
-    );
-
-    let mut config = loaded.map_err(Failure::usage)?;
-    if config.name.is_empty() {
-        config.name = format!("dfs-mount {}", place.display());
-    }
-    config.write_memory = options.write_memory.unwrap_or(config.write_memory);
-    config.read_cache = options.read_cache.unwrap_or(config.read_cache);
-    config.operation_timeout = options.operation_timeout.unwrap_or(config.operation_timeout);
-
-    if options.soft {
-        let default = Duration::from_millis(limits::OPERATION_MS);
-        config.operation_timeout = config.operation_timeout.or(Some(default));
-    }
-
-    // The mount flags can change, so `fuse/atime.rs` applies them to each read, and records listings itself.
-    config.noatime &= options.noatime.is_none();
-    config.nodiratime = true;
-    config.flush_on_close = options.flush_on_close.unwrap_or(config.flush_on_close);
-    config.sync_names |= options.sync || options.dirsync;
-    Ok(config)
-}
-
-/// The telemetry settings, from the same sources as [`settings`].
-///
-/// # Errors
-/// They are invalid.
-pub fn telemetry(env: &Env, options: &Options) -> Result<Telemetry, Failure> {
-    let file =
-        dfs_client::settings::load_telemetry(env, options.config.as_deref()).map_err(Failure::usage)?;
-    let mut telemetry = file.with_environment().map_err(Failure::usage)?;
-    telemetry.metrics = options.metrics.or(telemetry.metrics);
-    Ok(telemetry)
+/// What a process has prepared before it mounts, adopts or recovers.
+pub struct Launch<'r> {
+    pub request: &'r MountRequest,
+    pub namespace: MountNamespace,
+    pub place: PathBuf,
+    pub config: ClientConfig,
+    pub telemetry: &'r Telemetry,
 }
 
 /// Serves a mount until it is unmounted or a signal asks for its end. Returns the exit status.
-pub fn serve(
-    request: &MountRequest,
-    namespace: MountNamespace,
-    place: PathBuf,
-    config: ClientConfig,
-    telemetry: &Telemetry,
-    startup: StartupNotifier,
-) -> u8 {
+pub fn serve(launch: Launch<'_>, startup: StartupNotifier) -> u8 {
+    let Launch { request, namespace, place, config, telemetry } = launch;
     let runtime = match dfs_env::runtime::build("dfs") {
         Ok(runtime) => runtime,
         Err(error) => return fail(startup, &Failure::operation(error)),
@@ -134,9 +92,7 @@ pub fn serve(
                 cluster = %process.client.cluster_id(),
                 "mounted"
             );
-            if let Err(error) = startup.ready(request.log_file.as_ref()) {
-                tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
-            }
+            report_ready(startup, request);
             process.run(running, request, &mut shutdown_requests)
         }
         Err(failure) => {
@@ -148,54 +104,6 @@ pub fn serve(
         }
     };
     process.finish(outcome, &mut shutdown_requests)
-}
-
-/// Takes a mount over from its old process, and then serves it as [`serve`] does.
-///
-/// # Errors
-/// The takeover failed. The mount and its session are untouched.
-pub fn take_over(
-    request: &MountRequest,
-    namespace: MountNamespace,
-    config: ClientConfig,
-    telemetry: &Telemetry,
-    device: File,
-    successor: Successor<'_>,
-) -> io::Result<u8> {
-    let runtime = dfs_env::runtime::build("dfs")?;
-    let mount = namespace.enter(|| mountpoint::mounted_on(&request.place))?;
-    let (major, minor) = successor.device_number();
-    let mount = mount.filter(|mount| (mount.major, mount.minor) == (major, minor));
-    let mut snapshot = successor.prepare(&runtime, &config)?;
-    let mut shutdown_requests = ShutdownRequests::listen(&runtime)?;
-    let client = Client::restore(Env::real(), config.clone(), snapshot.client.take().unwrap_or_default());
-    let client = runtime.block_on(client).map_err(io::Error::other)?;
-    let process = MountProcess::new(namespace, request.place.clone(), client, runtime, config);
-
-    let fs = process.file_system(InodeNo(snapshot.root), &request.options);
-    let state = fs.shared();
-    let config = kernel_config(&request.options, &process.client.cluster_id(), is_root());
-    let connection = snapshot.connection;
-    let lock_waits = std::mem::take(&mut snapshot.lock_waits);
-    state.restore(snapshot);
-    state.mounts.set_device(major, minor);
-    let (replay, session) = Replay::begin(fs, config, connection.unwrap_or_default(), lock_waits)?;
-    let mut running = ActiveMount::launch(session, state, device, &request.options)?;
-    replay.feed(&running.state)?;
-
-    running.control = Some(successor.commit()?);
-    replay.finish(&running.state, &running.device)?;
-    process.start_telemetry(telemetry);
-    running.watchdog = Watchdog::start(minor);
-    running.mount = mount;
-    running.pid_file = request.pid_file.clone().map(PidFile::adopt);
-    tracing::info!(
-        place = %process.place.display(),
-        version = env!("CARGO_PKG_VERSION"),
-        "took the mount over"
-    );
-    let outcome = process.run(running, request, &mut shutdown_requests);
-    Ok(process.finish(outcome, &mut shutdown_requests))
 }
 
 /// How serving a mount ended.
@@ -248,6 +156,19 @@ impl ShutdownRequests {
     }
 }
 
+fn report_ready(startup: StartupNotifier, request: &MountRequest) {
+    if let Err(error) = startup.ready(request.log_file.as_ref()) {
+        tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
+    }
+}
+
+/// For a mount that is served already, and must not end for this.
+fn try_pid_file(request: &MountRequest) -> Option<PidFile> {
+    PidFile::create(request.pid_file.clone()?)
+        .inspect_err(|error| tracing::warn!(%error, "cannot write the pid file"))
+        .ok()
+}
+
 fn fail(startup: StartupNotifier, failure: &Failure) -> u8 {
     tracing::error!("{failure}");
     startup.failed(failure);
@@ -279,6 +200,8 @@ struct ActiveMount {
     pid_file: Option<PidFile>,
     control: Option<ControlSocket>,
     watchdog: Option<Watchdog>,
+    /// With the option `recover`.
+    held: Option<Held>,
 }
 
 impl ActiveMount {
@@ -298,7 +221,16 @@ impl ActiveMount {
             // The receiver is gone when the process is about to exit.
             let _ = ended.send(session.run());
         })?;
-        Ok(Self { state, device, end, mount: None, pid_file: None, control: None, watchdog: None })
+        Ok(Self {
+            state,
+            device,
+            end,
+            mount: None,
+            pid_file: None,
+            control: None,
+            watchdog: None,
+            held: None,
+        })
     }
 }
 
@@ -399,12 +331,22 @@ impl MountProcess {
             }
         }
 
+        let recoverable = mount.as_ref().filter(|_| request.options.recover && control.is_some());
+        let held = recoverable
+            .map(|mount| recover::prepare(request, mount, &shared, session.as_fd()))
+            .transpose()
+            .map_err(|error| Failure::operation(format!("option 'recover': {error}")))?;
+
         let device = session.as_fd().try_clone_to_owned();
         let running = device
             .and_then(|device| ActiveMount::launch(session, shared, device.into(), &request.options))
             .map_err(|error| Failure::operation(format!("cannot start the FUSE session: {error}")))?;
-        let watchdog = mount.as_ref().and_then(|mount| Watchdog::start(mount.minor));
-        Ok(ActiveMount { mount, pid_file, control, watchdog, ..running })
+        let minor = mount.as_ref().map(|mount| mount.minor);
+        let mut running = ActiveMount { mount, pid_file, control, held, ..running };
+        if let Some(minor) = minor {
+            running.start_watchdog(request, minor, 0);
+        }
+        Ok(running)
     }
 
     /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of
@@ -486,19 +428,25 @@ impl MountProcess {
                 fs: &running.state,
                 device: &running.device,
                 control,
+                held: running.held.as_ref().map(Held::descriptors),
             };
 
-            if let Some(pid) = predecessor.serve(command) {
+            if let Some(new) = predecessor.serve(command) {
                 if let Some(watchdog) = running.watchdog.take() {
                     watchdog.stop();
                 }
-                shutdown_requests.forward_to(pid);
+                if new.is_child {
+                    shutdown_requests.forward_to(new.pid);
+                }
                 // The pid file and the control socket are the new process's now.
                 std::mem::forget(running);
                 return Outcome::HandedOver;
             }
         }
 
+        if let Some(held) = &running.held {
+            recover::release(request, held);
+        }
         running.control = None;
         running.state.registry.stop();
         self.remove_dead_mount(running.mount.as_ref(), unmounted);
@@ -672,94 +620,4 @@ fn report_end(result: Result<io::Result<()>, oneshot::error::RecvError>) -> bool
 fn is_root() -> bool {
     // SAFETY: it cannot fail and touches no memory.
     unsafe { libc::geteuid() == 0 }
-}
-
-/// What the mount table shows as the source: by the name that was asked for, `mount -a` knows what is mounted
-/// already, and umount(8) what is meant.
-fn source(options: &Options, cluster: &str, root: bool) -> String {
-    match &options.source {
-        // Root mounts without help; for others fusermount3 does it, to which a comma ends the name.
-        Some(named) if root => named.clone(),
-        Some(named) => named.replace(',', "_"),
-        None => format!("dfs#{}", cluster.replace(',', "_")),
-    }
-}
-
-fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
-    let mut config = Config::default();
-    config.mount_options = vec![
-        MountOption::FSName(source(options, cluster, root)),
-        // Not Subtype: as root the FUSE library keeps that for itself, and the type would be plain "fuse".
-        MountOption::CUSTOM("subtype=dfs".to_owned()),
-        MountOption::DefaultPermissions,
-    ];
-
-    let chosen = [
-        (options.read_only, MountOption::RO),
-        (options.noexec, MountOption::NoExec),
-        (options.noatime == Some(true), MountOption::NoAtime),
-        (options.sync, MountOption::Sync),
-        (options.dirsync, MountOption::DirSync),
-        // Like any file system that root mounts.
-        (options.suid.unwrap_or(root), MountOption::Suid),
-        (options.dev.unwrap_or(root), MountOption::Dev),
-    ];
-    config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
-    config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
-
-    // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only
-    // one.
-    config.n_threads = Some(READERS);
-    config
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn root_defaults_to_allow_other_suid_and_dev() {
-        let config = kernel_config(&Options::default(), "a,b", true);
-        assert_eq!(config.acl, SessionACL::All);
-        assert!(config.mount_options.contains(&MountOption::Suid));
-        assert!(config.mount_options.contains(&MountOption::FSName("dfs#a_b".to_owned())));
-
-        let config = kernel_config(&Options::default(), "a", false);
-        assert_eq!(config.acl, SessionACL::Owner);
-        assert!(!config.mount_options.contains(&MountOption::Dev));
-
-        let mut options = Options::default();
-        options.add("ro,noallow_other,nosuid").expect("good options");
-        let config = kernel_config(&options, "a", true);
-        assert_eq!(config.acl, SessionACL::Owner);
-        assert!(
-            config.mount_options.contains(&MountOption::RO)
-                && !config.mount_options.contains(&MountOption::Suid)
-        );
-    }
-
-    #[test]
-    fn the_mount_table_shows_the_requested_source() {
-        let mut options = Options::default();
-        assert_eq!(source(&options, "a,b", true), "dfs#a_b");
-        options.add_source("h:1,i:2:/a").expect("a good source");
-        assert_eq!(source(&options, "a", true), "h:1,i:2:/a");
-        assert_eq!(source(&options, "a", false), "h:1_i:2:/a");
-        let config = kernel_config(&options, "a", true);
-        assert!(config.mount_options.contains(&MountOption::FSName("h:1,i:2:/a".to_owned())));
-    }
-
-    #[test]
-    fn only_the_settings_file_turns_access_times_off_permanently() {
-        let settings = |list: &str| {
-            let mut options = Options::default();
-            options.add(&format!("masters=h:1,{list}")).expect("good options");
-            settings(&Env::real(), &options, Path::new("/mnt")).expect("good settings")
-        };
-        assert!(!settings("ro").noatime && !settings("noatime").noatime);
-        let file = tempfile::NamedTempFile::new().expect("temporary file");
-        std::fs::write(&file, "noatime = true").expect("written");
-        let with_file = |list: &str| settings(&format!("config={}{list}", file.path().display())).noatime;
-        assert!(with_file("") && with_file(",ro") && !with_file(",relatime"));
-    }
 }

@@ -38,6 +38,20 @@ impl Channel {
         Ok(socket::getsockopt(&self.0, sockopt::PeerCredentials)?.uid())
     }
 
+    /// The id of that process, or 0 if it is in another pid namespace.
+    pub fn peer_pid(&self) -> io::Result<u32> {
+        Ok(socket::getsockopt(&self.0, sockopt::PeerCredentials)?.pid().cast_unsigned())
+    }
+
+    /// Fails unless the peer is root or this process's user.
+    pub fn check_peer(&self) -> io::Result<()> {
+        let peer = self.peer_uid()?;
+        if peer != 0 && peer != nix::unistd::geteuid().as_raw() {
+            return Err(io::Error::other(format!("user {peer} is neither root nor the mount's owner")));
+        }
+        Ok(())
+    }
+
     pub fn send(&self, body: Body, deadline: Instant) -> io::Result<()> {
         self.send_with(body, &[], deadline)
     }

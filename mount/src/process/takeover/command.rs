@@ -60,11 +60,15 @@ fn own_program(mount: &Mount) -> io::Result<PathBuf> {
     std::env::current_exe()
 }
 
-fn request(channel: &Channel, program: &Path) -> io::Result<()> {
+/// Begins a conversation on a mount's control socket.
+pub fn ask(channel: &Channel, request: Body) -> io::Result<()> {
     let Body::Greeting(_) = channel.receive(after(GREETING_TIMEOUT))? else { return Err(unexpected()) };
-    let deadline = after(OUTCOME_TIMEOUT);
-    channel.send(Body::Request(Request { program: encode_path(program) }), deadline)?;
-    let Body::Done(_) = channel.receive(deadline)? else { return Err(unexpected()) };
+    channel.send(request, after(GREETING_TIMEOUT))
+}
+
+fn request(channel: &Channel, program: &Path) -> io::Result<()> {
+    ask(channel, Body::Request(Request { program: encode_path(program) }))?;
+    let Body::Done(_) = channel.receive(after(OUTCOME_TIMEOUT))? else { return Err(unexpected()) };
     // The connection closes when the old process exits. The takeover is complete even if that is late.
     let _closed = channel.receive(after(EXIT_TIMEOUT));
     Ok(())

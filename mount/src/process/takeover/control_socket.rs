@@ -32,10 +32,10 @@ pub struct ControlSocket {
 }
 
 /// The socket's possible paths, in order of preference. Root of a user namespace cannot write to `/run`.
-fn paths(owner: u32, mount: &Mount) -> impl Iterator<Item = PathBuf> {
+fn paths(owner: u32, (major, minor): (u32, u32)) -> impl Iterator<Item = PathBuf> {
     let run = (owner == 0).then(|| "/run/dfs-mount".to_owned());
     let dirs = run.into_iter().chain([format!("/tmp/dfs-mount-{owner}")]);
-    dirs.map(|dir| Path::new(&dir).join(format!("{}:{}", mount.major, mount.minor)))
+    dirs.map(move |dir| Path::new(&dir).join(format!("{major}:{minor}")))
 }
 
 impl ControlSocket {
@@ -44,11 +44,26 @@ impl ControlSocket {
     /// # Errors
     /// No private directory is available.
     pub fn bind(mount: &Mount) -> io::Result<Self> {
-        let mut cause = io::Error::other("the mount covers the socket's directory");
+        let device = (mount.major, mount.minor);
         // This process must never call its own mount.
-        for path in paths(geteuid().as_raw(), mount).filter(|path| !path.starts_with(&mount.place)) {
+        Self::bind_first(
+            paths(geteuid().as_raw(), device).filter(|path| !path.starts_with(&mount.place)),
+            device,
+        )
+    }
+
+    /// Creates the socket of one of a mount's holders.
+    pub fn bind_for_holder(device: (u32, u32)) -> io::Result<Self> {
+        holders(device).for_each(drop);
+        let own = |path: PathBuf| path.with_extension(format!("holder-{}", std::process::id()));
+        Self::bind_first(paths(geteuid().as_raw(), device).map(own), device)
+    }
+
+    fn bind_first(paths: impl Iterator<Item = PathBuf>, device: (u32, u32)) -> io::Result<Self> {
+        let mut cause = io::Error::other("the mount covers the socket's directory");
+        for path in paths {
             match bind_in_private_dir(&path) {
-                Ok(listener) => return Ok(Self::adopt(listener.into(), path, (mount.major, mount.minor))),
+                Ok(listener) => return Ok(Self::adopt(listener.into(), path, device)),
                 Err(error) => cause = io::Error::new(error.kind(), format!("{}: {error}", path.display())),
             }
         }
@@ -58,6 +73,11 @@ impl ControlSocket {
     /// Takes ownership of a listening socket and its file.
     pub fn adopt(listener: OwnedFd, path: PathBuf, device: (u32, u32)) -> Self {
         Self { listener: listener.into(), ino: inode_number(&path), path, device }
+    }
+
+    /// A connection that is waiting.
+    pub fn try_accept(&self) -> Option<Channel> {
+        self.listener.accept().ok().map(|(stream, _)| Channel::new(stream))
     }
 
     /// Waits for a connection.
@@ -117,8 +137,27 @@ fn bind_in_private_dir(path: &Path) -> io::Result<UnixListener> {
 
 /// Connects to the process of a mount. None: no process of the mount's owner listens.
 pub fn connect(owner: u32, mount: &Mount) -> Option<Channel> {
-    let mut channels = paths(owner, mount).filter_map(|path| connect_to(&path).ok());
+    let mut channels = paths(owner, (mount.major, mount.minor)).filter_map(|path| connect_to(&path).ok());
     channels.find(|channel| channel.peer_uid().is_ok_and(|uid| uid == owner))
+}
+
+/// Connects to this user's holders of a mount in turn, and removes the sockets of those that were killed.
+pub fn holders(device: (u32, u32)) -> impl Iterator<Item = Channel> {
+    let owner = geteuid().as_raw();
+    let sockets = paths(owner, device).flat_map(|control| {
+        let entries = fs::read_dir(control.with_file_name("")).into_iter().flatten().flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(move |path| *path != control && path.with_extension("") == control)
+    });
+
+    sockets.filter_map(move |path| match connect_to(&path) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            let _removed = fs::remove_file(path);
+            None
+        }
+        connected => connected.ok().filter(|channel| channel.peer_uid().is_ok_and(|uid| uid == owner)),
+    })
 }
 
 fn connect_to(path: &Path) -> io::Result<Channel> {

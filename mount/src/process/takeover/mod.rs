@@ -10,7 +10,7 @@
 //!      │◀──────────────── done┤ exits                                 │ reclaims the session, reads requests
 //! ```
 
-mod channel;
+pub mod channel;
 pub mod command;
 pub mod control_socket;
 pub mod predecessor;

@@ -1,24 +1,24 @@
 //! The old process's side of a takeover: starts the new process, pauses the mount, and hands over its
 //! snapshot.
 //!
-//! The new process is a child, so it inherits the user, the namespaces, the cgroup, the environment and the
-//! standard streams. It touches neither the kernel nor the session before the commit point. Any failure
-//! before that only ends the pause.
+//! The new process is a child, which inherits the user, the namespaces, the cgroup, the environment and the
+//! standard streams, unless it asks for the mount itself (`--adopt`). It touches neither the kernel nor the
+//! session before the commit point. Any failure before that only ends the pause.
 
 use super::channel::{Channel, after, decode_path, encode_path, unexpected};
 use super::control_socket::ControlSocket;
 use crate::fuse::MountState;
 use crate::fuse::takeover::reader_gate::READERS;
-use crate::process::cli::{MountRequest, SUCCESSOR_FLAG};
+use crate::process::cli::{MountRequest, SUCCESSOR_FLAG, original_arguments};
 use crate::process::daemonize::PidFile;
 use crate::process::mountpoint;
-use crate::process::namespace::MountNamespace;
+use crate::process::namespace::{MountNamespace, pid_namespace};
 use crate::process::syscall_helper::{HelperTask, assist};
 use dfs_proto::takeover::frame::Body;
 use dfs_proto::takeover::{Empty, MountSnapshot, Setup};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command};
@@ -65,21 +65,46 @@ pub struct Predecessor<'m> {
     pub fs: &'m Arc<MountState>,
     pub device: &'m File,
     pub control: &'m ControlSocket,
+    /// With the option `recover`: the spare descriptor and the crash table.
+    pub held: Option<[BorrowedFd<'m>; 2]>,
+}
+
+/// The process that has got the mount.
+pub struct NewProcess {
+    pub pid: u32,
+    pub is_child: bool,
 }
 
 impl Predecessor<'_> {
-    /// Serves one connection to the control socket. Returns the new process's id if the mount is now its own.
+    /// Serves one connection to the control socket. Returns the new process if the mount is now its own.
     /// This process must then exit without dropping anything: a dropped reply would fail a blocked lock
     /// request.
-    pub fn serve(&self, command: Channel) -> Option<u32> {
-        match read_request(&command).and_then(|program| self.hand_over(&decode_path(&program))) {
-            Ok(pid) => {
-                self.announce(pid);
+    pub fn serve(&self, command: Channel) -> Option<NewProcess> {
+        let outcome = match read_request(&command) {
+            Ok(Body::Request(request)) => {
+                self.hand_over(&decode_path(&request.program)).map(|pid| NewProcess { pid, is_child: true })
+            }
+            Ok(Body::Adopt(_)) => self.hand_to_peer(&command).map(|pid| NewProcess { pid, is_child: false }),
+            Ok(Body::Hold(_)) => {
+                self.share_with_holder(&command);
+                return None;
+            }
+            Ok(_) => Err(unexpected()),
+            // The peer has only checked that this process lives.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+            Err(error) => Err(error),
+        };
+
+        match outcome {
+            Ok(new) => {
+                if new.is_child {
+                    self.announce(new.pid);
+                }
                 // The outcome stands even if the command was killed.
-                let _sent = command.send(Body::Done(pid), after(COMMAND_TIMEOUT));
+                let _sent = command.send(Body::Done(new.pid), after(COMMAND_TIMEOUT));
                 // The command learns of this process's exit when the connection closes.
                 std::mem::forget(command);
-                Some(pid)
+                Some(new)
             }
             Err(error) => {
                 tracing::warn!(%error, "takeover failed; this process keeps serving the mount");
@@ -88,6 +113,22 @@ impl Predecessor<'_> {
                 None
             }
         }
+    }
+
+    fn share_with_holder(&self, holder: &Channel) {
+        let deadline = after(COMMAND_TIMEOUT);
+        let _sent = match &self.held {
+            Some(descriptors) => holder.send_with(Body::Held(Empty {}), descriptors, deadline),
+            None => holder.send(Body::Failed("it was mounted without -o recover".to_owned()), deadline),
+        };
+    }
+
+    fn hand_to_peer(&self, peer: &Channel) -> io::Result<u32> {
+        let pid = peer.peer_pid()?;
+        if !self.await_connection() {
+            return Err(io::Error::other("the cluster is unreachable"));
+        }
+        self.transfer(peer).map(|()| pid)
     }
 
     fn hand_over(&self, program: &Path) -> io::Result<u32> {
@@ -128,9 +169,9 @@ impl Predecessor<'_> {
 
     fn spawn(&self, program: &Path) -> io::Result<(Channel, Child)> {
         let (ours, theirs) = UnixStream::pair()?;
-        let arguments = std::env::args_os().skip(1).skip_while(|argument| argument == SUCCESSOR_FLAG);
+
         let mut command = Command::new(program);
-        command.arg(SUCCESSOR_FLAG).args(arguments).current_dir("/").stdin(OwnedFd::from(theirs));
+        command.arg(SUCCESSOR_FLAG).args(original_arguments()).current_dir("/").stdin(OwnedFd::from(theirs));
         command.env_remove(dfs_client::settings::CREDENTIAL_VARIABLE);
         command.envs(self.authority_file.map(|path| (dfs_client::settings::AUTHORITY_VARIABLE, path)));
         Ok((Channel::new(ours), command.spawn()?))
@@ -182,10 +223,13 @@ impl Predecessor<'_> {
             major: self.control.device.0,
             minor: self.control.device.1,
             has_namespace: self.namespace.is_foreign(),
+            recovers: self.held.is_some(),
+            pid_namespace: pid_namespace(),
         };
 
         let mut descriptors = vec![self.device.as_fd(), self.control.as_fd()];
         descriptors.extend(self.namespace.descriptor());
+        descriptors.extend(self.held.into_iter().flatten());
         let deadline = after(PREPARE_TIMEOUT);
         successor.send_with(Body::Setup(setup), &descriptors, deadline)?;
 
@@ -269,16 +313,11 @@ impl Predecessor<'_> {
     }
 }
 
-/// Checks the peer and returns the program that it wants started.
-fn read_request(command: &Channel) -> io::Result<bytes::Bytes> {
-    let peer = command.peer_uid()?;
-    if peer != 0 && peer != nix::unistd::geteuid().as_raw() {
-        return Err(io::Error::other(format!("user {peer} is neither root nor the mount's owner")));
-    }
+fn read_request(command: &Channel) -> io::Result<Body> {
+    command.check_peer()?;
     let deadline = after(COMMAND_TIMEOUT);
     command.send(Body::Greeting(Empty {}), deadline)?;
-    let Body::Request(request) = command.receive(deadline)? else { return Err(unexpected()) };
-    Ok(request.program)
+    command.receive(deadline)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]

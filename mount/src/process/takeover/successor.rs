@@ -1,81 +1,56 @@
-//! The new process's side of a takeover: its conversation with the old process, which started it.
+//! The new process's side of a takeover: its conversation with the old process.
 
 use super::channel::{Channel, after, decode_path, unexpected};
 use super::control_socket::ControlSocket;
-use crate::process::cli::MountRequest;
-use crate::process::failure::Failure;
-use crate::process::namespace::MountNamespace;
-use crate::process::{lifecycle, logging};
+
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_proto::takeover::frame::Body;
 use dfs_proto::takeover::{Empty, MountSnapshot, Setup};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// How long the old process may take for its next step. Its own limits add up to less.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the trial session may take to open.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A takeover before its commit point.
 pub struct Successor<'c> {
     predecessor: &'c Channel,
-    setup: Setup,
+    pub setup: Setup,
+    pub device: File,
+    pub namespace: Option<OwnedFd>,
+    /// With the option `recover`: the spare descriptor and the crash table.
+    pub held: Vec<OwnedFd>,
     listener: OwnedFd,
 }
 
-/// Takes the mount over from the process at the other end of the standard input, and serves it. Returns the
-/// exit status.
-///
-/// # Errors
-/// A failure that the old process could not be told of.
-pub fn run(request: MountRequest) -> Result<u8, Failure> {
-    let stdin = io::stdin().as_fd().try_clone_to_owned().map_err(Failure::operation)?;
-    let predecessor = Channel::new(stdin.into());
-    if predecessor.peer_uid().is_err() {
-        return Err(Failure::usage("--successor is internal; use --takeover"));
+impl<'c> Successor<'c> {
+    pub fn receive(predecessor: &'c Channel) -> io::Result<Self> {
+        let mut descriptors = Vec::new();
+        let frame = predecessor.receive_with(&mut descriptors, after(STEP_TIMEOUT))?;
+        let mut descriptors = descriptors.into_iter();
+        let (Body::Setup(setup), Some(device), Some(listener)) =
+            (frame, descriptors.next(), descriptors.next())
+        else {
+            return Err(unexpected());
+        };
+
+        let namespace = if setup.has_namespace { descriptors.next() } else { None };
+        Ok(Self {
+            predecessor,
+            setup,
+            device: device.into(),
+            namespace,
+            held: descriptors.collect(),
+            listener,
+        })
     }
-    take_over(request, &predecessor).or_else(|failure| {
-        match predecessor.send(Body::Failed(failure.line.clone()), after(STEP_TIMEOUT)) {
-            Ok(()) => Ok(failure.status),
-            Err(_) => Err(failure),
-        }
-    })
-}
 
-fn take_over(mut request: MountRequest, predecessor: &Channel) -> Result<u8, Failure> {
-    let mut descriptors = Vec::new();
-    let frame =
-        predecessor.receive_with(&mut descriptors, after(STEP_TIMEOUT)).map_err(Failure::operation)?;
-    let mut descriptors = descriptors.into_iter();
-    let (Body::Setup(setup), Some(device), Some(listener)) = (frame, descriptors.next(), descriptors.next())
-    else {
-        return Err(Failure::operation(unexpected()));
-    };
-
-    let namespace = MountNamespace::adopt(descriptors.next().as_ref().filter(|_| setup.has_namespace))?;
-    request.place = decode_path(&setup.mount_point);
-    request.log_file = setup.log_file.as_ref().map(decode_path);
-    request.pid_file = setup.pid_file.as_ref().map(decode_path);
-    request.options.config = setup.config_file.as_ref().map(decode_path);
-
-    // The environment has its absolute path.
-    request.options.credential = None;
-    let mut config = lifecycle::settings(&Env::real(), &request.options, &request.place)?;
-    config.cluster_id.clone_from(&setup.cluster_id);
-
-    let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
-    let _drain_log = logging::start(&request, &request.place, &telemetry, logging::filter(&request)?)?;
-    let successor = Successor { predecessor, setup, listener };
-    lifecycle::take_over(&request, namespace, config, &telemetry, File::from(device), successor)
-        .map_err(Failure::operation)
-}
-
-impl Successor<'_> {
     /// The mount's device number.
     pub fn device_number(&self) -> (u32, u32) {
         (self.setup.major, self.setup.minor)

@@ -1,0 +1,198 @@
+//! Keeps the crash table current while the mount is served.
+//!
+//! A change or a lock is recorded after the client has it, and before the reply. It is struck off only while
+//! the client shows none, under the same mutex. So the table has all that a program may rely on.
+
+use super::plan::writes;
+use super::records::{Records, record};
+use crate::crash_table::{CrashTable, FIRST, Word};
+use crate::fuse::caller::Caller;
+use crate::fuse::fencing::{is_thread_of, may_be_thread_of};
+use crate::fuse::state::MountState;
+use dfs_proto::takeover::CrashRecord;
+use dfs_proto::takeover::crash_record::Kind;
+use dfs_proto::v1::ErrorCode;
+use dfs_proto::{FsError, FsResult, InodeNo};
+use fuser::FileHandle;
+use parking_lot::{Mutex, MutexGuard};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// How far request ids advance before the table gets a new one.
+const REQUEST_STEP: u64 = 4096;
+
+struct Tracked {
+    table: Arc<CrashTable>,
+    /// Locked before the client's locks.
+    records: Mutex<Records>,
+    request: AtomicU64,
+}
+
+/// It does nothing without the option `recover`.
+#[derive(Default)]
+pub struct CrashTracker(OnceLock<Tracked>);
+
+fn lost(what: &str) -> FsError {
+    FsError::new(ErrorCode::ErrorIo, format!("{what} lost when dfs-mount crashed"))
+}
+
+fn opened(kind: Kind, ino: InodeNo, handle: FileHandle, flags: i32, caller: Caller) -> CrashRecord {
+    CrashRecord {
+        flags,
+        uid: caller.uid,
+        gid: caller.gid,
+        thread: caller.thread,
+        ..record(kind, ino, handle.0)
+    }
+}
+
+impl CrashTracker {
+    pub(super) fn records(&self) -> Option<MutexGuard<'_, Records>> {
+        self.0.get().map(|tracked| tracked.records.lock())
+    }
+
+    fn insert(&self, record: CrashRecord) {
+        if let Some(mut records) = self.records() {
+            records.insert(record);
+        }
+    }
+
+    /// The watchdog searches for unanswered requests around this id.
+    pub fn saw_request(&self, id: u64) {
+        let Some(tracked) = self.0.get() else { return };
+        // Replayed requests have ids that the kernel never reaches.
+        if id < u64::MAX / 2 && id.abs_diff(tracked.request.load(Ordering::Relaxed)) > REQUEST_STEP {
+            tracked.request.store(id, Ordering::Relaxed);
+            let _only_a_hint = tracked.table.set(Word::Request, id);
+        }
+    }
+
+    pub fn file_opened(&self, ino: InodeNo, handle: FileHandle, flags: i32, is_direct: bool, caller: Caller) {
+        let Some(mut records) = self.records() else { return };
+        records.insert(CrashRecord { is_direct, ..opened(Kind::File, ino, handle, flags, caller) });
+        if flags & (libc::O_CREAT | libc::O_TRUNC) != 0 {
+            records.insert(record(Kind::Change, ino, 0));
+        }
+        if flags & libc::O_TRUNC != 0 {
+            records.remove(&record(Kind::LostChange, ino, 0));
+        }
+    }
+
+    pub fn dir_opened(&self, ino: InodeNo, handle: FileHandle, flags: i32, caller: Caller) {
+        self.insert(opened(Kind::Directory, ino, handle, flags, caller));
+    }
+
+    pub fn released(&self, ino: InodeNo, handle: FileHandle) {
+        let Some(mut records) = self.records() else { return };
+        for kind in [Kind::File, Kind::LostFile, Kind::Directory] {
+            records.remove(&record(kind, ino, handle.0));
+        }
+    }
+
+    pub fn changed(&self, ino: InodeNo) {
+        self.insert(record(Kind::Change, ino, 0));
+    }
+
+    pub fn locked(&self, ino: InodeNo, process: u32) {
+        self.insert(record(Kind::Lock, ino, process.into()));
+    }
+
+    pub fn has_lost_descriptors(&self, ino: InodeNo) -> bool {
+        self.records().is_some_and(|records| records.has(Kind::LostFile, ino.get()))
+    }
+
+    /// A process closes a descriptor that fails. It may then use the file's name again. Returns the result.
+    pub fn close_lost(&self, ino: InodeNo, handle: FileHandle, thread: u32) -> FsResult<()> {
+        let Some(mut records) = self.records() else { return Ok(()) };
+        let own = records.of(Kind::LostLock, ino.get()).find(|lock| may_be_thread_of(thread, lock.id as u32));
+        if let Some(lock) = own {
+            records.remove(&lock);
+        }
+
+        let was_written =
+            records.of(Kind::LostFile, ino.get()).any(|file| file.id == handle.0 && writes(&file));
+        if was_written { Err(lost("the descriptor was")) } else { Ok(()) }
+    }
+
+    /// Fails a process that has lost a lock on this file, or on any, and has not closed the file since.
+    pub fn check_locks(&self, thread: u32, ino: Option<InodeNo>) -> FsResult<()> {
+        let Some(records) = self.records() else { return Ok(()) };
+        let mut locks =
+            records.all(Kind::LostLock).filter(|lock| ino.is_none_or(|ino| ino.get() == lock.ino));
+        if locks.any(|lock| may_be_thread_of(thread, lock.id as u32)) {
+            Err(lost("a lock was"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl MountState {
+    /// Call it before the first request is read.
+    pub fn track_for_crash(self: &Arc<Self>, table: &Arc<CrashTable>) -> io::Result<()> {
+        let records = Mutex::new(Records::load(Arc::clone(table))?);
+        self.crash.0.get_or_init(|| Tracked {
+            table: Arc::clone(table),
+            records,
+            request: AtomicU64::new(0),
+        });
+        if table.generation() > FIRST {
+            self.inodes.expect_unknown();
+        }
+
+        let weak = Arc::downgrade(self);
+        self.runtime.spawn(async move {
+            loop {
+                tokio::time::sleep(SWEEP_INTERVAL).await;
+                let Some(fs) = weak.upgrade() else { return };
+                // During a takeover the table may already belong to the new process.
+                if fs.readers.is_open() {
+                    fs.sweep_crash_table();
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Call it before the reply to an fsync. The first one after a crash fails if the inode has lost changes.
+    pub fn report_crash_to_sync(&self, ino: InodeNo) -> FsResult<()> {
+        let Some(mut records) = self.crash.records() else { return Ok(()) };
+        self.strike_off(&mut records, record(Kind::Change, ino, 0));
+        if records.remove(&record(Kind::LostChange, ino, 0)) {
+            Err(lost("unsynced changes were"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn sweep_crash_table(&self) {
+        for kind in [Kind::Change, Kind::Lock, Kind::LostLock] {
+            let all = self.crash.records().map(|records| Vec::from_iter(records.all(kind)));
+            // One at a time, so that requests do not wait for the whole sweep.
+            for record in all.unwrap_or_default() {
+                let Some(mut records) = self.crash.records() else { return };
+                self.strike_off(&mut records, record);
+            }
+        }
+    }
+
+    fn strike_off(&self, records: &mut Records, record: CrashRecord) {
+        let ino = InodeNo(record.ino);
+        let has_ended = match record.kind() {
+            Kind::Change => self.client.is_stored(ino),
+            Kind::Lock => !self.client.relies_on_locks(Some(ino)),
+            _ => !records.has(Kind::LostFile, record.ino),
+        };
+
+        let process = record.id as u32;
+        if has_ended {
+            records.remove(&record);
+        } else if process != 0 && !is_thread_of(process, process) {
+            // An flock outlasts the process that took it. One record stands for all such processes.
+            records.replace(&record, CrashRecord { id: 0, ..record });
+        }
+    }
+}
