@@ -1,0 +1,85 @@
+//! Deletes volumes. The call only marks one and revokes its identity. Its files then go to the trash as one
+//! removal, under their own paths, so that one restore brings the volume back.
+
+use super::Controller;
+use super::store::{DELETING, Store, VOLUMES};
+use crate::error::{Result, found, required, unless};
+use crate::id::Id;
+use crate::walk::{Entry, walk};
+use bpfman_csi::v1 as csi;
+use dfs_client::v1::SetAttr;
+use dfs_client::{ErrorCode, FileSystem, FsResult};
+use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+
+/// A directory with snapshots cannot be removed.
+const STAYS_OR_IS_GONE: [ErrorCode; 2] = [ErrorCode::ErrorNotEmpty, ErrorCode::ErrorNotFound];
+
+impl Controller {
+    pub async fn delete_volume(
+        &self,
+        request: csi::DeleteVolumeRequest,
+    ) -> Result<csi::DeleteVolumeResponse> {
+        let id = Id::parse(required("the volume id", &request.volume_id)?);
+        let store = self.store().await?;
+        if let Some(id) = id
+            && !store.exists(&store.path(DELETING, &id)).await?
+        {
+            let _turn = self.volumes.wait(id.as_str()).await?;
+            self.begin_deletion(store, &id).await?;
+        }
+        Ok(csi::DeleteVolumeResponse {})
+    }
+
+    pub(super) async fn begin_deletion(&self, store: &Store, id: &Id) -> Result<()> {
+        if store.exists(&store.path(VOLUMES, id)).await? {
+            // An empty file needs no space, which a full cluster would lack.
+            store.fs.write(store.path(DELETING, id), b"").await?;
+            self.has_deletions.notify_one();
+        }
+        store.revoke_identity(id).await
+    }
+}
+
+impl Store {
+    /// It does nothing unless the volume is marked.
+    pub async fn finish_deletion(&self, id: &Id) -> Result<()> {
+        let mark = self.path(DELETING, id);
+        if !self.exists(&mark).await? {
+            return Ok(());
+        }
+        self.revoke_identity(id).await?;
+
+        let fs = self.fs.for_tree_removal();
+        if let Some(top) = found(fs.inode(self.path(VOLUMES, id)).await)? {
+            walk(&top, remove).await?;
+            self.remove_if_empty(&fs, id).await?;
+        }
+
+        self.fs.remove(mark).await?;
+        tracing::info!(volume = %id, "deleted a volume");
+        Ok(())
+    }
+
+    /// The directories of a deleted volume stay until its last snapshot is gone.
+    pub async fn remove_if_empty(&self, fs: &FileSystem, id: &Id) -> FsResult<()> {
+        if !self.exists(&self.record_path(id)).await? {
+            unless(&STAYS_OR_IS_GONE, fs.remove(self.data_path(id)).await)?;
+            unless(&STAYS_OR_IS_GONE, fs.remove(self.path(VOLUMES, id)).await)?;
+        }
+        Ok(())
+    }
+}
+
+async fn remove(Entry { parent, name, inode }: Entry) -> FsResult<()> {
+    for protected in [&parent, &inode] {
+        if protected.attr().flags & (FLAG_IMMUTABLE | FLAG_APPEND) != 0 {
+            protected.set(SetAttr { flags: Some(0), ..SetAttr::default() }).await?;
+        }
+    }
+
+    if inode.is_dir() {
+        unless(&STAYS_OR_IS_GONE, parent.remove_dir(&name).await).map(drop)
+    } else {
+        parent.unlink(&name).await
+    }
+}

@@ -1,0 +1,18 @@
+//! The CSI driver (`docs/design/kubernetes.md`). This crate is a program, and promises no API.
+//!
+//! ```text
+//! sidecars ── service ── controller/   volumes, snapshots and identities, through the client's facade
+//! kubelet ─── service ── node/ ── staged (files) ── mounter ── one dfs-mount for each volume
+//! ```
+
+mod busy;
+mod capability;
+mod cli;
+mod controller;
+mod error;
+mod id;
+mod node;
+mod service;
+mod walk;
+
+pub use cli::main;
