@@ -40,7 +40,7 @@ FULL_TIMEOUTS = {
     "compatibility": 2400,
 }
 
-PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1"]
+PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1", "grpcio==1.86.1"]
 PACKAGES = {
     "fusermount3": "fuse3",
     "sqlite3": "sqlite3",
