@@ -116,6 +116,12 @@ def test_a_cluster_under_systemd_survives_an_upgrade_and_a_purge(run):
     assert len(set(run(pids).split()) - before - {"0"}) == 4, programs
     assert not any("deleted" in program for program in programs), programs
 
+    # The mount outlasts a kill of all the unit's processes.
+    kill = "systemctl kill --signal KILL dfs-mount@mnt-dfs 3>&-"
+    started = "until journalctl -u dfs-mount@mnt-dfs | grep 'recovered the mount'; do sleep 1; done >&2"
+    crash = f"cd /mnt/dfs; exec 3>kept; echo one >&3; sync kept .; {kill}; {started}; echo two >&3; cat kept"
+    assert run(crash) == "one\ntwo"
+
     # A purge stops the units and keeps the data.
     run("echo buffered >/mnt/dfs/last; apt-get purge -y dfs-client dfs-server dfs-gateway")
     run("! mountpoint -q /mnt/dfs")
