@@ -30,6 +30,8 @@ pub enum Word {
     Generation = 8,
     /// The id of a recent FUSE request.
     Request = 16,
+    /// The id of the process that last began to serve the mount.
+    Process = 24,
 }
 
 pub struct CrashTable(File);

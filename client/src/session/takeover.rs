@@ -101,8 +101,9 @@ impl Session {
         })
     }
 
-    pub(crate) fn has_unanswered_change(&self, ino: dfs_proto::InodeNo) -> bool {
-        self.shared.state().async_meta.tracker.of(ino.get()) != Barrier::Nothing
+    pub(crate) fn has_unanswered_change(&self, ino: Option<dfs_proto::InodeNo>) -> bool {
+        let tracker = &self.shared.state().async_meta.tracker;
+        ino.map_or_else(|| tracker.all(), |ino| tracker.of(ino.get())) != Barrier::Nothing
     }
 
     pub(crate) fn save_journals(&self) -> Vec<takeover::Journal> {

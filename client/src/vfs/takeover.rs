@@ -25,9 +25,16 @@ impl Client {
         let inner = &self.inner;
         // In this order, because a change that fails has its error before it stops being pending.
         inner.data.dirty(ino).is_none()
-            && !inner.session.has_unanswered_change(ino)
+            && !inner.session.has_unanswered_change(Some(ino))
+            && !inner.data.has_unreported_error(ino)
             && inner.data.last_failure(ino).is_none()
             && inner.session.last_failure(ino).is_none()
+    }
+
+    /// Whether the masters have answered every asynchronous metadata operation.
+    #[must_use]
+    pub fn has_stored_names(&self) -> bool {
+        !self.inner.session.has_unanswered_change(None)
     }
 
     /// Commits buffered data, asynchronous metadata operations and access times. Errors stay pending for the

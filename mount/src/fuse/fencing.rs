@@ -59,7 +59,7 @@ impl MountState {
 
     /// Whether `/proc` shows that a thread has a file open which nobody has opened for writing since its
     /// loss.
-    fn has_inherited_descriptor(&self, thread: u32, ino: InodeNo) -> bool {
+    pub(super) fn has_inherited_descriptor(&self, thread: u32, ino: InodeNo) -> bool {
         let is_reopened = self
             .files
             .any(|file| file.open.ino == ino && file.open.flags.write && !file.open.fence().is_raised());
@@ -116,7 +116,7 @@ impl MountState {
         change: impl Future<Output = FsResult<T>> + Unpin,
     ) -> FsResult<T> {
         // After a crash, the names of locked files are unknown.
-        self.crash.check_locks(caller.thread, None)?;
+        self.check_crashed_locks(caller.thread, None)?;
 
         let fences = names.iter().filter_map(|(dir, name)| self.fence_for_name(caller, *dir, name));
         match fences.max_by_key(Fence::is_raised) {
@@ -157,7 +157,7 @@ impl MountState {
         if !Journal::is_name(name) {
             return Ok(None);
         }
-        self.crash.check_locks(caller.thread, None)?;
+        self.check_crashed_locks(caller.thread, None)?;
         let Some(journal) = Box::pin(self.client.journal(cred, dir, name)).await? else { return Ok(None) };
 
         if self.is_former_holder(caller, journal.fence.ino()) {
@@ -178,7 +178,7 @@ impl MountState {
             return open().await;
         }
 
-        self.crash.check_locks(caller.thread, Some(ino))?;
+        self.check_crashed_locks(caller.thread, Some(ino))?;
         if let Some(alias) = self.inodes.aliases.latest(ino, Journal::is_name)
             && let Some(journal) = self.journal(caller, cred, alias.dir, &alias.name).await?
         {

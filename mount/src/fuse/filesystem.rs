@@ -87,7 +87,7 @@ impl Filesystem for Dfs {
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
-        let has_lost_lock = || self.0.crash.check_locks(request.pid(), Some(self.inode(node))).is_err();
+        let has_lost_lock = || self.0.check_crashed_locks(request.pid(), Some(self.inode(node))).is_err();
         if size.is_some() && file.is_none() && (handle.is_some() || has_lost_lock()) {
             return reply.error(Errno::EIO);
         }

@@ -126,6 +126,8 @@ fn watch_and_hold(parent: &Channel) -> io::Result<()> {
     let frame = parent.receive_with(&mut descriptors, after(FRAME_TIMEOUT))?;
     let (Body::Watch(task), Some(device)) = (frame, descriptors.pop()) else { return Err(unexpected()) };
     let held = Held::open(descriptors)?;
+    // With -N it is in another namespace.
+    let was_attached = held.is_attached();
     let socket = task.holds.then(|| ControlSocket::bind_for_holder(held.device_number()).ok()).flatten();
 
     let device = File::from(device);
@@ -137,10 +139,17 @@ fn watch_and_hold(parent: &Channel) -> io::Result<()> {
 
     let Some(socket) = socket else { return Ok(()) };
     let mut attempt: Option<Child> = None;
-    while held.is_alive() && held.table.generation() == task.generation {
+    while held.is_alive()
+        && held.table.generation() == task.generation
+        && (held.is_attached() || !was_attached)
+    {
         holder::offer(&held, &socket);
         attempt = match attempt.as_mut().map(Child::try_wait).transpose()? {
-            None => restart(&task, &held)?,
+            None => match restart(&task, &held) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                // The lack of memory that killed dfs-mount may last.
+                started => started.ok().flatten(),
+            },
             Some(None) => attempt,
             Some(Some(status)) if status.code() == Some(INVALID_SETTINGS) => break,
             Some(Some(_)) => None,

@@ -11,7 +11,7 @@ import pytest
 
 from harness import calls
 from harness.actor import Actor
-from harness.basics import has_ended, mounted, refused, run, wait_for
+from harness.basics import detach, has_ended, mounted, refused, run, wait_for
 from harness.local import LocalCluster
 
 DAEMON = "chunkd-1"
@@ -34,6 +34,10 @@ def program(top):
 
 def wait_recovered(cluster, times=1):
     wait_for("the mount has recovered", lambda: cluster.log("own").count("recovered the mount") == times)
+
+
+def is_holder(pid):
+    return any(Path("/run/dfs-mount").glob(f"*.holder-{pid}"))
 
 
 def test_only_what_has_lost_data_fails(cluster, top, program):
@@ -86,6 +90,47 @@ def test_a_process_that_has_lost_a_lock_writes_nothing_more(cluster, top, progra
     assert program(calls.can_lock, top / "db", "fcntl")
 
 
+def test_a_file_that_has_lost_its_data_replaces_no_other(cluster, top, program):
+    program(calls.write_synced, top / "settings", b"good")
+    draft = program(calls.create, top / "draft")
+    with cluster.frozen(DAEMON):
+        program(os.write, draft, b"better")
+        cluster.kill("own")
+    wait_recovered(cluster)
+    assert program.error_of(os.rename, top / "draft", top / "settings") == "EIO"
+
+
+def test_an_fsync_reports_a_lost_name(cluster, top, program):
+    program(os.mkdir, top / "dir")
+    files = [program(calls.create, top / "dir" / str(number)) for number in range(8)]
+    with cluster.frozen("master-1"):
+        program(os.unlink, top / "dir/7")
+        cluster.kill("own")
+    wait_recovered(cluster)
+    assert [program.error_of(os.fsync, files[0]) for _ in range(2)] == ["EIO", None]
+
+
+def test_a_script_that_has_lost_its_flock_is_stopped(cluster, top):
+    script = f"""exec 9<>lock; flock 9; kill -KILL {cluster.pid("own")}
+        until grep -q 'recovered the mount' {cluster.logs}/own.log; do sleep 0.2; done
+        echo late >lock || rm lock || echo stopped"""
+    assert run("bash", "-c", script, cwd=top).stdout == "stopped\n"
+
+
+def test_programs_do_not_wait_for_a_mount_that_is_detached(cluster):
+    top = cluster.work / "foreground"
+    top.mkdir()
+    process = subprocess.Popen(["dfs-mount", "--foreground", "-o", "recover", top])
+    wait_for("it is mounted", lambda: mounted(top))
+    program = Actor({})
+    program(os.chdir, top)
+    wait_for("the watchdog holds it", lambda: is_holder(run("pgrep", "-P", process.pid, check=False).stdout.strip()))
+
+    process.kill()
+    detach(top)
+    wait_for("the mount is dead", lambda: program.error_of(os.statvfs, ".") == "ENOTCONN")
+
+
 def test_what_the_kernel_has_cached_follows_other_mounts(cluster, top, program):
     there = cluster.top / "dir"
     there.mkdir()
@@ -109,7 +154,13 @@ def waits_for_page(pid):
     return any(place.startswith(("folio_wait_bit", "__folio_lock", "wait_on_page_bit", "__lock_page")) for place in places)
 
 
-def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, program):
+@pytest.mark.parametrize("survivor", ["watchdog", "holder"])
+def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, program, survivor):
+    if survivor == "holder":
+        holder = subprocess.Popen(["dfs-mount", "--hold", top])
+        wait_for("it is held", lambda: is_holder(holder.pid))
+        run("pkill", "-KILL", "-P", cluster.pid("own"))
+
     data = os.urandom(128 << 10)
     calls.write_synced(cluster.top / "file", data)
     os.utime(cluster.top / "file", (0, time.time()))
@@ -122,6 +173,8 @@ def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, progr
         Actor({}).begin(os.open, top / "file", os.O_RDONLY)
         wait_for("the notification waits", lambda: waits_for_page(cluster.pid("own")))
         cluster.kill("own")
+    if survivor == "holder":
+        cluster.mount("own", "hard,recover")
     wait_recovered(cluster)
     assert Actor({})(calls.read_file, top / "file") == data
 

@@ -31,6 +31,12 @@ impl DataPlane {
         self.writer.with(|core, _| is_quiet(core).then(|| (open_chunks(core), pending_errors(core))))
     }
 
+    pub(crate) fn has_unreported_error(&self, ino: InodeNo) -> bool {
+        self.writer.with(|core, _| {
+            core.inodes.get(&ino).is_some_and(|inode| inode.error.is_some() || inode.told_write.is_some())
+        })
+    }
+
     pub(crate) fn restore_errors(&self, errors: Vec<takeover::WriteBackError>) {
         self.writer.with(|core, now| {
             for saved in errors {

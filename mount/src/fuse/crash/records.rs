@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+/// Stands for all changes of names. An fsync of any file makes those durable.
+pub const NAMES: InodeNo = InodeNo(0);
+
 type Key = (Kind, u64, u64);
 
 pub fn record(kind: Kind, ino: InodeNo, id: u64) -> CrashRecord {

@@ -1,6 +1,7 @@
 //! After a crash: opens the files again that have lost nothing, under the handles that the kernel has.
 
 use super::plan::{lose, mark_losses};
+use super::records::{NAMES, record};
 use crate::fuse::convert::open_flags;
 use crate::fuse::ops::files::File;
 use crate::fuse::state::MountState;
@@ -8,7 +9,7 @@ use crate::procfs;
 use dfs_client::OpenFlags;
 use dfs_proto::takeover::crash_record::Kind;
 use dfs_proto::takeover::{CrashRecord, DirHandle};
-use dfs_proto::v1::{Cred, ErrorCode};
+use dfs_proto::v1::{Cred, ErrorCode, Failure};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
 use std::collections::BTreeSet;
@@ -56,6 +57,10 @@ impl MountState {
             }
         }
 
+        if let Some(mut records) = self.crash.records() {
+            records.remove(&record(Kind::LostChange, NAMES, 0));
+        }
+
         let failed = self.recorded(&[Kind::LostFile]).len();
         tracing::warn!(continued = files.len(), failed, "recovering the open files of a crashed dfs-mount");
         self.files.restore(files.into_iter(), next);
@@ -66,27 +71,38 @@ impl MountState {
     fn opener(&self, saved: &CrashRecord) -> Cred {
         let root = Cred::default();
         if self.client.taken_for(&root).is_root() {
-            root
-        } else {
-            Cred { uid: saved.uid, gid: saved.gid, ..root }
+            return root;
         }
+
+        let rights = procfs::rights(saved.thread);
+        let groups = if rights.ids == Some((saved.uid, saved.gid)) { rights.groups } else { Vec::new() };
+        Cred { uid: saved.uid, gid: saved.gid, groups }
+    }
+
+    fn loss_of(&self, ino: u64) -> Option<Failure> {
+        self.crash.records()?.has(Kind::LostChange, ino).then(|| FsError::from(ErrorCode::ErrorIo).into())
     }
 
     fn saved_dir(&self, saved: &CrashRecord) -> DirHandle {
-        let has_lost = self.crash.records().is_some_and(|records| records.has(Kind::LostChange, saved.ino));
         DirHandle {
             handle: saved.id,
             ino: saved.ino,
             cred: Some(self.opener(saved)),
             noatime: saved.flags & libc::O_NOATIME != 0,
-            fsync_error: has_lost.then(|| FsError::from(ErrorCode::ErrorIo).into()),
+            fsync_error: self.loss_of(saved.ino).or(self.loss_of(NAMES.get())),
         }
     }
 
     async fn reopen(&self, saved: &CrashRecord) -> FsResult<File> {
         let flags = OpenFlags { truncate: false, ..open_flags(saved.flags) };
         let open = self.client.open(&self.opener(saved), InodeNo(saved.ino), flags).await?;
-        Ok(File::new(open, saved.flags, saved.is_direct, saved.thread))
+        open.errors().restore([None, self.loss_of(NAMES.get())]);
+
+        let file = File::new(open, saved.flags, saved.is_direct, saved.thread);
+        if file.writes_directly {
+            file.refusal.assume_crashed();
+        }
+        Ok(file)
     }
 
     /// No lease covers the pages of the files that were open. Those of other files go with their next open.

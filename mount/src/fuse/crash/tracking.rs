@@ -4,14 +4,14 @@
 //! the client shows none, under the same mutex. So the table has all that a program may rely on.
 
 use super::plan::writes;
-use super::records::{Records, record};
+use super::records::{NAMES, Records, record};
 use crate::crash_table::{CrashTable, FIRST, Word};
 use crate::fuse::caller::Caller;
 use crate::fuse::fencing::{is_thread_of, may_be_thread_of};
 use crate::fuse::state::MountState;
 use dfs_proto::takeover::CrashRecord;
 use dfs_proto::takeover::crash_record::Kind;
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::FileHandle;
 use parking_lot::{Mutex, MutexGuard};
@@ -96,6 +96,10 @@ impl CrashTracker {
         self.insert(record(Kind::Change, ino, 0));
     }
 
+    pub fn names_changed(&self) {
+        self.changed(NAMES);
+    }
+
     pub fn locked(&self, ino: InodeNo, process: u32) {
         self.insert(record(Kind::Lock, ino, process.into()));
     }
@@ -116,21 +120,37 @@ impl CrashTracker {
             records.of(Kind::LostFile, ino.get()).any(|file| file.id == handle.0 && writes(&file));
         if was_written { Err(lost("the descriptor was")) } else { Ok(()) }
     }
-
-    /// Fails a process that has lost a lock on this file, or on any, and has not closed the file since.
-    pub fn check_locks(&self, thread: u32, ino: Option<InodeNo>) -> FsResult<()> {
-        let Some(records) = self.records() else { return Ok(()) };
-        let mut locks =
-            records.all(Kind::LostLock).filter(|lock| ino.is_none_or(|ino| ino.get() == lock.ino));
-        if locks.any(|lock| may_be_thread_of(thread, lock.id as u32)) {
-            Err(lost("a lock was"))
-        } else {
-            Ok(())
-        }
-    }
 }
 
 impl MountState {
+    /// Fails a process that has lost a lock on this file, or on any, and has not closed the file since.
+    pub fn check_crashed_locks(&self, thread: u32, ino: Option<InodeNo>) -> FsResult<()> {
+        let Some(records) = self.crash.records() else { return Ok(()) };
+        let applies = |lock: &CrashRecord| {
+            ino.is_none_or(|ino| ino.get() == lock.ino) && records.has(Kind::LostFile, lock.ino)
+        };
+        let locks: Vec<_> = records.all(Kind::LostLock).filter(applies).collect();
+        drop(records);
+
+        // In a shell script, the process that took an flock has exited, and others share its descriptor.
+        let was_holder = |lock: &CrashRecord| {
+            let taker = lock.id as u32;
+            may_be_thread_of(thread, taker)
+                || (!is_thread_of(taker, taker) && self.has_inherited_descriptor(thread, InodeNo(lock.ino)))
+        };
+        if locks.iter().any(was_holder) { Err(lost("a lock was")) } else { Ok(()) }
+    }
+
+    /// A rename commits its file's data first, so it reports a loss as an fsync does.
+    pub async fn report_crash_to_rename(&self, cred: &Cred, dir: InodeNo, name: &[u8]) -> FsResult<()> {
+        if self.crash.records().is_none_or(|records| records.all(Kind::LostChange).next().is_none()) {
+            return Ok(());
+        }
+
+        let moved = Box::pin(self.client.lookup(cred, dir, name)).await?;
+        if moved.kind() == v1::Kind::File { self.report_crash_to_sync(InodeNo(moved.ino)) } else { Ok(()) }
+    }
+
     /// Call it before the first request is read.
     pub fn track_for_crash(self: &Arc<Self>, table: &Arc<CrashTable>) -> io::Result<()> {
         let records = Mutex::new(Records::load(Arc::clone(table))?);
@@ -161,6 +181,7 @@ impl MountState {
     pub fn report_crash_to_sync(&self, ino: InodeNo) -> FsResult<()> {
         let Some(mut records) = self.crash.records() else { return Ok(()) };
         self.strike_off(&mut records, record(Kind::Change, ino, 0));
+        self.strike_off(&mut records, record(Kind::Change, NAMES, 0));
         if records.remove(&record(Kind::LostChange, ino, 0)) {
             Err(lost("unsynced changes were"))
         } else {
@@ -182,6 +203,7 @@ impl MountState {
     fn strike_off(&self, records: &mut Records, record: CrashRecord) {
         let ino = InodeNo(record.ino);
         let has_ended = match record.kind() {
+            Kind::Change if ino == NAMES => self.client.has_stored_names(),
             Kind::Change => self.client.is_stored(ino),
             Kind::Lock => !self.client.relies_on_locks(Some(ino)),
             _ => !records.has(Kind::LostFile, record.ino),

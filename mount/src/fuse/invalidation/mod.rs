@@ -116,6 +116,7 @@ impl MountState {
         // A program that reads to the end of the file may be requesting the size now, and uses what the
         // kernel has stored.
         let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
+        self.crash.names_changed();
         for ino in inos {
             self.crash.changed(ino);
             if self.inodes.changed(ino, thread) && !is_open(ino) {

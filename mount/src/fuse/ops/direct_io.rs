@@ -44,6 +44,8 @@ const WRITES: &[libc::c_long] = &[
     libc::SYS_io_submit,
 ];
 
+const CRASHED: (u64, Errno) = (u64::MAX, Errno::EIO);
+
 /// The offset and error of the last write through an open file, if that was a failed direct write.
 #[derive(Default)]
 pub struct FailedDirectWrite(Mutex<Option<(u64, Errno)>>);
@@ -60,6 +62,15 @@ impl FailedDirectWrite {
 
     pub fn restore(saved: Option<FailedWrite>) -> Self {
         Self(Mutex::new(saved.map(|failed| (failed.offset, Errno::from_i32(failed.errno)))))
+    }
+
+    /// A crash may have failed a write at any offset.
+    pub fn assume_crashed(&self) {
+        self.replace(Some(CRASHED));
+    }
+
+    fn take_crashed(&self) -> bool {
+        self.0.lock().take_if(|failed| *failed == CRASHED).is_some()
     }
 
     /// A write begins. Answers the error of the last one if that began in the same place.
@@ -152,7 +163,9 @@ impl MountState {
             return Err(ErrorCode::ErrorInterrupted.into());
         }
 
-        let is_kernels = if file.is_direct() && file.refusal.may_be_kernels(size) {
+        let follows_failure =
+            file.refusal.take_crashed() || (file.is_direct() && file.refusal.may_be_kernels(size));
+        let is_kernels = if follows_failure {
             !in_call(caller.thread, &[libc::SYS_ftruncate]).await
         } else {
             file.writes_directly && in_call(caller.thread, WRITES).await

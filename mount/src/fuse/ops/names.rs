@@ -45,7 +45,7 @@ impl Dfs {
     ) {
         let removal = self.0.track_removal(request.pid(), parent, name, directory);
         let remove = |client: &Client, cred: &Cred| {
-            let has_lost_lock = self.0.crash.check_locks(request.pid(), None).is_err();
+            let has_lost_lock = self.0.check_crashed_locks(request.pid(), None).is_err();
             if has_lost_lock
                 || Journal::is_name(name)
                 || self.0.fence_for_name(Caller::of(request), parent, name).is_some()
@@ -153,6 +153,7 @@ impl Dfs {
 
             let rename = async {
                 let change = async {
+                    fs.report_crash_to_rename(&cred, parent, &child).await?;
                     if whiteout {
                         client
                             .rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace)
@@ -194,7 +195,12 @@ impl Dfs {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let _locked = fs.inodes.names.request_in(parent);
+            if let Err(error) = fs.report_crash_to_sync(ino) {
+                return answer.fail(&error);
+            }
+
             let linked = fs.client.link(&caller.cred(&fs), ino, parent, &child).await;
+            fs.crash.changed(ino);
             fs.changed_by(caller.thread, [parent]);
             // The kernel stores this reply without checking for newer ones.
             answer.uncached_entry(&fs, linked, parent, &child);

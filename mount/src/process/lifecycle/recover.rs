@@ -68,6 +68,7 @@ impl ActiveMount {
     /// `ahead`: by how much this process is about to raise the crash table's generation.
     pub(super) fn start_watchdog(&mut self, request: &MountRequest, minor: u32, ahead: u64) {
         let recovery = self.held.as_ref().map(|held| {
+            let _page_exists = held.table.set(Word::Process, std::process::id().into());
             let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
             let command = [program.into(), CRASHED_FLAG.into()].into_iter().chain(original_arguments());
             let watch = Watch {

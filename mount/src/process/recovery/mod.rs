@@ -8,7 +8,7 @@ pub mod holder;
 pub mod systemd;
 pub mod unblock;
 
-use super::mountpoint::Mount;
+use super::mountpoint::{self, Mount};
 use super::takeover::channel::unexpected;
 use crate::crash_table::{CrashTable, ENDED};
 use dfs_proto::takeover::CrashHeader;
@@ -69,6 +69,11 @@ impl Held {
         let mut errors = [PollFd::new(self.spare.as_fd(), PollFlags::empty())];
         let is_unmounted = poll(&mut errors, PollTimeout::ZERO) == Ok(1);
         !is_unmounted && self.table.generation() != ENDED
+    }
+
+    /// Whether this process's mount table has it. A new process finds it only there.
+    pub fn is_attached(&self) -> bool {
+        !matches!(mountpoint::reachable_place(self.device_number()), Ok(None))
     }
 
     /// A device number passes to another mount only after its connection has ended.

@@ -118,7 +118,13 @@ impl Predecessor<'_> {
     fn share_with_holder(&self, holder: &Channel) {
         let deadline = after(COMMAND_TIMEOUT);
         let _sent = match &self.held {
-            Some(descriptors) => holder.send_with(Body::Held(Empty {}), descriptors, deadline),
+            Some([spare, table]) => File::open("/proc/self/status").and_then(|status| {
+                holder.send_with(
+                    Body::Held(Empty {}),
+                    &[*spare, *table, self.device.as_fd(), status.as_fd()],
+                    deadline,
+                )
+            }),
             None => holder.send(Body::Failed("it was mounted without -o recover".to_owned()), deadline),
         };
     }
