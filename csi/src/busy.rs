@@ -14,16 +14,21 @@ pub type Turn = tokio::sync::OwnedMutexGuard<()>;
 pub struct Busy(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
 impl Busy {
-    pub async fn wait(&self, key: &str) -> Result<Turn> {
-        let queue = {
-            let mut queues = self.0.lock();
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            let queue = queues.get(key).and_then(Weak::upgrade).unwrap_or_default();
-            queues.insert(key.to_owned(), Arc::downgrade(&queue));
-            queue
-        };
+    fn queue(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.0.lock();
+        queues.retain(|_, queue| queue.strong_count() > 0);
 
-        let Ok(turn) = tokio::time::timeout(WAIT, queue.lock_owned()).await else {
+        let queue = queues.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        queues.insert(key.to_owned(), Arc::downgrade(&queue));
+        queue
+    }
+
+    pub fn try_take(&self, key: &str) -> Option<Turn> {
+        self.queue(key).try_lock_owned().ok()
+    }
+
+    pub async fn wait(&self, key: &str) -> Result<Turn> {
+        let Ok(turn) = tokio::time::timeout(WAIT, self.queue(key).lock_owned()).await else {
             refuse!(Aborted, "an earlier operation on {key} is still in progress")
         };
         Ok(turn)

@@ -38,6 +38,13 @@ impl FileSystem {
         Self { removal: Removal::of_tree(), ..self.clone() }
     }
 
+    /// The same removal, for the contents of a directory that it will remove too. A restore then notices missing
+    /// files, and joins an interrupted removal with the one that has finished it.
+    #[must_use]
+    pub fn for_emptying(&self) -> Self {
+        Self { removal: self.removal.emptying(), ..self.clone() }
+    }
+
     /// Restores the directory whose trash entry has this number, with what was removed along with it.
     ///
     /// # Errors
@@ -67,8 +74,7 @@ impl Inode {
         Ok(self.query_tree(Topic::Snapshots).await?.snapshots.into_iter().filter_map(with_inode).collect())
     }
 
-    /// Makes this directory equal to a snapshot of another one, by reference. It removes what the snapshot lacks,
-    /// and can be repeated after an interruption.
+    /// Makes this directory equal to a snapshot of another one, by reference. It removes what the snapshot lacks.
     pub async fn clone_tree(&self, snapshot: &Self) -> FsResult<Restored> {
         let fs = self.fs.clone();
         let source = snapshot.attr;

@@ -1,16 +1,18 @@
-//! Creates and expands volumes. A volume exists once it has its record, which is written last.
+//! Creates and expands volumes. A volume is marked for deletion until it is complete, so an interrupted
+//! creation leaves nothing behind.
 
 use super::Controller;
 use super::parameters::{self, Parameters, Sizes, quota};
 use super::queries::describe;
 use super::records::{self, Source, VolumeRecord};
-use super::store::{Store, VOLUMES};
+use super::snapshots::clone_name;
+use super::store::{DELETING, Store, VOLUMES};
 use crate::capability::Capability;
 use crate::error::{Result, refuse, required};
 use crate::id::Id;
 use crate::walk::walk;
 use bpfman_csi::v1::{self as csi, volume_content_source};
-use csi_tonic::Code;
+
 use dfs_client::Inode;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
@@ -64,14 +66,7 @@ impl Controller {
 
         let record =
             VolumeRecord { bytes: sizes.choose(store.size_of(source.as_ref()).await?)?, parameters, source };
-        let is_new = !store.exists(&store.path(VOLUMES, &id)).await?;
-        if let Err(error) = store.build(&id, &record, &class).await {
-            // After a final error, the provisioner takes it that no volume is left.
-            if is_new && error.code() != Code::Unavailable {
-                self.begin_deletion(store, &id).await?;
-            }
-            return Err(error);
-        }
+        store.build(&id, &record, &class).await?;
 
         tracing::info!(volume = %id, bytes = record.bytes, "created a volume");
         Ok(csi::CreateVolumeResponse { volume: Some(describe(&id, record)) })
@@ -124,6 +119,10 @@ impl Store {
 
     async fn build(&self, id: &Id, record: &VolumeRecord, class: &Parameters) -> Result<()> {
         let tier = self.tier_policy(class).await?;
+        let mark = self.path(DELETING, id);
+        let cloned = if let Some(Source::Volume(source)) = &record.source { source.as_str() } else { "" };
+        self.write(&mark, cloned).await?;
+
         let top = self.ensure_dir(&self.path(VOLUMES, id), 0o700).await?;
         top.change_tree(Op::SetTrash(SetTrash { seconds: class.trash_s })).await?;
 
@@ -145,7 +144,8 @@ impl Store {
 
         data.change_tree(Op::SetQuota(quota(record.bytes))).await?;
         self.ensure_identity(id).await?;
-        Ok(self.write(&self.record_path(id), &records::encode(record)?).await?)
+        self.write(&self.record_path(id), &records::encode(record)?).await?;
+        Ok(self.fs.remove(mark).await?)
     }
 
     async fn tier_policy(&self, class: &Parameters) -> Result<Option<TierPolicy>> {
@@ -161,8 +161,7 @@ impl Store {
         let outcome = match source {
             Source::Snapshot(snapshot) => data.clone_tree(&self.existing_snapshot(snapshot).await?.1).await,
             Source::Volume(volume) => {
-                // No id has this character.
-                let name = format!("clone@{id}");
+                let name = clone_name(id);
                 let outcome = data.clone_tree(&self.take_snapshot(volume, &name).await?.1).await;
                 self.drop_snapshot(volume, &name).await?;
                 outcome

@@ -2,12 +2,14 @@
 //! removal, under their own paths, so that one restore brings the volume back.
 
 use super::Controller;
+use super::snapshots::clone_name;
 use super::store::{DELETING, Store, VOLUMES};
 use crate::error::{Result, found, required, unless};
 use crate::id::Id;
 use crate::walk::{Entry, walk};
 use bpfman_csi::v1 as csi;
-use dfs_client::v1::SetAttr;
+use dfs_client::v1::tree_change::Op;
+use dfs_client::v1::{Quota, SetAttr};
 use dfs_client::{ErrorCode, FileSystem, FsResult};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 
@@ -25,18 +27,15 @@ impl Controller {
             && !store.exists(&store.path(DELETING, &id)).await?
         {
             let _turn = self.volumes.wait(id.as_str()).await?;
-            self.begin_deletion(store, &id).await?;
+            if store.exists(&store.path(VOLUMES, &id)).await? {
+                // An empty file needs no space, which a full cluster would lack.
+                store.fs.write(store.path(DELETING, &id), b"").await?;
+            }
+            store.revoke_identity(&id).await?;
         }
-        Ok(csi::DeleteVolumeResponse {})
-    }
 
-    pub(super) async fn begin_deletion(&self, store: &Store, id: &Id) -> Result<()> {
-        if store.exists(&store.path(VOLUMES, id)).await? {
-            // An empty file needs no space, which a full cluster would lack.
-            store.fs.write(store.path(DELETING, id), b"").await?;
-            self.has_deletions.notify_one();
-        }
-        store.revoke_identity(id).await
+        self.has_deletions.notify_one();
+        Ok(csi::DeleteVolumeResponse {})
     }
 }
 
@@ -44,13 +43,19 @@ impl Store {
     /// It does nothing unless the volume is marked.
     pub async fn finish_deletion(&self, id: &Id) -> Result<()> {
         let mark = self.path(DELETING, id);
-        if !self.exists(&mark).await? {
-            return Ok(());
-        }
+        let Some(source) = found(self.fs.read(&mark).await)? else { return Ok(()) };
         self.revoke_identity(id).await?;
+        if let Some(source) = Id::parse(&String::from_utf8_lossy(&source)) {
+            self.drop_snapshot(&source, &clone_name(id)).await?;
+        }
+
+        // The quota's history allowance could purge a part of the volume from the trash at once.
+        if let Some(data) = found(self.fs.inode(self.data_path(id)).await)? {
+            data.change_tree(Op::SetQuota(Quota::default())).await?;
+        }
 
         let fs = self.fs.for_tree_removal();
-        if let Some(top) = found(fs.inode(self.path(VOLUMES, id)).await)? {
+        if let Some(top) = found(fs.for_emptying().inode(self.path(VOLUMES, id)).await)? {
             walk(&top, remove).await?;
             self.remove_if_empty(&fs, id).await?;
         }
@@ -63,7 +68,7 @@ impl Store {
     /// The directories of a deleted volume stay until its last snapshot is gone.
     pub async fn remove_if_empty(&self, fs: &FileSystem, id: &Id) -> FsResult<()> {
         if !self.exists(&self.record_path(id)).await? {
-            unless(&STAYS_OR_IS_GONE, fs.remove(self.data_path(id)).await)?;
+            unless(&STAYS_OR_IS_GONE, fs.for_emptying().remove(self.data_path(id)).await)?;
             unless(&STAYS_OR_IS_GONE, fs.remove(self.path(VOLUMES, id)).await)?;
         }
         Ok(())

@@ -10,6 +10,11 @@ use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{CreateSnapshot, Snapshot};
 use dfs_client::{ErrorCode, Inode};
 
+/// The temporary snapshot from which a volume is cloned. No id has an `@`.
+pub fn clone_name(clone: &Id) -> String {
+    format!("clone@{clone}")
+}
+
 pub fn describe(id: &Id, record: &SnapshotRecord, taken: &Snapshot) -> csi::Snapshot {
     let mut snapshot = csi::Snapshot {
         size_bytes: record.bytes.cast_signed(),

@@ -47,18 +47,18 @@ impl Controller {
     async fn finish_deletions(&self) -> Result<()> {
         let store = self.store().await?;
         for id in store.ids(DELETING).await? {
-            if let Ok(_turn) = self.volumes.wait(id.as_str()).await {
+            if let Some(_turn) = self.volumes.try_take(id.as_str()) {
                 log_failure("delete a volume", Some(&id), store.finish_deletion(&id).await);
             }
         }
         Ok(())
     }
 
-    /// A volume that has come back from the trash has no identity.
+    /// A volume that has come back from the trash has neither a quota nor an identity.
     async fn admit_restored(&self) -> Result<()> {
         let store = self.store().await?;
         for id in &store.ids(VOLUMES).await? - &store.ids(CREDENTIALS).await? {
-            let Ok(_turn) = self.volumes.wait(id.as_str()).await else { continue };
+            let Some(_turn) = self.volumes.try_take(id.as_str()) else { continue };
             let admission = async {
                 let Some(record) = store.volume(&id).await? else { return Ok(()) };
                 store.raise_quota(&id, record.bytes).await?;

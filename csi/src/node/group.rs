@@ -5,7 +5,7 @@ use crate::error::{Result, unless};
 use crate::walk::walk;
 use bpfman_csi::v1::volume_capability::access_mode::Mode;
 use dfs_client::v1::{Attr, SetAttr};
-use dfs_client::{ClientConfig, Cred, ErrorCode, FileSystem, FsResult, Inode};
+use dfs_client::{ErrorCode, FsResult, Inode};
 
 const FILE_BITS: u32 = 0o660;
 /// With set-group-id, so that new files get the group.
@@ -19,8 +19,7 @@ fn is_due(root: &Attr, group: u32, mode: Mode) -> bool {
 
 /// It uses a session of its own. Through the mount, a pod's symlink could lead it to the node's files.
 pub async fn apply(staged: &Staged, order: &Order, group: u32, mode: Mode) -> Result<()> {
-    let config = ClientConfig { name: "dfs-csi".to_owned(), ..ClientConfig::new(&order.masters) };
-    let fs = FileSystem::connect(config.with_credential(staged.credential())).await?.as_user(Cred::default());
+    let fs = staged.connect(order).await?;
     let change = async {
         let root = fs.inode("/").await?;
         if is_due(root.attr(), group, mode) {

@@ -6,6 +6,7 @@
 use super::mounts;
 use super::staged::{Order, Staged, if_exists, make_private_dir};
 use crate::error::Result;
+use dfs_client::ErrorCode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -55,20 +56,25 @@ struct Process {
     order: Order,
     started: Instant,
     is_stopping: bool,
+    /// Until the volume is mounted.
+    lock: Option<File>,
 }
 
 impl Process {
-    fn start(staged: &Staged, order: Order) -> io::Result<Self> {
+    fn start(staged: &Staged, order: Order, lock: File) -> io::Result<Self> {
         let mut child =
             staged.command(&order).args(["--foreground", "--adopt"]).stderr(Stdio::piped()).spawn()?;
-        tokio::spawn(forward_log(child.stderr.take().expect("piped"), staged.clone(), order.volume.clone()));
-        Ok(Self { child, order, started: Instant::now(), is_stopping: false })
+        tokio::spawn(forward_log(child.stderr.take().expect("piped"), staged.clone(), order.clone()));
+        Ok(Self { child, order, started: Instant::now(), is_stopping: false, lock: Some(lock) })
     }
 
     /// Stops it once its volume is unstaged. Returns whether it still keeps another process from starting.
     fn check(&mut self, staged: &Staged) -> bool {
         let is_unstaged = staged.order().is_ok_and(|order| order.as_ref() != Some(&self.order));
         let _reaped = self.child.try_wait();
+        self.lock
+            .take_if(|_| self.child.id().is_none() || matches!(mounts::find(&self.order.place), Ok(Some(_))));
+
         let Some(pid) = self.child.id() else {
             return !is_unstaged && self.started.elapsed() < RESTART_DELAY;
         };
@@ -80,13 +86,19 @@ impl Process {
     }
 }
 
-async fn forward_log(log: ChildStderr, staged: Staged, volume: String) {
+async fn forward_log(log: ChildStderr, staged: Staged, order: Order) {
+    let volume = &order.volume;
     let mut lines = BufReader::new(log).split(b'\n');
     while let Ok(Some(line)) = lines.next_segment().await {
         let line = String::from_utf8_lossy(&line);
         eprintln!("{line} volume={volume:?}");
         if line.starts_with("dfs-mount: ") && !line.starts_with("dfs-mount: warning") {
             let _is_unstaged = staged.set_failure(&line);
+            match staged.connect(&order).await {
+                Ok(fs) => drop(fs.shutdown().await),
+                Err(error) if error.code == ErrorCode::ErrorAccess => drop(staged.set_refused()),
+                Err(_) => {}
+            }
         }
     }
 }
@@ -103,8 +115,9 @@ impl Mounter<'_> {
         for staged in Staged::all(self.state)? {
             if !self.processes.contains_key(&staged)
                 && let Some(order) = staged.order()?
+                && let Some(lock) = staged.try_lock()?
             {
-                let process = Process::start(&staged, order)?;
+                let process = Process::start(&staged, order, lock)?;
                 self.processes.insert(staged, process);
             }
         }
@@ -114,7 +127,13 @@ impl Mounter<'_> {
     /// Kubernetes ends the former mounter once this one is ready, so that must have no mount left.
     fn report_if_ready(&mut self) -> io::Result<()> {
         let Some(file) = self.ready_file else { return Ok(()) };
-        for (staged, process) in &self.processes {
+        // Nothing can take over or keep alive a mount whose identity has ended.
+        for staged in Staged::all(self.state)?.iter().filter(|staged| !staged.is_refused()) {
+            if staged.order()?.is_none() {
+                continue;
+            }
+
+            let Some(process) = self.processes.get(staged) else { return Ok(()) };
             let serves = process.child.id().is_some_and(|pid| staged.pid() == Some(pid));
             if !serves && mounts::find(&process.order.place)?.is_some() {
                 return Ok(());

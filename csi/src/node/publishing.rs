@@ -51,6 +51,11 @@ impl Node {
             refuse!(FailedPrecondition, "volume {volume:?} is not staged at {}", place.display())
         };
 
+        // kubelet would not publish it again once it has a new mount.
+        if self.is_dead(&place).await? {
+            refuse!(Unavailable, "the mount of volume {volume:?} has ended, and is not back yet");
+        }
+
         let is_read_only = request.readonly || capability.is_read_only() || source.is_read_only;
         match mounts::find(&target)? {
             Some(bound) if (bound.device, bound.is_read_only) == (source.device, is_read_only) => {

@@ -1,6 +1,7 @@
 //! The volumes that are staged on this node: a directory for each, which the plugin and the mounters share
 //! (`docs/formats/kubernetes.md`).
 
+use dfs_client::{ClientConfig, Cred, FileSystem, FsResult};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
@@ -99,6 +100,26 @@ impl Staged {
 
     pub fn set_failure(&self, line: &str) -> io::Result<()> {
         self.write("failure", line.as_bytes())
+    }
+
+    /// Whether the cluster has refused its identity for good.
+    pub fn is_refused(&self) -> bool {
+        self.0.join("refused").exists()
+    }
+
+    pub fn set_refused(&self) -> io::Result<()> {
+        self.write("refused", b"")
+    }
+
+    /// The right to start its process, so that two mounters do not both mount it. None: another has that.
+    pub fn try_lock(&self) -> io::Result<Option<fs::File>> {
+        Ok(Some(fs::File::open(&self.0)?).filter(|dir| dir.try_lock().is_ok()))
+    }
+
+    /// A session with its identity.
+    pub async fn connect(&self, order: &Order) -> FsResult<FileSystem> {
+        let config = ClientConfig { name: "dfs-csi".to_owned(), ..ClientConfig::new(&order.masters) };
+        Ok(FileSystem::connect(config.with_credential(self.credential())).await?.as_user(Cred::default()))
     }
 
     /// The process that last began to serve it.

@@ -80,6 +80,33 @@ impl Node {
             }
         }
 
+        // The mounter may be about to finish what an interrupted call has ordered.
+        let is_same =
+            |order: &Order| self.settings.has_mounter && order.volume == volume && order.options == options;
+        let order = match staged.order()?.filter(is_same) {
+            Some(order) => order,
+            None => self.place_order(&request, &staged, place, options).await?,
+        };
+
+        let mounted = if self.settings.has_mounter {
+            await_mounter(&staged, &order).await
+        } else {
+            mount(&staged, &order).await
+        };
+        if mounted.is_err() {
+            staged.remove()?;
+        }
+        mounted.map(|()| csi::NodeStageVolumeResponse {})
+    }
+
+    async fn place_order(
+        &self,
+        request: &csi::NodeStageVolumeRequest,
+        staged: &Staged,
+        place: PathBuf,
+        options: Vec<String>,
+    ) -> Result<Order> {
+        let volume = &request.volume_id;
         let is_static = !request.secrets.is_empty();
         let credential = if is_static {
             check_static(request.secrets.get(SECRET_KEY))?
@@ -95,16 +122,7 @@ impl Node {
             Order { volume: volume.to_owned(), place, options, masters, is_static, nonce: rand::random() };
         staged.remove()?;
         staged.create(&order, credential.to_text().as_bytes())?;
-
-        let mounted = if self.settings.has_mounter {
-            await_mounter(&staged, &order).await
-        } else {
-            mount(&staged, &order).await
-        };
-        if mounted.is_err() {
-            staged.remove()?;
-        }
-        mounted.map(|()| csi::NodeStageVolumeResponse {})
+        Ok(order)
     }
 
     async fn fetch_credential(&self, volume: &str) -> Result<Credential> {

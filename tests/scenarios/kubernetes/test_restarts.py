@@ -85,16 +85,45 @@ def test_a_mount_outlasts_its_process_and_its_container(driver, pod):
     write_synced(pod / "next", b"data")
 
 
-def test_a_deletion_continues_after_a_kill_of_the_controller(driver, pod):
-    for number in range(500):
+def test_a_kill_of_the_controller_leaves_no_partial_clone_and_an_undoable_deletion(driver, pod):
+    top = driver.cluster.top / "kubernetes"
+    files = 2000
+    for number in range(files):
         (pod / str(number)).touch()
     driver.unpublish("volume", pod)
-    driver.controller.call("DeleteVolume", volume="volume")
-    driver.kill("controller")
+
+    with ThreadPoolExecutor(1) as pool:
+        cloning = pool.submit(code, driver.controller.create, "clone", 100 * MIB, source={"volume": {"id": "volume"}})
+        wait_for("the clone has begun", (top / "volumes/clone/data/0").exists, interval=0.01)
+        driver.controller.call("DeleteVolume", volume="volume")
+        wait_for("the removal has begun", lambda: not (top / "volumes/volume/volume.json").exists(), interval=0.01)
+        driver.kill("controller")
+    assert cloning.result() == "UNAVAILABLE"
 
     driver.start_controller()
-    wait_for("the name is free", lambda: code(driver.controller.create, "volume", MIB) == "OK")
-    assert os.listdir(driver.publish("volume")) == []
+    wait_for("both are gone", lambda: os.listdir(top / "volumes") == os.listdir(top / "deleting") == [])
+    driver.cluster.dfs("trash", "restore", "/kubernetes/volumes/volume")
+    wait_for("it can be mounted", lambda: code(driver.publish, "volume") == "OK")
+    assert len(os.listdir(pod)) == files
+
+
+def test_no_pod_gets_a_dead_mount(driver, pod):
+    driver.kill("plugin")
+    driver.kill("mounter")
+    driver.start_plugin()
+    assert code(driver.publish, "volume", "next") == "UNAVAILABLE"
+
+    driver.start_mounter("restarted")
+    wait_for("it is mounted again", lambda: code(driver.publish, "volume") == "OK")
+    write_synced(pod / "file", b"data")
+
+
+def test_a_revoked_volume_does_not_stop_an_upgrade(driver, pod):
+    driver.delete("volume")
+    driver.start_mounter("upgraded")
+    driver.kill("mounter")
+    driver.unpublish("volume", pod)
+    assert not pod.exists()
 
 
 def test_a_volume_that_is_not_mounted_follows_a_new_authority(driver):
