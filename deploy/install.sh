@@ -53,6 +53,7 @@ if [[ -x $bin/dfs-gateway ]]; then
     install -Dm644 "$here/dfs-gateway.tmpfiles" "$prefix/usr/lib/tmpfiles.d/dfs-gateway.conf"
     install -Dm644 "$here/gateway.toml" "$prefix/etc/dfs/gateway.toml.example"
 fi
+[[ ! -x $bin/dfs-csi ]] || install -Dm755 "$bin/dfs-csi" "$prefix/usr/bin/dfs-csi"
 for settings in master chunkd client; do
     # What the operator wrote stays; the commented example lies beside it.
     install -Dm644 "$here/$settings.toml" "$prefix/etc/dfs/$settings.toml.example"

@@ -8,7 +8,7 @@ from pathlib import Path
 from . import GenerationError
 
 PAGE = "commands.md"
-PROGRAMS = ["dfs", "dfs-master", "dfs-chunkd", "dfs-mount", "dfs-gateway"]
+PROGRAMS = ["dfs", "dfs-master", "dfs-chunkd", "dfs-mount", "dfs-gateway", "dfs-csi"]
 # The programs' whole environment: --help shows the values of variables, and wraps at the terminal's width.
 ENVIRONMENT = {"COLUMNS": "110", "NO_COLOR": "1"}
 
