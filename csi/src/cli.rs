@@ -1,5 +1,6 @@
 //! The command line, and the start and end of each role.
 
+use crate::chart::{roll, set_up};
 use crate::controller::{CREDENTIALS, Controller};
 use crate::error::{Error, Result, refuse};
 use crate::node::{self, Node};
@@ -78,6 +79,10 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         ready_file: Option<PathBuf>,
     },
+    /// For the Helm chart: create the Secrets with keys and credentials that are missing
+    SetUp(set_up::Options),
+    /// For the Helm chart: replace outdated servers, each when `dfs node ok-to-stop` allows it
+    Roll(roll::Options),
 }
 
 fn parse_endpoint(text: &str) -> std::result::Result<PathBuf, &'static str> {
@@ -124,7 +129,17 @@ async fn run(options: Options) -> Result<()> {
         Some(Command::Mounter { ready_file }) => {
             node::mounter::run(&state, ready_file.as_deref(), stop_signal()?).await
         }
+        Some(Command::SetUp(job)) => run_job(set_up::run(job, &options.directory)).await,
+        Some(Command::Roll(job)) => run_job(roll::run(job)).await,
         None => run_driver(options, &state).await,
+    }
+}
+
+/// Process 1 of a container gets only the signals that it handles.
+async fn run_job(job: impl Future<Output = std::result::Result<(), impl Into<Error>>>) -> Result<()> {
+    tokio::select! {
+        outcome = job => outcome.map_err(Into::into),
+        () = stop_signal()? => refuse!(Cancelled, "stopped before the job was done"),
     }
 }
 

@@ -3,10 +3,12 @@
 //! ```text
 //! sidecars ── service ── controller/   volumes, snapshots and identities, through the client's facade
 //! kubelet ─── service ── node/ ── staged (files) ── mounter ── one dfs-mount for each volume
+//! Helm ────── chart/                   the Jobs that set a cluster up and upgrade it
 //! ```
 
 mod busy;
 mod capability;
+mod chart;
 mod cli;
 mod controller;
 mod error;

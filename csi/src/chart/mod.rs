@@ -1,0 +1,8 @@
+//! The Jobs of the Helm chart (`docs/operations/helm.md`). They run in a pod, beside the other programs.
+
+mod api;
+mod error;
+mod plan;
+mod program;
+pub mod roll;
+pub mod set_up;
