@@ -1,5 +1,5 @@
-//! Recent values of xattrs in the namespace `user`. Samba reads one for each file of each listing, and the
-//! kernel caches none. The kernel does check the caller's permission before it asks.
+//! Recent values of xattrs in the namespace `user`, and lists of names. Samba reads both for each file that it
+//! lists, and the kernel caches neither. The kernel does check the caller's permission before it asks.
 
 use bytes::Bytes;
 use dfs_client::leases::Term;
@@ -22,7 +22,8 @@ pub fn is_plain(name: &[u8]) -> bool {
 pub struct Key {
     pub ino: u64,
     pub uid: u32,
-    pub name: Bytes,
+    /// None: the list of all names.
+    pub name: Option<Bytes>,
 }
 
 /// Every change of an xattr raises the inode's version. A predicted version holds only under its lease.

@@ -8,7 +8,7 @@ use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::{Dfs, MountState};
 use crate::fuse::xattr_cache::{Key, Validity, is_plain};
 use bytes::Bytes;
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
 use std::ffi::OsStr;
@@ -85,12 +85,8 @@ impl Dfs {
         let Some(reply) = at_once(reply, lacks, respond) else { return };
 
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            match fs.client.listxattr(&caller.cred(&fs), ino).await {
-                Ok(names) => {
-                    let list: Vec<u8> =
-                        names.iter().flat_map(|name| [name, &b"\0"[..]]).flatten().copied().collect();
-                    answer.value(&list, buffer_size);
-                }
+            match fs.listxattr(caller, ino).await {
+                Ok(list) => answer.value(&list, buffer_size),
                 Err(error) => answer.fail(&error),
             }
         });
@@ -99,21 +95,53 @@ impl Dfs {
 
 impl MountState {
     async fn getxattr(&self, caller: Caller, ino: InodeNo, name: Bytes) -> FsResult<Bytes> {
-        let leased = || Some((self.client.cached_attr(ino)?.0, self.client.lease_term(ino)?));
-        let Some((attr, term)) = leased().filter(|_| is_plain(&name)) else {
-            return self.client.getxattr(&caller.reader(self), ino, &name).await;
+        let fetch = async { self.client.getxattr(&caller.reader(self), ino, &name).await };
+        match self.leased_attr(ino).filter(|_| is_plain(&name)) {
+            None => fetch.await,
+            Some((attr, _)) if attr.bare => Err(ErrorCode::ErrorNoData.into()),
+            Some((_, validity)) => self.cached_xattr(caller, ino, Some(name.clone()), validity, fetch).await,
+        }
+    }
+
+    /// The names, each followed by a zero byte.
+    async fn listxattr(&self, caller: Caller, ino: InodeNo) -> FsResult<Bytes> {
+        let fetch = async {
+            let names = self.client.listxattr(&caller.cred(self), ino).await?;
+            Ok(names.iter().flat_map(|name| [name, &b"\0"[..]]).flatten().copied().collect())
         };
+        // A write removes `security.capability`.
+        match self.leased_attr(ino).filter(|(attr, _)| !attr.has_capability) {
+            None => fetch.await,
+            Some((_, validity)) => self.cached_xattr(caller, ino, None, validity, fetch).await,
+        }
+    }
+
+    fn leased_attr(&self, ino: InodeNo) -> Option<(Attr, Validity)> {
+        let (attr, _) = self.client.cached_attr(ino)?;
+        Some((attr, Validity::new(&attr, self.client.lease_term(ino)?)))
+    }
+
+    async fn cached_xattr(
+        &self,
+        caller: Caller,
+        ino: InodeNo,
+        name: Option<Bytes>,
+        validity: Validity,
+        fetch: impl Future<Output = FsResult<Bytes>>,
+    ) -> FsResult<Bytes> {
+        // With `-o idmap`, all users would share their entries.
+        if !caller.has_ids() {
+            return fetch.await;
+        }
 
         let key = Key { ino: ino.get(), uid: caller.uid, name };
-        let validity = Validity::new(&attr, term);
-        let known = if attr.bare { Some(None) } else { self.xattrs.get(&key, validity) };
-        if let Some(value) = known {
+        if let Some(value) = self.xattrs.get(&key, validity) {
             return value.ok_or_else(|| ErrorCode::ErrorNoData.into());
         }
 
-        let value = self.client.getxattr(&caller.reader(self), ino, &key.name).await;
+        let value = fetch.await;
         let is_answered = value.as_ref().err().is_none_or(|error| error.code == ErrorCode::ErrorNoData);
-        if is_answered && leased().is_some_and(|(attr, term)| Validity::new(&attr, term) == validity) {
+        if is_answered && self.leased_attr(ino).is_some_and(|(_, now)| now == validity) {
             self.xattrs.put(key, validity, value.as_deref().ok());
         }
         value
