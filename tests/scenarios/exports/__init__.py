@@ -1,0 +1,1 @@
+"""NFS-Ganesha and Samba on a mount, with the example settings in deploy/."""
