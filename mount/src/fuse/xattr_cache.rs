@@ -1,5 +1,5 @@
-//! Recent values of xattrs in the namespace `user`, and lists of names. Samba reads both for each file that it
-//! lists, and the kernel caches neither. The kernel does check the caller's permission before it asks.
+//! Recent values of xattrs in the namespace `user`, and lists of names. Samba reads both for each file that
+//! it lists, and the kernel caches neither. It does check the caller's permission before it asks.
 
 use bytes::Bytes;
 use dfs_client::leases::Term;

@@ -56,8 +56,10 @@ impl Dfs {
         let unsupported = !fs.has_selinux && key.as_bytes() == SELINUX_XATTR;
         let none = if unsupported { Errno::EOPNOTSUPP } else { errno(ErrorCode::ErrorNoData) };
 
-        // Of every file that is listed the kernel wants to know the ACL.
-        let lacks = || fs.client.lacks_xattr(ino, key.as_bytes()).then_some(());
+        // Of every file that is listed the kernel wants to know the ACL, and Samba the DOS attributes.
+        let lacks_plain =
+            || is_plain(key.as_bytes()) && fs.leased_attr(ino).is_some_and(|(attr, _)| attr.bare);
+        let lacks = || (lacks_plain() || fs.client.lacks_xattr(ino, key.as_bytes())).then_some(());
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
 
         let key = name(key);
@@ -98,7 +100,6 @@ impl MountState {
         let fetch = async { self.client.getxattr(&caller.reader(self), ino, &name).await };
         match self.leased_attr(ino).filter(|_| is_plain(&name)) {
             None => fetch.await,
-            Some((attr, _)) if attr.bare => Err(ErrorCode::ErrorNoData.into()),
             Some((_, validity)) => self.cached_xattr(caller, ino, Some(name.clone()), validity, fetch).await,
         }
     }
