@@ -17,6 +17,7 @@ mod invalidation;
 pub mod metrics;
 mod ops;
 mod reply;
+mod snapshot_times;
 mod state;
 pub mod takeover;
 mod xattr_cache;

@@ -25,6 +25,7 @@ pub struct KernelNotifier {
 pub struct CacheOptions {
     pub overlay: bool,
     pub noexpire: bool,
+    pub snapshot_times: bool,
 }
 
 /// The kernel's response to a notification.

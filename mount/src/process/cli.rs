@@ -48,6 +48,7 @@ Options of -o (separated by commas):
                          that races with one on another mount is then not retried
   noexpire               Invalidate names as on a kernel without FUSE_EXPIRE_ONLY (before 6.5). The
                          kernel then caches names for at most a second
+  snapshot_times         Show snapshots under their times in .snapshots, for Samba
   metrics=[IP:]PORT      Serve Prometheus metrics there; without IP, on 127.0.0.1
   idmap                  Allow idmapped mounts (Linux 6.12). Only the kernel checks their permissions
   nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)

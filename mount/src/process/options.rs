@@ -42,6 +42,8 @@ pub struct Options {
     pub subdir: Option<String>,
     /// The snapshot of that directory to mount in its place.
     pub snapshot: Option<String>,
+    /// `.snapshots` shows snapshots under their times, as Samba needs them.
+    pub snapshot_times: bool,
     /// Whether other users than the mounting one may enter; `None`: if root mounts.
     pub allow_other: Option<bool>,
     /// `None`: as in the settings.
@@ -205,6 +207,7 @@ impl Options {
             "dirsync" => self.dirsync = true,
             "overlay" => self.overlay = true,
             "noexpire" => self.noexpire = true,
+            "snapshot_times" => self.snapshot_times = true,
             "idmap" => self.idmap = true,
             "recover" => self.recover = true,
             "norecover" => self.recover = false,
@@ -328,7 +331,7 @@ mod tests {
     fn every_option_is_read() {
         let options = parsed(
             "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,credential=/k,\
-             overlay,noexpire,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
+             overlay,noexpire,snapshot_times,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
 
@@ -347,6 +350,7 @@ mod tests {
             dirsync: true,
             overlay: true,
             noexpire: true,
+            snapshot_times: true,
             idmap: true,
             masters: Some("h:1,[::1]:2".to_owned()),
             config: Some(PathBuf::from("/c")),

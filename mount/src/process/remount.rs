@@ -67,6 +67,7 @@ fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'
         (options.flush_on_close.is_some(), "flush_on_close"),
         (options.overlay, "overlay"),
         (options.noexpire, "noexpire"),
+        (options.snapshot_times, "snapshot_times"),
         (options.idmap, "idmap"),
         (!options.contexts.is_empty(), "SELinux labels"),
         (options.dirsync && !has_flag("dirsync"), "dirsync"),

@@ -257,7 +257,7 @@ impl MountState {
         let known = known
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
         let plus = known.is_none() && (L::PLUS || page.wants_attrs);
-        let (fetched, edition) = match known {
+        let (mut fetched, edition) = match known {
             Some(known) => known,
             None => {
                 let list = || self.client.list_dir(&dir.cred, dir.ino, cookie, limits::DIR_PAGE_MAX, plus);
@@ -270,6 +270,7 @@ impl MountState {
                 listed
             }
         };
+        self.show_snapshot_times(&dir.cred, dir.ino, &mut fetched.entries).await?;
 
         *page = Page {
             // A page without entries that is not the end would be asked for again and again.

@@ -21,8 +21,10 @@ impl Dfs {
         let lookup = fs.walks.begin_lookup(request.pid(), parent, child);
         fs.reach(request.pid(), parent);
 
+        let snapshot_owner = fs.owner_of_timed_listing(parent).filter(|_| !is_dots);
+        let is_stored_name = !is_dots && snapshot_owner.is_none();
         let known = || {
-            let (found, left) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
+            let (found, left) = if is_stored_name { fs.client.looked_up(parent, child) } else { None }?;
             let waits = found.is_some_and(|attr| fs.is_moved(&lookup, &attr) || fs.is_size_unsettled(&attr));
             (!waits).then_some((found, left))
         };
@@ -43,6 +45,11 @@ impl Dfs {
                 &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root());
             if names_parent_itself {
                 return answer.entry(&fs, client.getattr_by_handle(parent).await, None);
+            }
+            if let Some(owner) = snapshot_owner {
+                let _locked = fs.inodes.names.request_in(parent);
+                let found = fs.lookup_snapshot_by_time(&caller.reader(&fs), owner, &child).await;
+                return answer.entry(&fs, found, Some(LeasedName::uncached(parent, &child)));
             }
             // The kernel asks for attributes if it wants them, but it decides who may remove and change a
             // file by what it has: that has to be true for all but root.

@@ -212,8 +212,8 @@ impl ActiveMount {
         device: File,
         options: &Options,
     ) -> io::Result<Self> {
-        let Options { overlay, noexpire, .. } = *options;
-        state.mounted(KernelNotifier::new(&device, CacheOptions { overlay, noexpire })?);
+        let Options { overlay, noexpire, snapshot_times, .. } = *options;
+        state.mounted(KernelNotifier::new(&device, CacheOptions { overlay, noexpire, snapshot_times })?);
         // It ends by itself when the registry is stopped.
         drop(state.registry.watch()?);
         let (ended, end) = oneshot::channel();
