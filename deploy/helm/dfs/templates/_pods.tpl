@@ -31,7 +31,8 @@ imagePullSecrets:
 {{- end }}
 
 {{- define "dfs.image" -}}
-image: "{{ .Values.image.repository }}:{{ include "dfs.text" (.Values.image.tag | default .Chart.AppVersion) }}"
+{{- $tag := include "dfs.text" (.Values.image.tag | default .Chart.AppVersion) -}}
+image: "{{ .Values.image.repository }}:{{ $tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}

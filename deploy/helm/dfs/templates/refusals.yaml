@@ -31,7 +31,7 @@
   {{- range $servers := list "masters" "chunkds" }}
     {{- $name := (get $cluster $servers).storage.className }}
     {{- if and $class.create (or (eq $name $class.name) (and $class.default (not $name))) }}
-      {{- fail (printf "dfs cannot store itself: name another class in cluster.%s.storage.className" $servers) }}
+      {{- fail (printf "dfs cannot store itself: change cluster.%s.storage.className" $servers) }}
     {{- end }}
   {{- end }}
 

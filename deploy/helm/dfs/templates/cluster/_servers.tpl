@@ -27,11 +27,12 @@
 - {name: DFS_MASTER__PEERS, value: '[{{ join ", " $peers }}]'}
 {{- end }}
 
-{{/* PROGRAM SETTINGS. As variables they belong to the pod's revision, so they change one server at a time. */}}
+{{/* PROGRAM SETTINGS. As variables they belong to the pod's revision, and change one server at a time. */}}
 {{- define "dfs.settingsEnv" -}}
 {{- $program := first . }}
-{{- $own := list "id" "listen" "advertise" "data" "peers" "masters" "host" "bootstrap" "join" "replicas" }}
-{{- $own = concat $own (list "encrypt" "authentication" "credential" "cluster_key_file" "wrapping_key_file") }}
+{{- $own := list "id" "listen" "advertise" "data" "peers" "masters" "host" "bootstrap" "join" }}
+{{- $own = concat $own (list "authentication" "credential" "cluster_key_file" "wrapping_key_file") }}
+{{- $own = concat $own (list "replicas" "encrypt") }}
 {{- $own = concat $own (list "console" "s3" "webdav" "tls_certificate" "tls_key" "telemetry.metrics") -}}
 - {name: DFS_METRICS, value: "0.0.0.0:9700"}
 {{- range $key, $value := last . }}

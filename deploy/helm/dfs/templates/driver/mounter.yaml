@@ -26,7 +26,7 @@ spec:
           args: [dfs-csi, mounter, --ready-file=/tmp/ready]
           # The mounts cannot share the image's port.
           env: [{name: DFS_METRICS, value: "off"}]
-          # No probe may restart it. Nor may a slow one make it unready: an upgrade deletes such a pod at once.
+          # No probe may restart it. Nor may a slow one make it unready: an upgrade would then delete it.
           readinessProbe:
             exec: {command: [test, -e, /tmp/ready]}
             periodSeconds: 5
@@ -36,8 +36,11 @@ spec:
           volumeMounts:
             {{- include "dfs.hostMounts" . | nindent 12 }}
             - {name: fuse, mountPath: /dev/fuse}
+            # A mount sets its readahead there. A pod's own /sys can be read-only despite its privileges.
+            - {name: readahead, mountPath: /sys/devices/virtual/bdi}
             - {name: tmp, mountPath: /tmp}
       volumes:
         {{- include "dfs.hostVolumes" . | nindent 8 }}
         - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
+        - {name: readahead, hostPath: {path: /sys/devices/virtual/bdi, type: Directory}}
         - {name: tmp, emptyDir: {medium: Memory}}
