@@ -28,12 +28,15 @@ RELEASES = {"0.1.0": ("9fe006f", "DFS_OLD_BIN_DIR"), "0.2.0": ("e8adc1a", "DFS_O
 FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
 # It repeats long scenarios with the other state engine.
 FULL_ONLY |= {"engines/scripts"}
+# It starts a Kubernetes.
+FULL_ONLY |= {"kubernetes/cluster"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
 FULL_TIMEOUTS = {
     "callers/renames": 3600,
     "masters/power_cuts": 7200,
     "install": 3600,
+    "kubernetes/cluster": 3600,
     "erasure": 3600,
     "reclaiming": 3600,
     "tier": 2400,
@@ -41,6 +44,7 @@ FULL_TIMEOUTS = {
 }
 
 PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1", "grpcio==1.86.1"]
+PYTHON_PACKAGES += ["pyyaml==6.0.5"]
 PACKAGES = {
     "fusermount3": "fuse3",
     "sqlite3": "sqlite3",
@@ -59,9 +63,21 @@ PACKAGES = {
 }
 PODMAN = {name: name for name in ("mmdebstrap", "podman", "runc", "iptables", "help2man")} | {"dh": "debhelper"}
 PODMAN |= {f"/usr/lib/podman/{name}": name for name in ("netavark", "aardvark-dns")}
+CONTAINERD = {name: name for name in ("containerd", "runc", "iptables")}
+CONTAINERD |= {"/usr/lib/cni/bridge": "containernetworking-plugins", "busybox": "busybox-static"}
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
+    "exports/nfs": {
+        "ganesha.nfsd": "nfs-ganesha",
+        "/usr/lib/*/ganesha/libfsalvfs.so": "nfs-ganesha-vfs",
+        "nfs-ls": "libnfs-utils",
+    },
+    "exports/smb": {
+        "smbd": "samba",
+        "/usr/lib/*/samba/vfs/shadow_copy2.so": "samba-vfs-modules",
+        "smbclient": "smbclient",
+    },
     "install/packages": PODMAN | {"lintian": "lintian"},
     "install/containers": PODMAN | {"podman-compose": "podman-compose"},
     "gateway/versions": {"faketime": "faketime"},
@@ -72,12 +88,24 @@ EXTRA_PACKAGES = {
     "history/snapshot_mounts": {"restic": "restic"},
     "history/versions": {"vim": "vim", "git": "git"},
     "history/wrong_clock": {"faketime": "faketime"},
+    "kubernetes/cluster": CONTAINERD,
     "masters/second_cluster": {"faketime": "faketime"},
     "space/alert_space": {"faketime": "faketime"},
     "tier/clocks": {"faketime": "faketime"},
     "monitoring/monitor": {"tmux": "tmux"},
     "monitoring/prometheus": {"promtool": "prometheus"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
+}
+HELM = ("kubernetes-helm", "4.2.0", "helm")
+# Each is a package, its version, and one of its programs.
+CONDA_PACKAGES = {
+    "kubernetes/chart": [HELM],
+    "kubernetes/cluster": [
+        HELM,
+        ("kubernetes", "1.34.3", "kubelet"),
+        ("etcd", "3.4.16", "etcd"),
+        ("coredns", "1.8.4", "coredns"),
+    ],
 }
 NEED_S3_SERVER = {"backups/verify", "compatibility/json", "compatibility/stored_data", "tier"}
 CRATES = {
@@ -139,6 +167,8 @@ def install(selected: list[str]) -> None:
 
     for crate in sorted({CRATES[key] for key in keys & CRATES.keys()}):
         tools.crate(crate)
+    for package in sorted({package for key in keys for package in CONDA_PACKAGES.get(key, [])}):
+        tools.conda(*package)
     if keys & NEED_S3_SERVER:
         tools.conda("garage", "2.2.0")
     if not all(map(is_script, selected)):

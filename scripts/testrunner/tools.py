@@ -3,6 +3,7 @@
 What cannot be installed stays missing, and the parts that need it are skipped by name.
 """
 
+import glob
 import os
 import shutil
 import subprocess
@@ -50,21 +51,32 @@ def _apt(packages: list[str], *options: str) -> None:
         _install(" ".join(packages), ["sh", "-c", install, "sh", *options, *packages])
 
 
+def _is_installed(name: str) -> bool:
+    return bool(glob.glob(name) if os.path.isabs(name) else shutil.which(name))
+
+
 def debian(programs: dict[str, str], *, recommends: bool = True) -> None:
-    """Installs the package of each program that is missing."""
+    """Installs the package of each program that is missing. An absolute pattern stands for any file."""
     options = [] if recommends else ["--no-install-recommends"]
-    _apt(sorted({package for program, package in programs.items() if not shutil.which(program)}), *options)
+    _apt(sorted({package for program, package in programs.items() if not _is_installed(program)}), *options)
 
 
 def _add_to_path(directory: Path) -> None:
     os.environ["PATH"] = f"{directory}{os.pathsep}{os.environ['PATH']}"
 
 
-def conda(name: str, version: str) -> None:
-    """Puts a program from conda-forge on PATH."""
+def conda_environment(prefix: Path, packages: list[str]) -> None:
+    """Installs packages from conda-forge in a directory."""
+    if shutil.which("micromamba"):
+        create = ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge"]
+        _install(" ".join(packages), [*create, *packages])
+
+
+def conda(name: str, version: str, program: str | None = None) -> None:
+    """Puts a package from conda-forge on PATH. `program`: one that it has, if none has its name."""
     prefix = TOOLS / f"{name}-{version}"
-    if not (prefix / "bin" / name).exists() and shutil.which("micromamba"):
-        _install(name, ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge", f"{name}={version}"])
+    if not (prefix / "bin" / (program or name)).exists():
+        conda_environment(prefix, [f"{name}={version}"])
     # At the end, so that the programs of its dependencies replace none of the system's.
     os.environ["PATH"] += f"{os.pathsep}{prefix / 'bin'}"
 
