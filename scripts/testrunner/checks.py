@@ -5,7 +5,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from . import cargo, tools
+from . import arm64, cargo, tools
 from .part import Part, SetupError
 from .paths import CACHE, ROOT
 
@@ -13,7 +13,7 @@ EXEMPT = Path(__file__).with_name("lint-exempt.txt")
 FORMATTERS = ["format", "buf", "prettier"]
 LINTERS = ["clippy", "doc", "docs", "layout", "shellcheck", "ruff", "mypy", "eslint", "tsc"]
 GATE = [*FORMATTERS, *LINTERS, "units", "bench-table", "runner"]
-FULL = [*GATE, "deny"]
+FULL = [*GATE, "deny", "arm64"]
 # The parts that run the built programs, from DFS_BIN_DIR.
 NEED_PROGRAMS = {"check/docs"}
 
@@ -42,6 +42,8 @@ def part(check: str, processors: int) -> Part:
     env: dict[str, str] = {}
     program = None
     match check:
+        case "arm64":
+            return arm64.part(processors)
         case "format":
             command = ["cargo", "fmt", "--all", "--check"]
         case "buf":

@@ -38,7 +38,7 @@ pub fn seen(before: Option<&libc::stat>, after: &libc::stat) -> Seen {
     let same = before.filter(|before| before.st_ino == after.st_ino);
     Seen {
         mode: after.st_mode,
-        nlink: if dir { 0 } else { after.st_nlink },
+        nlink: if dir { 0 } else { after.st_nlink as _ },
         uid: after.st_uid,
         gid: after.st_gid,
         size: if dir { 0 } else { after.st_size },
