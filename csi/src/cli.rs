@@ -54,8 +54,8 @@ struct Options {
     /// The credential; overrides DFS_CREDENTIAL and the settings file
     #[arg(long, value_name = "FILE")]
     credential: Option<PathBuf>,
-    /// The client's settings file; by default /etc/dfs/client.toml
-    #[arg(long, env = "DFS_CONFIG", value_name = "FILE")]
+    /// The client's settings file; by default ~/.config/dfs/config.toml, or else /etc/dfs/client.toml
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(subcommand)]
     command: Option<Command>,
@@ -154,11 +154,17 @@ fn stop_signal() -> Result<impl Future<Output = ()>> {
     })
 }
 
+fn users_settings() -> Option<PathBuf> {
+    let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = named.or_else(|| Some(std::env::home_dir()?.join(".config")))?;
+    Some(base.join("dfs/config.toml")).filter(|file| file.exists())
+}
+
 fn find_cluster(options: &Options) -> Result<ClientConfig> {
     let env = Env::real();
     let config = settings::load_with_credential(
         &env,
-        options.config.as_deref(),
+        options.config.clone().or_else(users_settings).as_deref(),
         options.masters.as_deref(),
         options.credential.as_deref(),
     )

@@ -51,7 +51,7 @@ impl Parameters {
                         Some(count.ok_or_else(|| invalid(&format!("a number from 1 to {REPLICAS_MAX}")))?);
                 }
                 "erasure" => {
-                    parsed.erasure = Some(value.parse().map_err(|_| invalid("a code from 2+1 to 16+4"))?)
+                    parsed.erasure = Some(value.parse().map_err(|_| invalid("a code from 2+1 to 16+4"))?);
                 }
                 "tier" => parsed.tier = Some(value.clone()),
                 "erasureAfter" | "tierAfter" if !all.contains_key(key.trim_end_matches("After")) => {

@@ -127,9 +127,10 @@ fn is_restore(record: &AuditRecord) -> bool {
     record.op == "rename" && name.starts_with(RESTORE_PREFIX.as_bytes())
 }
 
-/// The CSI driver deletes whole volumes on Kubernetes' orders. Only an admin can create an identity of this name.
+/// The CSI driver deletes whole volumes on Kubernetes' orders. Only an admin can create an identity of such a name.
 fn is_volume_deletion(record: &AuditRecord) -> bool {
-    record.op == "unlink" && record.actor.as_ref().is_some_and(|actor| actor.identity == "csi-controller")
+    record.op == "unlink"
+        && record.actor.as_ref().is_some_and(|actor| actor.identity.starts_with("csi-controller"))
 }
 
 impl Detector {
