@@ -32,6 +32,8 @@ pub enum Word {
     Request = 16,
     /// The id of the process that last began to serve the mount.
     Process = 24,
+    /// That of its identity, or 0.
+    Identity = 32,
 }
 
 pub struct CrashTable(File);

@@ -85,6 +85,16 @@ fn choose_start(request: &MountRequest, namespace: &MountNamespace) -> Result<St
     Ok(held.map_or(Start::Mount, |held| Start::Recover(mount, Box::new(held))))
 }
 
+/// Nobody reads the standard error of a process that the watchdog has started.
+fn log_if_unattended(request: &MountRequest, place: &std::path::Path, failure: &Failure) {
+    if request.only_recovers
+        && let Ok(filter) = logging::filter(request)
+        && let Ok(_drain_log) = logging::start(request, place, &dfs_telemetry::Settings::default(), filter)
+    {
+        tracing::error!("cannot recover {}: {failure}", place.display());
+    }
+}
+
 /// Everything that can be checked without a thread is checked before the process goes to the background.
 fn mount(request: &MountRequest) -> Result<u8, Failure> {
     let namespace = MountNamespace::open(request.namespace.as_deref())?;
@@ -113,7 +123,8 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
         return Err(Failure::usage(format!("log file {} is in the mount itself", log.display())));
     }
 
-    let config = lifecycle::settings(&Env::real(), &request.options, &place)?;
+    let config = lifecycle::settings(&Env::real(), &request.options, &place)
+        .inspect_err(|failure| log_if_unattended(request, &place, failure))?;
     let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
     if request.fake {
         return Ok(0);

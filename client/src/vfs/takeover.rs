@@ -26,9 +26,16 @@ impl Client {
         // In this order, because a change that fails has its error before it stops being pending.
         inner.data.dirty(ino).is_none()
             && !inner.session.has_unanswered_change(Some(ino))
-            && !inner.data.has_unreported_error(ino)
-            && inner.data.last_failure(ino).is_none()
-            && inner.session.last_failure(ino).is_none()
+            && !self.has_failed_changes(ino)
+    }
+
+    /// Whether an acknowledged change of an inode has failed, which a descriptor may still have to report.
+    #[must_use]
+    pub fn has_failed_changes(&self, ino: InodeNo) -> bool {
+        let inner = &self.inner;
+        inner.data.has_unreported_error(ino)
+            || inner.data.last_failure(ino).is_some()
+            || inner.session.last_failure(ino).is_some()
     }
 
     /// Whether the masters have answered every asynchronous metadata operation.

@@ -158,6 +158,29 @@ impl Options {
         self.hard && matches!(self.operation_timeout, Some(Some(_)))
     }
 
+    /// The options that choose the files, and who may use them. A new process cannot change them.
+    pub fn view(&self) -> String {
+        let options = [
+            Some(if self.read_only { "ro" } else { "rw" }.to_owned()),
+            self.subdir.as_ref().map(|path| format!("subdir={path}")),
+            self.snapshot.as_ref().map(|name| format!("snapshot={name}")),
+            (self.allow_other == Some(false)).then(|| "noallow_other".to_owned()),
+        ];
+        options.into_iter().flatten().collect::<Vec<_>>().join(",")
+    }
+
+    /// # Errors
+    /// The existing mount has another [`Options::view`].
+    pub fn check_view(&self, existing: &str) -> std::io::Result<()> {
+        if self.view() == existing {
+            return Ok(());
+        }
+        Err(std::io::Error::other(format!(
+            "it was mounted with {existing:?}, and {:?} needs a new mount",
+            self.view()
+        )))
+    }
+
     /// The SELinux options as mount(2) takes them.
     pub fn context_options(&self) -> Vec<String> {
         self.contexts.iter().map(|(name, label)| format!("{name}=\"{label}\"")).collect()

@@ -6,6 +6,7 @@
 use super::daemonize::wait_for_end;
 use super::failure::Failure;
 use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
+use super::recovery::holder;
 use crate::fuse::SERVER_PID;
 use dfs_proto::limits;
 use std::fs::File;
@@ -33,9 +34,14 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 /// `how` says otherwise).
 pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     let shown = named.display();
-    // A forced unmount sends no request to the mount, which may not respond.
-    let place =
-        if how == UnmountMode::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
+    // These send no request to the mount, which may not respond. A crashed one has nothing to flush.
+    let crashed =
+        (how != UnmountMode::Abort).then(|| mountpoint::find_dfs(named)).flatten().filter(holder::is_crashed);
+    let place = match &crashed {
+        Some(mount) => Ok(mount.place.clone()),
+        None if how == UnmountMode::Abort => std::path::absolute(named),
+        None => mountpoint::resolve(named),
+    };
     let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
     let mount = check_mounted(&place, named)?;
 
@@ -46,7 +52,7 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
         })
     };
 
-    if how == UnmountMode::Abort {
+    if how == UnmountMode::Abort || crashed.is_some() {
         return unmount(how);
     }
     if mountpoint::is_dead(&place) {

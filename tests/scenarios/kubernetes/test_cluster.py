@@ -207,7 +207,7 @@ def test_a_pod_reads_its_files_after_a_kill(release, name):
         read = "for file in /data/*; do dd if=$file iflag=direct bs=1M | cmp - $file || exit; done"
         wait_for("the pod reads", lambda: try_sh(pod, f"{read}; {VERIFY}").returncode == 0)
 
-    sh(pod, "echo again >/data/new; sync /data/new")
+    sh(pod, FILL)
 
 
 def test_a_writer_does_not_notice_the_deletion_of_the_mounter(release):

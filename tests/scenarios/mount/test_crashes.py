@@ -1,6 +1,7 @@
 """A mount with `-o recover` after `kill -9`."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -90,6 +91,12 @@ def test_a_process_that_has_lost_a_lock_writes_nothing_more(cluster, top, progra
     assert program(calls.can_lock, top / "db", "fcntl")
 
 
+def test_what_was_synced_just_before_reports_no_loss(cluster, top):
+    run("sh", "-c", f"echo data >file; sync file .; kill -KILL {cluster.pid('own')}", cwd=top)
+    wait_recovered(cluster)
+    run("sync", top / "file", top)
+
+
 def test_a_file_that_has_lost_its_data_replaces_no_other(cluster, top, program):
     program(calls.write_synced, top / "settings", b"good")
     draft = program(calls.create, top / "draft")
@@ -98,6 +105,7 @@ def test_a_file_that_has_lost_its_data_replaces_no_other(cluster, top, program):
         cluster.kill("own")
     wait_recovered(cluster)
     assert program.error_of(os.rename, top / "draft", top / "settings") == "EIO"
+    assert "may have lost unsynced changes" in cluster.log("own")
 
 
 def test_an_fsync_reports_a_lost_name(cluster, top, program):
@@ -150,8 +158,8 @@ def test_what_the_kernel_has_cached_follows_other_mounts(cluster, top, program):
 
 
 def waits_for_page(pid):
-    places = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/wchan")]
-    return any(place.startswith(("folio_wait_bit", "__folio_lock", "wait_on_page_bit", "__lock_page")) for place in places)
+    places = run("sh", "-c", f"grep -h . /proc/{pid}/task/*/wchan", check=False).stdout
+    return re.search("folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page", places)
 
 
 @pytest.mark.parametrize("survivor", ["watchdog", "holder"])
@@ -174,7 +182,7 @@ def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, progr
         wait_for("the notification waits", lambda: waits_for_page(cluster.pid("own")))
         cluster.kill("own")
     if survivor == "holder":
-        cluster.mount("own", "hard,recover")
+        run("dfs-mount", "-o", "hard,recover", "--log-file", cluster.logs / "own.log", top)
     wait_recovered(cluster)
     assert Actor({})(calls.read_file, top / "file") == data
 
@@ -200,6 +208,33 @@ def test_programs_do_not_wait_for_a_revoked_identity(cluster):
     cluster.kill("own")
     program = Actor({})
     wait_for("the mount is dead", lambda: program.error_of(os.statvfs, top) == "ENOTCONN")
+
+
+@pytest.mark.parametrize("cause", ["another identity", "No such file"])
+def test_no_new_process_gives_a_mount_another_root(cluster, cause):
+    credential = cluster.work / "tenant"
+    cluster.dfs("mkdir", "/tenant")
+    cluster.dfs("access", "create", "tenant", "--path", "/tenant", "--out", credential)
+    top = cluster.mount("own", f"recover,credential={credential}")
+    refused(1, "needs a new mount", "dfs-mount", "--adopt", "-o", f"ro,credential={credential}", top)
+
+    run("cp", os.environ["DFS_CREDENTIAL"], credential)
+    for way in ("--adopt", "--takeover"):
+        refused(1, "another directory", "dfs-mount", way, top)
+
+    if cause == "No such file":
+        credential.unlink()
+    cluster.kill("own")
+    wait_for("the log has the cause", lambda: re.search(f"cannot recover.*{cause}", cluster.log("own")))
+    assert Actor({}).error_of(os.statvfs, top) in ("ENOTCONN", "ECONNABORTED")
+
+
+def test_a_crashed_mount_is_unmounted_during_an_outage(cluster, top):
+    with cluster.frozen("master-1"):
+        cluster.kill("own")
+        wait_for("an attempt has failed", lambda: "cannot recover" in cluster.log("own"))
+        run("dfs-mount", "--unmount", top)
+    assert not mounted(top)
 
 
 def test_a_stranger_adopts_a_mount_with_its_locks(cluster, top, program):
@@ -231,7 +266,8 @@ def test_a_service_manager_holds_the_connection(cluster):
     def receive_until(last):
         while last not in (message := socket.recv_fds(manager, 4096, 1))[0]:
             fields = dict(line.split("=") for line in message[0].decode().splitlines())
-            stored.update({fields["FDNAME"]: descriptor for descriptor in message[1]})
+            if message[1]:
+                (stored[fields["FDNAME"]],) = message[1]
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(cluster.work / "notify"))

@@ -11,6 +11,8 @@ use std::sync::Arc;
 /// Stands for all changes of names. An fsync of any file makes those durable.
 pub const NAMES: InodeNo = InodeNo(0);
 
+const COUNTERS: usize = 251;
+
 type Key = (Kind, u64, u64);
 
 pub fn record(kind: Kind, ino: InodeNo, id: u64) -> CrashRecord {
@@ -25,11 +27,13 @@ pub struct Records {
     table: Arc<CrashTable>,
     used: BTreeMap<Key, (usize, CrashRecord)>,
     free: Vec<usize>,
+    /// How often records were inserted, by the remainder of their inode numbers.
+    insertions: [u64; COUNTERS],
 }
 
 impl Records {
     pub fn load(table: Arc<CrashTable>) -> io::Result<Self> {
-        let mut records = Self { table, used: BTreeMap::new(), free: Vec::new() };
+        let mut records = Self { table, used: BTreeMap::new(), free: Vec::new(), insertions: [0; COUNTERS] };
         for (slot, record) in records.table.records()?.into_iter().enumerate() {
             if record.kind() == Kind::Free {
                 records.free.push(slot);
@@ -52,7 +56,13 @@ impl Records {
         self.of(kind, ino).next().is_some()
     }
 
+    /// It stays the same only while no record of the inode is inserted, not even one that exists.
+    pub fn insertions(&self, ino: InodeNo) -> u64 {
+        self.insertions[ino.get() as usize % COUNTERS]
+    }
+
     pub fn insert(&mut self, record: CrashRecord) {
+        self.insertions[record.ino as usize % COUNTERS] += 1;
         if !self.used.contains_key(&key(&record)) {
             let slot = self.free.pop().unwrap_or(self.used.len());
             self.write(slot, &record);

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const AT_ONCE: usize = 64;
+const LOGGED_MAX: usize = 256;
 const INVALIDATION_WAIT: Duration = Duration::from_secs(1);
 const HANDLES: [Kind; 3] = [Kind::File, Kind::LostFile, Kind::Directory];
 
@@ -51,7 +52,7 @@ impl MountState {
             match (result, self.crash.records()) {
                 (Ok(file), _) => files.push((saved.id, file)),
                 (Err(error), Some(mut records)) if !is_outage(&error) => {
-                    lose(&mut records, saved, Kind::LostFile)
+                    lose(&mut records, saved, Kind::LostFile);
                 }
                 (Err(error), _) => return Err(error),
             }
@@ -63,6 +64,16 @@ impl MountState {
 
         let failed = self.recorded(&[Kind::LostFile]).len();
         tracing::warn!(continued = files.len(), failed, "recovering the open files of a crashed dfs-mount");
+        let changed: Vec<_> = self.recorded(&[Kind::LostChange]).iter().map(|change| change.ino).collect();
+        if !changed.is_empty() {
+            let inodes = &changed[..changed.len().min(LOGGED_MAX)];
+            tracing::error!(
+                count = changed.len(),
+                ?inodes,
+                "the crash may have lost unsynced changes: see `find -inum`"
+            );
+        }
+
         self.files.restore(files.into_iter(), next);
         Ok(())
     }

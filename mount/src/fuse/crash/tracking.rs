@@ -1,7 +1,8 @@
 //! Keeps the crash table current while the mount is served.
 //!
 //! A change or a lock is recorded after the client has it, and before the reply. It is struck off only while
-//! the client shows none, under the same mutex. So the table has all that a program may rely on.
+//! the client shows none or an fsync covers it, under the same mutex. So the table has all that a program may
+//! rely on.
 
 use super::plan::writes;
 use super::records::{NAMES, Records, record};
@@ -96,6 +97,11 @@ impl CrashTracker {
         self.insert(record(Kind::Change, ino, 0));
     }
 
+    /// For [`MountState::record_sync`].
+    pub fn begin_sync(&self, ino: InodeNo) -> u64 {
+        self.records().map_or(0, |records| records.insertions(ino))
+    }
+
     pub fn names_changed(&self) {
         self.changed(NAMES);
     }
@@ -108,17 +114,16 @@ impl CrashTracker {
         self.records().is_some_and(|records| records.has(Kind::LostFile, ino.get()))
     }
 
-    /// A process closes a descriptor that fails. It may then use the file's name again. Returns the result.
-    pub fn close_lost(&self, ino: InodeNo, handle: FileHandle, thread: u32) -> FsResult<()> {
-        let Some(mut records) = self.records() else { return Ok(()) };
+    /// A process closes a descriptor that fails. It may then use the file's name again. Returns whether
+    /// it was open for writing.
+    pub fn close_lost(&self, ino: InodeNo, handle: FileHandle, thread: u32) -> bool {
+        let Some(mut records) = self.records() else { return false };
         let own = records.of(Kind::LostLock, ino.get()).find(|lock| may_be_thread_of(thread, lock.id as u32));
         if let Some(lock) = own {
             records.remove(&lock);
         }
 
-        let was_written =
-            records.of(Kind::LostFile, ino.get()).any(|file| file.id == handle.0 && writes(&file));
-        if was_written { Err(lost("the descriptor was")) } else { Ok(()) }
+        records.of(Kind::LostFile, ino.get()).any(|file| file.id == handle.0 && writes(&file))
     }
 }
 
@@ -175,6 +180,17 @@ impl MountState {
             }
         });
         Ok(())
+    }
+
+    /// An fsync has succeeded. Its data is durable, although the client shows a prepared commit until that is
+    /// decided.
+    pub fn record_sync(&self, ino: InodeNo, began: u64) {
+        if let Some(mut records) = self.crash.records()
+            && records.insertions(ino) == began
+            && !self.client.has_failed_changes(ino)
+        {
+            records.remove(&record(Kind::Change, ino, 0));
+        }
     }
 
     /// Call it before the reply to an fsync. The first one after a crash fails if the inode has lost changes.

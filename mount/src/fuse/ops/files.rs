@@ -508,7 +508,9 @@ impl MountState {
     ) {
         let mut unlocked = self.client.release_locks(ino, owner).await;
         let Ok(file) = self.file(handle) else {
-            return answer.empty(self.crash.close_lost(ino, handle, thread).and(unlocked));
+            // Not logged: each child of a shell closes the shell's descriptors.
+            let was_written = self.crash.close_lost(ino, handle, thread);
+            return if was_written { answer.refuse(Errno::EIO) } else { answer.empty(unlocked) };
         };
 
         if file.open.fence().is_raised() {
@@ -550,10 +552,12 @@ impl MountState {
             return answer.empty(self.report_crash_to_sync(ino).and(Err(bad_handle())));
         };
 
+        let began = self.crash.begin_sync(ino);
         // A former holder may have opened the file once more, as sync(1) does.
         let check_fences = |file: &File| file.open.fence().check().and(self.fence_for(caller, ino).check());
         let respond = |synced: DataResult<()>| {
             file.open.errors().catch_up(&self.client, ino).report_fsync(synced, |synced| {
+                let synced = synced.inspect(|()| self.record_sync(ino, began));
                 let checked = synced.and(check_fences(&file)).and_then(|()| self.report_crash_to_sync(ino));
                 answer.deliver(self, ino, checked)
             })

@@ -333,7 +333,9 @@ impl MountProcess {
 
         let recoverable = mount.as_ref().filter(|_| request.options.recover && control.is_some());
         let held = recoverable
-            .map(|mount| recover::prepare(request, mount, &shared, session.as_fd()))
+            .map(|mount| {
+                recover::prepare(request, self.authority_file.as_deref(), mount, &shared, session.as_fd())
+            })
             .transpose()
             .map_err(|error| Failure::operation(format!("option 'recover': {error}")))?;
 

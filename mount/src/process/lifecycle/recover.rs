@@ -17,6 +17,7 @@ use crate::process::takeover::control_socket::{self, ControlSocket};
 use crate::process::watchdog::Watchdog;
 use dfs_client::Client;
 use dfs_env::Env;
+use dfs_env::tls::Credential;
 use dfs_proto::InodeNo;
 use dfs_proto::takeover::{CrashHeader, Watch};
 use dfs_proto::v1::ErrorCode;
@@ -25,9 +26,31 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 
+fn identity_of(credential: Option<&Path>) -> u64 {
+    credential
+        .and_then(|file| Credential::load(&Env::real(), file).ok())
+        .map_or(0, |loaded| loaded.subject.id)
+}
+
+/// The kernel's inodes and open files must not pass to another view of the cluster.
+fn check_same(request: &MountRequest, credential: Option<&Path>, held: &Held) -> io::Result<()> {
+    check_pid_namespace(&held.header.pid_namespace)?;
+    request.options.check_view(&held.header.view)?;
+    if identity_of(credential) != held.table.get(Word::Identity)? {
+        return Err(io::Error::other("the credential is of another identity, which needs a new mount"));
+    }
+    Ok(())
+}
+
+/// A takeover may bring another identity for the same directory.
+pub(super) fn record_identity(held: &Held, credential: Option<&Path>) -> io::Result<()> {
+    held.table.set(Word::Identity, identity_of(credential))
+}
+
 /// For a new mount, before it reads a request.
 pub(super) fn prepare(
     request: &MountRequest,
+    credential: Option<&Path>,
     mount: &Mount,
     state: &Arc<MountState>,
     device: BorrowedFd<'_>,
@@ -44,9 +67,11 @@ pub(super) fn prepare(
         minor: mount.minor,
         directory: encode_path(directory),
         pid_namespace: pid_namespace(),
+        view: request.options.view(),
     };
 
     let held = Held::create(device, header)?;
+    record_identity(&held, credential)?;
     state.track_for_crash(&held.table)?;
     if systemd::supervises(request.foreground) {
         systemd::store(&held)?;
@@ -116,7 +141,7 @@ fn resume(
     if control_socket::connect(nix::unistd::geteuid().as_raw(), mount).is_some() {
         return Err(io::Error::other("another process has recovered it"));
     }
-    check_pid_namespace(&held.header.pid_namespace).inspect_err(|_| release(request, &held))?;
+    check_same(request, config.authority_file.as_deref(), &held).inspect_err(|_| release(request, &held))?;
 
     config.cluster_id.clone_from(&held.header.cluster_id);
     let runtime = dfs_env::runtime::build("dfs")?;

@@ -75,6 +75,7 @@ pub fn adopt(launch: Launch<'_>, mount: &Mount, startup: StartupNotifier) -> u8 
         command::ask(&predecessor, Body::Adopt(Empty {}))?;
         let successor = Successor::receive(&predecessor)?;
         check_pid_namespace(&successor.setup.pid_namespace)?;
+        request.options.check_view(&successor.setup.view)?;
         take_over(launch, successor)
     };
     let (process, mut running, mut shutdown_requests) = match adoption() {
@@ -136,6 +137,9 @@ fn take_over(
 
     let mut running = ActiveMount { control: Some(successor.commit()?), mount, held, ..running };
     replay.finish(&running.state, &running.device)?;
+    if let Some(held) = &running.held {
+        super::recover::record_identity(held, process.authority_file.as_deref())?;
+    }
     running.start_watchdog(request, minor, 0);
     process.start_telemetry(telemetry);
     tracing::info!(place = %process.place.display(), version = env!("CARGO_PKG_VERSION"), "took the mount over");

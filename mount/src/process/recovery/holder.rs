@@ -48,6 +48,14 @@ pub fn fetch(mount: &Mount) -> Option<Held> {
         .find(|held| held.belongs_to(mount))
 }
 
+/// Whether a mount waits for its recovery.
+pub fn is_crashed(mount: &Mount) -> bool {
+    // The process of an earlier release would log a connection as a failed takeover.
+    control_socket::has_holders((mount.major, mount.minor))
+        && control_socket::connect(nix::unistd::geteuid().as_raw(), mount).is_none()
+        && fetch(mount).is_some()
+}
+
 /// `dfs-mount --hold`. Returns when the mount has ended.
 pub fn run(named: &Path) -> Result<(), Failure> {
     let shown = named.display();

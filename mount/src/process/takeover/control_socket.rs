@@ -141,17 +141,23 @@ pub fn connect(owner: u32, mount: &Mount) -> Option<Channel> {
     channels.find(|channel| channel.peer_uid().is_ok_and(|uid| uid == owner))
 }
 
-/// Connects to this user's holders of a mount in turn, and removes the sockets of those that were killed.
-pub fn holders(device: (u32, u32)) -> impl Iterator<Item = Channel> {
-    let owner = geteuid().as_raw();
-    let sockets = paths(owner, device).flat_map(|control| {
+fn holder_sockets(device: (u32, u32)) -> impl Iterator<Item = PathBuf> {
+    paths(geteuid().as_raw(), device).flat_map(|control| {
         let entries = fs::read_dir(control.with_file_name("")).into_iter().flatten().flatten();
         entries
             .map(|entry| entry.path())
             .filter(move |path| *path != control && path.with_extension("") == control)
-    });
+    })
+}
 
-    sockets.filter_map(move |path| match connect_to(&path) {
+pub fn has_holders(device: (u32, u32)) -> bool {
+    holder_sockets(device).next().is_some()
+}
+
+/// Connects to this user's holders of a mount in turn, and removes the sockets of those that were killed.
+pub fn holders(device: (u32, u32)) -> impl Iterator<Item = Channel> {
+    let owner = geteuid().as_raw();
+    holder_sockets(device).filter_map(move |path| match connect_to(&path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             let _removed = fs::remove_file(path);
             None

@@ -231,6 +231,8 @@ impl Predecessor<'_> {
             has_namespace: self.namespace.is_foreign(),
             recovers: self.held.is_some(),
             pid_namespace: pid_namespace(),
+            view: self.request.options.view(),
+            root_born: self.fs.runtime.block_on(super::root_born(&self.fs.client)),
         };
 
         let mut descriptors = vec![self.device.as_fd(), self.control.as_fd()];

@@ -65,8 +65,13 @@ impl<'c> Successor<'c> {
         config.masters.insert(0, self.setup.leader.clone());
 
         let trial = runtime.block_on(Client::connect(Env::real(), config)).map_err(io::Error::other)?;
+        let roots = self.setup.root_born.zip(runtime.block_on(super::root_born(&trial)));
         runtime.block_on(trial.leave());
         drop(trial);
+        if roots.is_some_and(|(old, new)| old != new) {
+            return Err(io::Error::other("the credential is for another directory, which needs a new mount"));
+        }
+
         let deadline = after(STEP_TIMEOUT);
         self.predecessor.send(Body::Prepared(Empty {}), deadline)?;
         let Body::Snapshot(snapshot) = self.predecessor.receive(deadline)? else { return Err(unexpected()) };
