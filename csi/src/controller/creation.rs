@@ -119,9 +119,12 @@ impl Store {
 
     async fn build(&self, id: &Id, record: &VolumeRecord, class: &Parameters) -> Result<()> {
         let tier = self.tier_policy(class).await?;
-        let mark = self.path(DELETING, id);
+
         let cloned = if let Some(Source::Volume(source)) = &record.source { source.as_str() } else { "" };
-        self.write(&mark, cloned).await?;
+        self.fs.write(self.path(DELETING, id), cloned).await?;
+        let Some(mark) = self.lock_mark(id).await? else {
+            refuse!(Aborted, "another controller has removed volume {id}")
+        };
 
         let top = self.ensure_dir(&self.path(VOLUMES, id), 0o700).await?;
         top.change_tree(Op::SetTrash(SetTrash { seconds: class.trash_s })).await?;
@@ -145,7 +148,7 @@ impl Store {
         data.change_tree(Op::SetQuota(quota(record.bytes))).await?;
         self.ensure_identity(id).await?;
         self.write(&self.record_path(id), &records::encode(record)?).await?;
-        Ok(self.fs.remove(mark).await?)
+        self.remove_mark(mark).await
     }
 
     async fn tier_policy(&self, class: &Parameters) -> Result<Option<TierPolicy>> {

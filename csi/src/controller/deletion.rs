@@ -42,8 +42,8 @@ impl Controller {
 impl Store {
     /// It does nothing unless the volume is marked.
     pub async fn finish_deletion(&self, id: &Id) -> Result<()> {
-        let mark = self.path(DELETING, id);
-        let Some(source) = found(self.fs.read(&mark).await)? else { return Ok(()) };
+        let Some(mark) = self.lock_mark(id).await? else { return Ok(()) };
+        let source = self.fs.read(&mark.path).await?;
         self.revoke_identity(id).await?;
         if let Some(source) = Id::parse(&String::from_utf8_lossy(&source)) {
             self.drop_snapshot(&source, &clone_name(id)).await?;
@@ -56,11 +56,15 @@ impl Store {
 
         let fs = self.fs.for_tree_removal();
         if let Some(top) = found(fs.for_emptying().inode(self.path(VOLUMES, id)).await)? {
-            walk(&top, remove).await?;
+            walk(&top, |entry| async {
+                mark.check()?;
+                remove(entry).await
+            })
+            .await?;
             self.remove_if_empty(&fs, id).await?;
         }
 
-        self.fs.remove(mark).await?;
+        self.remove_mark(mark).await?;
         tracing::info!(volume = %id, "deleted a volume");
         Ok(())
     }

@@ -3,6 +3,7 @@
 mod creation;
 mod deletion;
 mod identities;
+mod mark;
 mod parameters;
 mod queries;
 mod records;

@@ -1,6 +1,7 @@
 """The CSI driver's calls, over its sockets."""
 
 import errno
+import fcntl
 import os
 
 import pytest
@@ -142,6 +143,18 @@ def test_a_full_volume_comes_back_from_the_trash(driver, controller, has_snapsho
     wait_for("it can be mounted", lambda: code(driver.publish, volume) == "OK")
     assert {name: (pod / name).read_bytes() for name in files} == files
     assert_write_fails(errno.EDQUOT, pod / "more", MIB)
+
+
+def test_a_volume_that_another_controller_is_creating_is_not_deleted(driver, controller):
+    top = driver.cluster.top / "kubernetes"
+    (top / "volumes/partial").mkdir()
+    with (top / "mark").open("w") as mark:
+        fcntl.lockf(mark, fcntl.LOCK_EX)
+        (top / "mark").rename(top / "deleting/partial")
+        assert code(controller.create, "partial", MIB) == "ABORTED"
+        assert (top / "volumes/partial").exists()
+    driver.delete("partial")
+    assert not (top / "volumes/partial").exists()
 
 
 def test_parameters_become_the_policy(driver, controller):
