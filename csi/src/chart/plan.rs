@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// A server that has been unready for this long is not just starting, or waiting for an election.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// kubelet restarts a container after 10 s at first.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum State {
@@ -51,7 +53,8 @@ pub fn next_step(pods: &[State], unchanged: Duration) -> Option<Step> {
 
     // These serve nothing, and the new revision may be their remedy.
     let stuck = last(State::OldUnready).filter(|_| unchanged >= STUCK_AFTER);
-    if let Some(pod) = last(State::OldStopped).or(stuck) {
+    let may_be_faulty = pods.contains(&State::Arriving) && unchanged < RESTARTED_WITHIN;
+    if let Some(pod) = last(State::OldStopped).filter(|_| !may_be_faulty).or(stuck) {
         return Some(Step::Replace(pod));
     }
 
@@ -89,7 +92,9 @@ mod tests {
 
     #[test]
     fn a_server_that_is_down_comes_first() {
-        assert_eq!(at_once(&[OldStopped, OldReady, Arriving]), Some(Step::Replace(0)));
+        assert_eq!(at_once(&[OldStopped, OldReady, Arriving]), Some(Step::Await(2)));
+        assert_eq!(next_step(&[OldStopped, OldReady, Arriving], RESTARTED_WITHIN), Some(Step::Replace(0)));
+        assert_eq!(at_once(&[OldStopped, OldReady, OldReady]), Some(Step::Replace(0)));
         assert_eq!(at_once(&[OldUnready, OldReady, OldReady]), Some(Step::Await(0)));
         assert_eq!(next_step(&[OldUnready, OldUnready, Arriving], STUCK_AFTER), Some(Step::Replace(1)));
     }
