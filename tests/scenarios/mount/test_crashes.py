@@ -64,6 +64,7 @@ def test_only_what_has_lost_data_fails(cluster, top, program):
         assert sorted(program(os.listdir, directory)) == ["mapped", "synced", "unsynced"]
         if times == 1:
             wait_for("it is taken over", lambda: run("dfs-mount", "--takeover", top, check=False).returncode == 0)
+            wait_for("the new process serves", lambda: "took the mount over" in cluster.log("own"))
             cluster.kill("own")
 
     # A database syncs through another descriptor than it has written through.
@@ -104,6 +105,7 @@ def test_a_file_that_has_lost_its_data_replaces_no_other(cluster, top, program):
         program(os.write, draft, b"better")
         cluster.kill("own")
     wait_recovered(cluster)
+    assert program.error_of(os.link, top / "draft", top / "other") == "EIO"
     assert program.error_of(os.rename, top / "draft", top / "settings") == "EIO"
     assert "may have lost unsynced changes" in cluster.log("own")
 
@@ -115,6 +117,8 @@ def test_an_fsync_reports_a_lost_name(cluster, top, program):
         program(os.unlink, top / "dir/7")
         cluster.kill("own")
     wait_recovered(cluster)
+    cluster.kill("own")
+    wait_recovered(cluster, 2)
     assert [program.error_of(os.fsync, files[0]) for _ in range(2)] == ["EIO", None]
 
 
@@ -195,7 +199,8 @@ def test_it_recovers_after_an_outage_and_leaves_no_process_after_an_unmount(clus
         wait_for("an attempt has failed", lambda: "cannot recover" in cluster.log("own"))
     assert program(calls.read_file, top / "file") == b"data"
 
-    watchdog = int(run("pgrep", "-P", cluster.pid("own"), "dfs-watchdog").stdout)
+    search = ("pgrep", "-P", cluster.pid("own"), "dfs-watchdog")
+    watchdog = int(wait_for("the watchdog runs", lambda: run(*search, check=False).stdout))
     run("dfs-mount", "--unmount", top)
     wait_for("the watchdog ends", lambda: has_ended(watchdog))
     assert not mounted(top)
@@ -220,7 +225,7 @@ def test_no_new_process_gives_a_mount_another_root(cluster, cause):
 
     run("cp", os.environ["DFS_CREDENTIAL"], credential)
     for way in ("--adopt", "--takeover"):
-        refused(1, "another directory", "dfs-mount", way, top)
+        refused(1, "credential.*directory", "dfs-mount", way, top)
 
     if cause == "No such file":
         credential.unlink()
@@ -244,7 +249,7 @@ def test_a_stranger_adopts_a_mount_with_its_locks(cluster, top, program):
     refused(1, "pid namespace", "unshare", "--pid", "--fork", "dfs-mount", "--adopt", top)
     refused(1, "without -o recover", "dfs-mount", "--hold", cluster.top)
 
-    run("dfs-mount", "--adopt", top)
+    wait_for("it is adopted", lambda: run("dfs-mount", "--adopt", top, check=False).returncode == 0)
     wait_for("the old process ends", lambda: has_ended(old))
     program(os.write, file, b"data")
     assert ((cluster.top / "file").read_bytes(), calls.can_lock(cluster.top / "file", "flock")) == (b"data", False)

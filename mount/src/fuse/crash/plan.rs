@@ -1,6 +1,6 @@
 //! Decides which descriptors a crash has cost something.
 
-use super::records::{Records, record};
+use super::records::{NAMES, Records, record};
 use dfs_proto::InodeNo;
 use dfs_proto::takeover::CrashRecord;
 use dfs_proto::takeover::crash_record::Kind;
@@ -36,10 +36,15 @@ pub fn mark_losses(records: &mut Records, root: InodeNo, process_of: impl Fn(u32
     for lock in locks {
         lose(records, lock, Kind::LostLock);
     }
+
+    let last_handle =
+        records.all(Kind::File).chain(records.all(Kind::Directory)).map(|open| open.id).max().unwrap_or(0);
     for change in Vec::from_iter(records.all(Kind::Change)) {
         // An fsync of the root stands for sync(2).
         records.insert(record(Kind::LostChange, root, 0));
-        lose(records, change, Kind::LostChange);
+        // Lost names concern the handles that exist now, also after a further crash.
+        let id = if change.ino == NAMES.get() { last_handle } else { 0 };
+        records.replace(&change, record(Kind::LostChange, InodeNo(change.ino), id));
     }
 }
 

@@ -1,7 +1,7 @@
 //! After a crash: opens the files again that have lost nothing, under the handles that the kernel has.
 
 use super::plan::{lose, mark_losses};
-use super::records::{NAMES, record};
+use super::records::NAMES;
 use crate::fuse::convert::open_flags;
 use crate::fuse::ops::files::File;
 use crate::fuse::state::MountState;
@@ -58,13 +58,14 @@ impl MountState {
             }
         }
 
-        if let Some(mut records) = self.crash.records() {
-            records.remove(&record(Kind::LostChange, NAMES, 0));
-        }
-
         let failed = self.recorded(&[Kind::LostFile]).len();
         tracing::warn!(continued = files.len(), failed, "recovering the open files of a crashed dfs-mount");
-        let changed: Vec<_> = self.recorded(&[Kind::LostChange]).iter().map(|change| change.ino).collect();
+        let changed: Vec<_> = self
+            .recorded(&[Kind::LostChange])
+            .iter()
+            .map(|change| change.ino)
+            .filter(|ino| *ino != NAMES.get())
+            .collect();
         if !changed.is_empty() {
             let inodes = &changed[..changed.len().min(LOGGED_MAX)];
             tracing::error!(
@@ -90,8 +91,11 @@ impl MountState {
         Cred { uid: saved.uid, gid: saved.gid, groups }
     }
 
-    fn loss_of(&self, ino: u64) -> Option<Failure> {
-        self.crash.records()?.has(Kind::LostChange, ino).then(|| FsError::from(ErrorCode::ErrorIo).into())
+    fn loss_of(&self, handle: &CrashRecord) -> Option<Failure> {
+        let records = self.crash.records()?;
+        let has_lost_names = records.of(Kind::LostChange, NAMES.get()).any(|loss| handle.id <= loss.id);
+        let is_changed_dir = handle.kind() == Kind::Directory && records.has(Kind::LostChange, handle.ino);
+        (has_lost_names || is_changed_dir).then(|| FsError::from(ErrorCode::ErrorIo).into())
     }
 
     fn saved_dir(&self, saved: &CrashRecord) -> DirHandle {
@@ -100,14 +104,14 @@ impl MountState {
             ino: saved.ino,
             cred: Some(self.opener(saved)),
             noatime: saved.flags & libc::O_NOATIME != 0,
-            fsync_error: self.loss_of(saved.ino).or(self.loss_of(NAMES.get())),
+            fsync_error: self.loss_of(saved),
         }
     }
 
     async fn reopen(&self, saved: &CrashRecord) -> FsResult<File> {
         let flags = OpenFlags { truncate: false, ..open_flags(saved.flags) };
         let open = self.client.open(&self.opener(saved), InodeNo(saved.ino), flags).await?;
-        open.errors().restore([None, self.loss_of(NAMES.get())]);
+        open.errors().restore([None, self.loss_of(saved)]);
 
         let file = File::new(open, saved.flags, saved.is_direct, saved.thread);
         if file.writes_directly {

@@ -19,9 +19,11 @@ use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// After this, a log that nobody syncs can be rotated again.
+const RECENT: Duration = Duration::from_mins(10);
 /// How far request ids advance before the table gets a new one.
 const REQUEST_STEP: u64 = 4096;
 
@@ -30,6 +32,7 @@ struct Tracked {
     /// Locked before the client's locks.
     records: Mutex<Records>,
     request: AtomicU64,
+    began: Instant,
 }
 
 /// It does nothing without the option `recover`.
@@ -110,6 +113,23 @@ impl CrashTracker {
         self.insert(record(Kind::Lock, ino, process.into()));
     }
 
+    fn has_recent_loss(&self, ino: Option<InodeNo>) -> bool {
+        let Some(tracked) = self.0.get().filter(|tracked| tracked.began.elapsed() < RECENT) else {
+            return false;
+        };
+        let records = tracked.records.lock();
+        ino.map_or_else(
+            || records.all(Kind::LostChange).any(|change| change.ino != NAMES.get()),
+            |ino| records.has(Kind::LostChange, ino.get()),
+        )
+    }
+
+    /// Keeps a file that has lost data from getting a name. One error would not do: git tries a rename after a
+    /// failed link.
+    pub fn check_complete(&self, ino: InodeNo) -> FsResult<()> {
+        if self.has_recent_loss(Some(ino)) { Err(lost("unsynced changes were")) } else { Ok(()) }
+    }
+
     pub fn has_lost_descriptors(&self, ino: InodeNo) -> bool {
         self.records().is_some_and(|records| records.has(Kind::LostFile, ino.get()))
     }
@@ -146,14 +166,14 @@ impl MountState {
         if locks.iter().any(was_holder) { Err(lost("a lock was")) } else { Ok(()) }
     }
 
-    /// A rename commits its file's data first, so it reports a loss as an fsync does.
+    /// A rename commits its file's data first, so it reports a loss.
     pub async fn report_crash_to_rename(&self, cred: &Cred, dir: InodeNo, name: &[u8]) -> FsResult<()> {
-        if self.crash.records().is_none_or(|records| records.all(Kind::LostChange).next().is_none()) {
+        if !self.crash.has_recent_loss(None) {
             return Ok(());
         }
 
         let moved = Box::pin(self.client.lookup(cred, dir, name)).await?;
-        if moved.kind() == v1::Kind::File { self.report_crash_to_sync(InodeNo(moved.ino)) } else { Ok(()) }
+        if moved.kind() == v1::Kind::File { self.crash.check_complete(InodeNo(moved.ino)) } else { Ok(()) }
     }
 
     /// Call it before the first request is read.
@@ -162,6 +182,7 @@ impl MountState {
         self.crash.0.get_or_init(|| Tracked {
             table: Arc::clone(table),
             records,
+            began: Instant::now(),
             request: AtomicU64::new(0),
         });
         if table.generation() > FIRST {

@@ -195,7 +195,7 @@ impl Dfs {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let _locked = fs.inodes.names.request_in(parent);
-            if let Err(error) = fs.report_crash_to_sync(ino) {
+            if let Err(error) = fs.crash.check_complete(ino) {
                 return answer.fail(&error);
             }
 

@@ -182,6 +182,8 @@ struct MountProcess {
     client: Client,
     /// The absolute path of the credential or the CA certificate.
     authority_file: Option<PathBuf>,
+    /// The id that this file had at the start.
+    identity: u64,
     runtime: Runtime,
     /// How long flushing may take at the end.
     final_flush_timeout: Duration,
@@ -250,6 +252,7 @@ impl MountProcess {
             namespace: Arc::new(namespace),
             place,
             client,
+            identity: recover::identity_of(authority_file.as_deref()),
             authority_file,
             runtime,
             final_flush_timeout,
@@ -333,9 +336,7 @@ impl MountProcess {
 
         let recoverable = mount.as_ref().filter(|_| request.options.recover && control.is_some());
         let held = recoverable
-            .map(|mount| {
-                recover::prepare(request, self.authority_file.as_deref(), mount, &shared, session.as_fd())
-            })
+            .map(|mount| recover::prepare(request, self.identity, mount, &shared, session.as_fd()))
             .transpose()
             .map_err(|error| Failure::operation(format!("option 'recover': {error}")))?;
 
@@ -427,6 +428,7 @@ impl MountProcess {
                 place: &self.place,
                 namespace: &self.namespace,
                 authority_file: self.authority_file.as_deref(),
+                identity: self.identity,
                 fs: &running.state,
                 device: &running.device,
                 control,
@@ -434,9 +436,7 @@ impl MountProcess {
             };
 
             if let Some(new) = predecessor.serve(command) {
-                if let Some(watchdog) = running.watchdog.take() {
-                    watchdog.stop();
-                }
+                running.stop_watchdog();
                 if new.is_child {
                     shutdown_requests.forward_to(new.pid);
                 }

@@ -25,8 +25,13 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-fn identity_of(credential: Option<&Path>) -> u64 {
+const NEW_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL: Duration = Duration::from_millis(2);
+
+/// 0: none.
+pub(super) fn identity_of(credential: Option<&Path>) -> u64 {
     credential
         .and_then(|file| Credential::load(&Env::real(), file).ok())
         .map_or(0, |loaded| loaded.subject.id)
@@ -42,15 +47,10 @@ fn check_same(request: &MountRequest, credential: Option<&Path>, held: &Held) ->
     Ok(())
 }
 
-/// A takeover may bring another identity for the same directory.
-pub(super) fn record_identity(held: &Held, credential: Option<&Path>) -> io::Result<()> {
-    held.table.set(Word::Identity, identity_of(credential))
-}
-
 /// For a new mount, before it reads a request.
 pub(super) fn prepare(
     request: &MountRequest,
-    credential: Option<&Path>,
+    identity: u64,
     mount: &Mount,
     state: &Arc<MountState>,
     device: BorrowedFd<'_>,
@@ -71,7 +71,7 @@ pub(super) fn prepare(
     };
 
     let held = Held::create(device, header)?;
-    record_identity(&held, credential)?;
+    held.table.set(Word::Identity, identity)?;
     state.track_for_crash(&held.table)?;
     if systemd::supervises(request.foreground) {
         systemd::store(&held)?;
@@ -93,7 +93,6 @@ impl ActiveMount {
     /// `ahead`: by how much this process is about to raise the crash table's generation.
     pub(super) fn start_watchdog(&mut self, request: &MountRequest, minor: u32, ahead: u64) {
         let recovery = self.held.as_ref().map(|held| {
-            let _page_exists = held.table.set(Word::Process, std::process::id().into());
             let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
             let command = [program.into(), CRASHED_FLAG.into()].into_iter().chain(original_arguments());
             let watch = Watch {
@@ -109,6 +108,22 @@ impl ActiveMount {
             (watch, [spare, table, self.device.as_fd()])
         });
         self.watchdog = Watchdog::start(minor, recovery);
+        if let Some(held) = &self.held {
+            let _page_exists = held.table.set(Word::Process, std::process::id().into());
+        }
+    }
+
+    /// After a takeover. It may be the mount's only holder until the new process has started its own.
+    pub(super) fn stop_watchdog(&mut self) {
+        let deadline = Instant::now() + NEW_WATCHDOG_TIMEOUT;
+        let is_last = |held: &Held| held.table.get(Word::Process).ok() == Some(std::process::id().into());
+        while self.held.as_ref().is_some_and(is_last) && Instant::now() < deadline {
+            std::thread::sleep(POLL);
+        }
+
+        if let Some(watchdog) = self.watchdog.take() {
+            watchdog.stop();
+        }
     }
 }
 

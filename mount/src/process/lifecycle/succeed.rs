@@ -3,6 +3,7 @@
 use super::{
     ActiveMount, Launch, MountProcess, ShutdownRequests, config, fail, is_root, report_ready, try_pid_file,
 };
+use crate::crash_table::Word;
 use crate::fuse::takeover::replay::Replay;
 use crate::process::cli::MountRequest;
 use crate::process::daemonize::{PidFile, StartupNotifier};
@@ -114,7 +115,8 @@ fn take_over(
     let held =
         successor.setup.recovers.then(|| Held::open(std::mem::take(&mut successor.held))).transpose()?;
 
-    let mut snapshot = successor.prepare(&runtime, &config)?;
+    let identity = super::recover::identity_of(config.authority_file.as_deref());
+    let mut snapshot = successor.prepare(&runtime, &config, identity)?;
     let shutdown_requests = ShutdownRequests::listen(&runtime)?;
     let client = Client::restore(Env::real(), config.clone(), snapshot.client.take().unwrap_or_default());
     let client = runtime.block_on(client).map_err(io::Error::other)?;
@@ -138,7 +140,8 @@ fn take_over(
     let mut running = ActiveMount { control: Some(successor.commit()?), mount, held, ..running };
     replay.finish(&running.state, &running.device)?;
     if let Some(held) = &running.held {
-        super::recover::record_identity(held, process.authority_file.as_deref())?;
+        // A takeover may bring another identity for the same directory.
+        held.table.set(Word::Identity, process.identity)?;
     }
     running.start_watchdog(request, minor, 0);
     process.start_telemetry(telemetry);

@@ -62,6 +62,7 @@ pub struct Predecessor<'m> {
     pub namespace: &'m Arc<MountNamespace>,
     /// The absolute path of the credential or the CA certificate.
     pub authority_file: Option<&'m Path>,
+    pub identity: u64,
     pub fs: &'m Arc<MountState>,
     pub device: &'m File,
     pub control: &'m ControlSocket,
@@ -231,6 +232,7 @@ impl Predecessor<'_> {
             has_namespace: self.namespace.is_foreign(),
             recovers: self.held.is_some(),
             pid_namespace: pid_namespace(),
+            identity: Some(self.identity),
             view: self.request.options.view(),
             root_born: self.fs.runtime.block_on(super::root_born(&self.fs.client)),
         };

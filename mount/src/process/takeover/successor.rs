@@ -58,18 +58,34 @@ impl<'c> Successor<'c> {
 
     /// Proves with a trial session that the cluster accepts this program and its settings. Then has the old
     /// process pause the mount, and returns its snapshot.
-    pub fn prepare(&self, runtime: &Runtime, config: &ClientConfig) -> io::Result<MountSnapshot> {
+    pub fn prepare(
+        &self,
+        runtime: &Runtime,
+        config: &ClientConfig,
+        identity: u64,
+    ) -> io::Result<MountSnapshot> {
         let mut config = ClientConfig { connect_timeout: TRIAL_TIMEOUT, ..config.clone() };
         // The configured masters may all have been replaced since the mount began.
         config.masters.retain(|master| *master != self.setup.leader);
         config.masters.insert(0, self.setup.leader.clone());
 
         let trial = runtime.block_on(Client::connect(Env::real(), config)).map_err(io::Error::other)?;
-        let roots = self.setup.root_born.zip(runtime.block_on(super::root_born(&trial)));
+        let is_other_identity = self.setup.identity.is_some_and(|old| old != identity);
+        let roots =
+            is_other_identity.then(|| self.setup.root_born.zip(runtime.block_on(super::root_born(&trial))));
         runtime.block_on(trial.leave());
         drop(trial);
-        if roots.is_some_and(|(old, new)| old != new) {
-            return Err(io::Error::other("the credential is for another directory, which needs a new mount"));
+
+        match roots {
+            Some(None) => {
+                return Err(io::Error::other("the new credential's directory cannot be checked: try again"));
+            }
+            Some(Some((old, new))) if old != new => {
+                return Err(io::Error::other(
+                    "the credential is for another directory, which needs a new mount",
+                ));
+            }
+            _ => {}
         }
 
         let deadline = after(STEP_TIMEOUT);
