@@ -17,6 +17,9 @@ INSTALL_SECONDS = 1800
 PYTHON_LINTERS = ["ruff==0.17.8", "mypy==2.5.0"]
 SCRIPT_LINTERS = ["eslint@9.39.1", "@eslint/js@9.39.1", "typescript@5.9.3"]
 FORMATTERS = ["@bufbuild/buf@1.76.0", "prettier@3.10.3"]
+UNITS = Path("/lib/systemd/system")
+# Debian starts these on all addresses when it installs them. The tests run their own.
+NETWORK_SERVERS = ["smbd.service", "nmbd.service", "nfs-ganesha.service", "rpcbind.socket", "rpcbind.service"]
 CRATES = {"pjdfstest": "0.2.2", "fsx": "0.3.2", "cargo-deny": "0.19.0"}
 
 
@@ -48,7 +51,12 @@ def _apt(packages: list[str], *options: str) -> None:
     if packages and os.geteuid() == 0 and shutil.which("apt-get"):
         # A failed update is no reason to give up: the lists that are there may do.
         install = 'apt-get update -qq; exec apt-get install -y -qq -o DPkg::Lock::Timeout=300 "$@"'
+        new_servers = [unit for unit in NETWORK_SERVERS if not (UNITS / unit).exists()]
         _install(" ".join(packages), ["sh", "-c", install, "sh", *options, *packages])
+
+        for unit in new_servers:
+            if (UNITS / unit).exists() and Path("/run/systemd/system").exists():
+                subprocess.run(["systemctl", "disable", "--quiet", "--now", unit], timeout=INSTALL_SECONDS, check=False)
 
 
 def _is_installed(name: str) -> bool:

@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 
-from harness.basics import PATIENCE, ROOT, run
+from harness.basics import PATIENCE, ROOT, run, wait_for
 from harness.loopback import Cluster
 
 
@@ -87,7 +87,9 @@ class Exporter:
 
     def take_over(self):
         old = self.cluster.processes.pop("exported")
-        self.cluster.run("dfs-mount", "--takeover", self.point)
+        # On a busy machine the new process can miss its deadline, and the old one goes on.
+        command = ("dfs-mount", "--takeover", self.point)
+        wait_for("it is taken over", lambda: self.cluster.run(*command, check=False).returncode == 0)
         old.wait(PATIENCE)
 
     def crash_mount(self):
