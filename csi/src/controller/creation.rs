@@ -118,6 +118,7 @@ impl Store {
     }
 
     async fn build(&self, id: &Id, record: &VolumeRecord, class: &Parameters) -> Result<()> {
+        self.check_replicas(class).await?;
         let tier = self.tier_policy(class).await?;
 
         let cloned = if let Some(Source::Volume(source)) = &record.source { source.as_str() } else { "" };
@@ -149,6 +150,16 @@ impl Store {
         self.ensure_identity(id).await?;
         self.write(&self.record_path(id), &records::encode(record)?).await?;
         self.remove_mark(mark).await
+    }
+
+    /// The masters accept any factor, but the volume would not have it, and no daemon could be stopped.
+    async fn check_replicas(&self, class: &Parameters) -> Result<()> {
+        let Some(replicas) = class.replicas else { return Ok(()) };
+        let daemons = self.admin.status().await?.nodes.len();
+        if replicas as usize > daemons {
+            refuse!(InvalidArgument, "parameter replicas: {replicas} exceeds the {daemons} chunk daemons");
+        }
+        Ok(())
     }
 
     async fn tier_policy(&self, class: &Parameters) -> Result<Option<TierPolicy>> {

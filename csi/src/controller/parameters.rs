@@ -38,6 +38,12 @@ impl Parameters {
                 Error::Refused(Code::InvalidArgument, format!("parameter {key}: {value:?} is not {expected}"))
             };
             let seconds = || {
+                // Whoever writes `trash: 7` does not mean seconds.
+                let lacks_unit = value.parse::<f64>().is_ok_and(|number| number > 0.0);
+                if lacks_unit {
+                    return Err(invalid("a time with a unit, such as 7d"));
+                }
+
                 let seconds = duration::parse_whole(value, Unit::Seconds).ok();
                 seconds
                     .filter(|seconds| *seconds <= TRASH_SECONDS_MAX)
@@ -135,9 +141,14 @@ mod tests {
             Parameters { replicas: Some(2), erasure, trash_s: Some(0), ..Parameters::default() }
         );
 
-        for pair in
-            [("replicas", "0"), ("replica", "2"), ("erasure", "4"), ("trash", "99years"), ("tierAfter", "1d")]
-        {
+        for pair in [
+            ("replicas", "0"),
+            ("replica", "2"),
+            ("erasure", "4"),
+            ("trash", "99years"),
+            ("trash", "7"),
+            ("tierAfter", "1d"),
+        ] {
             assert!(parse(&[pair]).unwrap_err().to_string().contains(pair.0));
         }
     }

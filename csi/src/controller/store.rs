@@ -3,6 +3,8 @@
 use super::records::{self, SnapshotRecord, VolumeRecord};
 use crate::error::{Result, found, refuse, required, unless};
 use crate::id::Id;
+use dfs_client::v1::SetTrash;
+use dfs_client::v1::tree_change::Op;
 use dfs_client::{Admin, ClientConfig, Cred, ErrorCode, FileSystem, FsResult, Inode};
 use dfs_proto::FeatureLevel;
 use std::collections::BTreeSet;
@@ -41,6 +43,12 @@ impl Store {
         self.ensure_dir(&self.top, 0o700).await?;
         for folder in [VOLUMES, SNAPSHOTS, CREDENTIALS, DELETING] {
             self.ensure_dir(&format!("{}/{folder}", self.top), 0o700).await?;
+        }
+
+        // A restored mark would delete a live volume, and a restored credential would pass for a valid one.
+        for folder in [CREDENTIALS, DELETING] {
+            let dir = self.fs.inode(format!("{}/{folder}", self.top)).await?;
+            dir.change_tree(Op::SetTrash(SetTrash { seconds: Some(0) })).await?;
         }
         Ok(())
     }

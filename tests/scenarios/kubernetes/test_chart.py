@@ -129,8 +129,8 @@ def test_snapshots_follow_their_resources():
 
 
 def test_parameters_become_text():
-    manifests = render(DRIVER, '--set-json=storageClass.parameters={"replicas": 2, "trash": 2592000}')
-    assert of_kind(manifests, "StorageClass")["driver"]["parameters"] == {"replicas": "2", "trash": "2592000"}
+    manifests = render(DRIVER, '--set-json=storageClass.parameters={"replicas": 2, "trash": false}')
+    assert of_kind(manifests, "StorageClass")["driver"]["parameters"] == {"replicas": "2", "trash": "false"}
 
 
 def test_a_master_accepts_its_settings(tmp_path):
@@ -159,6 +159,7 @@ def test_a_master_accepts_its_settings(tmp_path):
         (f"{CLUSTER},storageClass.default=true", "cannot store itself"),
         (f"{CLUSTER},driver.directory=/a/b", "directly below"),
         (f"{DRIVER},storageClass.parameters.replica=2", "replica"),
+        (f"{DRIVER},storageClass.parameters.trash=7", "trash"),
         (f"{DRIVER},mounter.terminationGracePeriodSeconds=30", "90"),
         (f"{DRIVER},clutser.enabled=true", "clutser"),
     ],

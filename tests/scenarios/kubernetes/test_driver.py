@@ -35,6 +35,7 @@ def test_calls_can_be_repeated_and_conflicts_get_their_codes(driver, controller)
     assert code(controller.create, "new", MIB, source={"snapshot": {"id": "none"}}) == "NOT_FOUND"
     assert code(controller.create, "new", 1, source={"volume": {"id": volume}}) == "OUT_OF_RANGE"
     assert code(controller.create, "new", MIB, parameters={"tier": "none"}) == "INVALID_ARGUMENT"
+    assert code(controller.create, "new", MIB, parameters={"replicas": "5"}) == "INVALID_ARGUMENT"
     assert code(controller.create, "new", MIB, capabilities=[{"block": {}}]) == "INVALID_ARGUMENT"
     assert code(driver.publish, "new") == "NOT_FOUND"
     assert code(driver.node.create, "new", MIB) == "UNIMPLEMENTED"
@@ -143,6 +144,19 @@ def test_a_full_volume_comes_back_from_the_trash(driver, controller, has_snapsho
     wait_for("it can be mounted", lambda: code(driver.publish, volume) == "OK")
     assert {name: (pod / name).read_bytes() for name in files} == files
     assert_write_fails(errno.EDQUOT, pod / "more", MIB)
+
+
+def test_restoring_the_whole_trash_harms_no_volume(driver, controller):
+    pods = {name: driver.publish(controller.create(name, MIB)) for name in ("living", "missed")}
+    for name, pod in pods.items():
+        write_synced(pod / "file", name.encode())
+    driver.unpublish("missed", pods["missed"])
+    driver.delete("missed")
+
+    driver.cluster.dfs("trash", "restore", "--all", "/kubernetes", check=False)
+    assert os.listdir(driver.cluster.top / "kubernetes/deleting") == []
+    wait_for("it can be mounted", lambda: code(driver.publish, "missed") == "OK")
+    assert [(pod / "file").read_text() for pod in pods.values()] == list(pods)
 
 
 def test_a_volume_that_another_controller_is_creating_is_not_deleted(driver, controller):
