@@ -12,7 +12,7 @@ import pytest
 from harness.basics import MIB, fetch, has_ended, run, wait_for
 
 from .node import Node, get, kubectl
-from .release import Release, sh, start_pod, try_sh
+from .release import CHART, Release, sh, start_pod, try_sh
 
 VALUES = [
     "cluster.enabled=true",
@@ -33,6 +33,7 @@ RECOVERY_SECONDS = 30
 FILL = """
     for n in {1..20}; do dd if=/dev/urandom of=/data/file-$n bs=100k count=1 conv=fsync status=none; done
     sha256sum /data/file-* >/data/sums; sync /data/sums /data"""
+FORBIDDEN_CHANGES = ["cluster.masters.count=5", "cluster.domain=other", "driver.name=other", "driver.directory=/other"]
 VERIFY = "sha256sum -c /data/sums"
 # The first error ends it. It notes the time of each line outside the volume.
 WRITER = """
@@ -249,7 +250,7 @@ def test_a_bad_setting_reaches_one_master_and_is_rolled_back(release):
 
 
 def test_an_upgrade_refuses_what_cannot_change(release):
-    for value in ("cluster.masters.count=5", "driver.name=other", "driver.directory=/other"):
+    for value in FORBIDDEN_CHANGES:
         assert "cannot change" in release.upgrade(value, check=False).stderr
 
 
@@ -301,6 +302,10 @@ def test_a_new_installation_finds_the_data_of_the_former(release):
     assert len(secrets) == 5
 
     release.uninstall()
+    for value in FORBIDDEN_CHANGES:
+        values = ",".join([*release.values, value])
+        assert "cannot change" in release.helm("install", CHART, "--set", values, check=False).stderr
+
     with timed("second helm install"):
         release.install()
     assert get("-n", "dfs", "secrets", "-l", "app.kubernetes.io/name=dfs")["items"] == secrets

@@ -34,21 +34,4 @@
       {{- fail (printf "dfs cannot store itself: change cluster.%s.storage.className" $servers) }}
     {{- end }}
   {{- end }}
-
-  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-master") }}
-    {{- $count := get .metadata.annotations "dfs/masters" }}
-    {{- if ne (int $count) (int $cluster.masters.count) }}
-      {{- fail (printf "cluster.masters.count cannot change: the cluster has %s" $count) }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-
-{{- with lookup "apps/v1" "Deployment" .Release.Namespace (print .Release.Name "-controller") }}
-  {{- $annotations := .metadata.annotations }}
-  {{- range $key := list "name" "directory" }}
-    {{- $installed := get $annotations (print "dfs/driver-" $key) }}
-    {{- if ne $installed (get $.Values.driver $key) }}
-      {{- fail (printf "driver.%s cannot change: the volumes have %s" $key $installed) }}
-    {{- end }}
-  {{- end }}
 {{- end }}

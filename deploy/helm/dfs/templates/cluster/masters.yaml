@@ -5,7 +5,6 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "dfs.metadata" $self | nindent 2 }}
-  annotations: {dfs/masters: {{ quote $values.count }}}
 spec:
   {{- include "dfs.statefulSet" (append $self $values) | nindent 2 }}
   template:

@@ -7,9 +7,6 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   {{- include "dfs.metadata" $self | nindent 2 }}
-  annotations:
-    dfs/driver-name: {{ quote .Values.driver.name }}
-    dfs/driver-directory: {{ quote .Values.driver.directory }}
 spec:
   # A directory has one controller. Mounted volumes do not need it.
   replicas: 1
