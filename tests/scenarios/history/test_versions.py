@@ -143,5 +143,6 @@ def test_a_full_allowance_refuses_s3_objects_and_fails_no_close(cluster):
 
     (cluster.mount("second") / "q/f").write_text("not kept")
     assert file.read_text() == "not kept"
-    assert "not kept" not in cluster.contents("/q/f")
+    # The leader can delete the older version at any time, as it exceeds the allowance.
+    assert [version["size"] for version in cluster.json("versions", "ls", "/q/f")] in ([len("kept")], [])
     wait_for("the mount reports it", lambda: "a version of a file was not kept" in cluster.log("second"))
