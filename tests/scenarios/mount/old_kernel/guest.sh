@@ -55,13 +55,13 @@ run_unittest() { # STEP FILE TEST…
 }
 
 # These tests start their own cluster.
-run_takeover() {
+run_pytest() { # STEP SELECTION
     local status=0
     PYTHONPATH=$ROOT/python timeout --kill-after=10 "$STEP_SECONDS" python3 -B -m pytest \
-        --disable-plugin-autoload "$ROOT/tests/scenarios/mount/test_takeover.py" \
-        -k 'lock_waiters or caches_stay_coherent or open_files' 2>&1 | tee "$LOG" || status=$?
+        --disable-plugin-autoload "$ROOT/tests/scenarios/mount/test_$1.py" \
+        -k "$2" 2>&1 | tee "$LOG" || status=$?
     sed -i '$!d' "$LOG"
-    report takeover "$(count '[0-9]+ passed')" "$(count '[0-9]+ failed')" "$(count '[0-9]+ skipped')" "$status"
+    report "$1" "$(count '[0-9]+ passed')" "$(count '[0-9]+ failed')" "$(count '[0-9]+ skipped')" "$status"
 }
 
 step "guest: Linux $(uname -r), mount options: ${DFS_MOUNT_OPTIONS:-none}"
@@ -81,7 +81,8 @@ for name in $DFS_GUEST_STEPS; do
         coherence) run_unittest "$name" cluster/coherence.py "${coherence_tests[@]}" ;;
         handoff) run_unittest "$name" scenarios/mount/old_kernel/invalidation.py Handoff ;;
         mount_points) run_unittest "$name" scenarios/mount/old_kernel/invalidation.py MountPoints ;;
-        takeover) run_takeover ;;
+        takeover) run_pytest "$name" 'lock_waiters or caches_stay_coherent or open_files' ;;
+        crashes) run_pytest "$name" 'only_what_has_lost_data or lost_a_lock or lost_its_flock' ;;
     esac
 done
 step "guest: stopping the cluster"
