@@ -161,7 +161,7 @@ def test_an_old_master_refuses_the_backup_of_an_upgraded_cluster(cluster, old):
 
     # It does not know the compressed format.
     refused(2, "not a snapshot file", *cluster.command("master-5", old), "restore", backup)
-    assert os.listdir(cluster.data("master-5")) == ["LOCK"]
+    assert not cluster.data("master-5").exists()
 
     run(*cluster.command("master-5"), "restore", backup)
     refused(2, f"it has {UNKNOWN_FORMAT}", *cluster.command("master-5", old))
