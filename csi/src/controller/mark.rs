@@ -1,5 +1,5 @@
-//! The mark of a volume that is being created or deleted. Whoever works on the volume locks it: beside the
-//! controller of a node that Kubernetes has lost, a second one runs.
+//! The mark of a volume that is being created or deleted. The controller locks it, because a second one
+//! can run beside that of a node that Kubernetes has lost.
 
 use super::store::{DELETING, Store};
 use crate::error::{Result, found, refuse, unless};

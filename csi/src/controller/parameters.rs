@@ -38,7 +38,7 @@ impl Parameters {
                 Error::Refused(Code::InvalidArgument, format!("parameter {key}: {value:?} is not {expected}"))
             };
             let seconds = || {
-                // Whoever writes `trash: 7` does not mean seconds.
+                // A user who writes `trash: 7` does not mean seconds.
                 let lacks_unit = value.parse::<f64>().is_ok_and(|number| number > 0.0);
                 if lacks_unit {
                     return Err(invalid("a time with a unit, such as 7d"));
