@@ -28,6 +28,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "jobs",
         "overview",
         "object_lock",
+        "changes",
+        "mirror",
     ]
     .map(|f| format!("proto/{f}.proto"));
 
@@ -38,6 +40,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")
+        .boxed(".dfs.v1.TreeChange.mirror")
+        .boxed(".dfs.v1.TreeQuery.changes")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
         .type_attribute(".dfs.v1.AccountUsage", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.BackupKey", "#[derive(PartialOrd, Ord)]")

@@ -8,6 +8,7 @@ pub mod error;
 pub mod history;
 pub mod ids;
 pub mod limits;
+pub mod mirror;
 pub mod monitor;
 pub mod object_lock;
 pub mod operation;

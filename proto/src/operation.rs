@@ -307,7 +307,9 @@ impl v1::TreeChange {
             execution: Execution {
                 cost: cost(self.settings_from.is_some()),
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
-                feature: Some(if matches!(op, Some(Op::SetAuditOpens(_))) {
+                feature: Some(if self.mirror.is_some() {
+                    Feature { level: FeatureLevel::V7, name: crate::mirror::FEATURE }
+                } else if matches!(op, Some(Op::SetAuditOpens(_))) {
                     AUDIT
                 } else if self.settings_from.is_some() {
                     Feature { level: FeatureLevel::V7, name: "restoring a directory's settings" }

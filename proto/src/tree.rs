@@ -112,6 +112,7 @@ impl tree_change::Op {
             account: 0,
             allowance: None,
             settings_from: None,
+            mirror: None,
         })
     }
 }

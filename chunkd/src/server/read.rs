@@ -153,7 +153,8 @@ impl Context {
         let files = (request.files && allowed == WHOLE).then(|| self.store.files());
         let kept =
             if request.exact { request.offset..request.offset + u64::from(request.length) } else { allowed };
-        Ok(v1::ReadReply { files, ..if kept == WHOLE { reply } else { trimmed(&reply, &kept) } })
+        let reply = if kept == WHOLE { reply } else { trimmed(&reply, &kept) };
+        Ok(v1::ReadReply { files, ..reply.encoded(request.encoding()) })
     }
 }
 

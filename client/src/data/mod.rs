@@ -82,7 +82,7 @@ impl Hooks for ToReader {
 pub struct DataPlane {
     /// Its calls return a [`DataError`] where those of this type return an `FsError`.
     pub(crate) writer: Arc<Writer>,
-    reader: Arc<Reader>,
+    pub(crate) reader: Arc<Reader>,
 }
 
 impl DataPlane {

@@ -93,6 +93,8 @@ impl TrashListing {
             cursor,
             trash: Some(self.options),
             accounts: None,
+            changes: None,
+            mirrors: false,
         };
 
         match self.client.query_tree_page(&self.cred, &query).await? {

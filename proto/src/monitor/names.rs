@@ -1,7 +1,7 @@
 //! The names of operations and errors in metrics, traces and the audit log. They are a fixed set. The state
 //! machine stores those of mutations, so changing one needs a new feature level.
 
-use crate::v1::{ErrorCode, Kind, hold, mutation, query, request, tree_change};
+use crate::v1::{ErrorCode, Kind, hold, mirror_change, mutation, query, request, tree_change};
 
 const UNKNOWN: &str = "unknown";
 
@@ -28,6 +28,9 @@ impl mutation::Op {
             Self::SetAttr(op) if op.size.is_some() => "truncate",
             Self::Commit(op) if op.slices.is_empty() && op.set.is_some() => "setattr",
             Self::Tree(change) if change.settings_from.is_some() => "restore_settings",
+            Self::Tree(_) if self.is_mirror_progress() => "save_mirror",
+            Self::Tree(_) if matches!(self.mirror_op(), Some(mirror_change::Op::Save(_))) => "promote_mirror",
+            Self::Tree(_) if matches!(self.mirror_op(), Some(mirror_change::Op::Claim(_))) => "claim_mirror",
             Self::Tree(change) => change.op.as_ref().map_or(UNKNOWN, tree_change::Op::name),
             Self::Create(_) => "create",
             Self::Unlink(_) => "unlink",

@@ -10,13 +10,16 @@ use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::CHECKSUM_UNIT;
 use dfs_proto::v1::Form;
-use dfs_proto::v1::{ChunkAccess, ReadReply, ReadRequest};
+use dfs_proto::v1::{ChunkAccess, ReadEncoding, ReadReply, ReadRequest};
 use dfs_proto::{ChunkId, FsError, FsResult, PROTOCOL_VERSION};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use lru::LruCache;
+use parking_lot::Mutex;
+use std::num::NonZeroUsize;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -31,6 +34,9 @@ const SHORT_CIRCUIT_WAIT: Duration = Duration::from_millis(250);
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// Rounds over all replicas after which corruption on all of them is considered final.
 const ROUNDS_FINAL: u32 = 3;
+/// How long a reader at another site tries a chunk, and how many that have failed it remembers.
+const WIDE_AREA_TIMEOUT: Duration = Duration::from_secs(20);
+const GIVEN_UP_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 pub(crate) struct Fetcher {
     peers: Peers,
@@ -39,6 +45,9 @@ pub(crate) struct Fetcher {
     next_id: AtomicU64,
     /// Sequential readers fetch whole blocks, so a short read is a random one.
     short_is_random: bool,
+    /// Set for a reader at another site (`wide_area.rs`): the chunks that get only one round, because a read of
+    /// them has timed out. A lost chunk may have thousands of files.
+    given_up: OnceLock<Mutex<LruCache<ChunkId, ()>>>,
 }
 
 impl Fetcher {
@@ -48,7 +57,49 @@ impl Fetcher {
         operation_timeout: Option<Duration>,
         short_is_random: bool,
     ) -> Self {
-        Self { peers, locations, operation_timeout, next_id: AtomicU64::new(1), short_is_random }
+        Self {
+            peers,
+            locations,
+            operation_timeout,
+            next_id: AtomicU64::new(1),
+            short_is_random,
+            given_up: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn use_wide_area_reads(&self) {
+        self.given_up.get_or_init(|| Mutex::new(LruCache::new(GIVEN_UP_MAX)));
+    }
+
+    pub(super) fn is_wide_area(&self) -> bool {
+        self.given_up.get().is_some()
+    }
+
+    fn gives_up(&self, chunk: ChunkId, waited: Duration) -> bool {
+        let is_late = self.operation_timeout.is_some_and(|bound| waited > bound);
+        let Some(given_up) = self.given_up.get() else { return is_late };
+        if is_late || waited > WIDE_AREA_TIMEOUT {
+            given_up.lock().put(chunk, ());
+        }
+        given_up.lock().contains(&chunk)
+    }
+
+    /// Asks one daemon for the digest of a range. False: it is another, or the daemon gives none.
+    pub(super) async fn has_digest_of(&self, place: ChunkRef, from: u64, bytes: &[u8]) -> FsResult<bool> {
+        let access = self.locations.get(place, from, bytes.len(), false).await?;
+        let Some(peer) = route::plan(&self.peers, &access, from).0.into_iter().next() else {
+            return Ok(false);
+        };
+
+        let request = self.request(&peer, &access, from, bytes.len(), ReadEncoding::ReadDigest);
+        let patience = ATTEMPT_TIMEOUT + self.peers.bandwidth.patience(0);
+        let Ok(Ok(reply)) =
+            tokio::time::timeout(patience, self.peers.send_unmeasured_read(&peer, request)).await
+        else {
+            self.peers.penalize(&peer);
+            return Ok(false);
+        };
+        Ok(reply.is_digest_of(bytes))
     }
 
     pub(crate) fn peers(&self) -> &Peers {
@@ -104,7 +155,7 @@ impl Fetcher {
             };
 
             waited += began.elapsed().min(ROUND) + pause;
-            let late = self.operation_timeout.is_some_and(|bound| waited > bound);
+            let late = self.gives_up(chunk, waited);
             match error.code {
                 // Retry once with a fresh replica list first: the chunk may only have moved.
                 ErrorCode::ErrorNoChunk if round > 0 => return Err(error),
@@ -173,6 +224,7 @@ impl Fetcher {
     ) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
         let (mut order, hedge_min) = route::plan(&self.peers, access, from);
+        let hedge_min = if self.is_wide_area() { WIDE_AREA_TIMEOUT } else { hedge_min };
         // The route ignores latencies where it prefers one daemon, so a hung one must be penalized.
         let preferred = order.first().filter(|_| access.form.is_some_and(Form::is_coded)).cloned();
         if let Some(first) = first {
@@ -237,6 +289,32 @@ impl Fetcher {
         }))
     }
 
+    fn request(
+        &self,
+        peer: &Peer,
+        access: &ChunkAccess,
+        from: u64,
+        len: usize,
+        encoding: ReadEncoding,
+    ) -> ReadRequest {
+        let listed = access.replicas.iter().map(|replica| (&replica.address, &replica.node));
+        // The rest of a random page's checksum unit is rarely read.
+        let is_random_page = self.short_is_random && len < CHECKSUM_UNIT && len.is_multiple_of(4096);
+        ReadRequest {
+            node: node_at(peer.address(), listed),
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            version: PROTOCOL_VERSION,
+            chunk: access.chunk,
+            offset: from,
+            length: u32::try_from(len).expect("at most READ_MAX"),
+            token: access.token.clone(),
+            files: false,
+            exact: is_random_page || encoding != ReadEncoding::ReadPlain,
+            encoding: encoding.into(),
+            trace: dfs_telemetry::trace::context(),
+        }
+    }
+
     pub(super) async fn read_replica(
         &self,
         peer: &Peer,
@@ -246,26 +324,15 @@ impl Fetcher {
         checksums: Checksums,
     ) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
-        let listed = access.replicas.iter().map(|replica| (&replica.address, &replica.node));
-        let request = ReadRequest {
-            node: node_at(peer.address(), listed),
-            id: self.next_id.fetch_add(1, Ordering::Relaxed),
-            version: PROTOCOL_VERSION,
-            chunk: access.chunk,
-            offset: from,
-            length: u32::try_from(len).expect("at most READ_MAX"),
-            token: access.token.clone(),
-            files: false,
-            // The rest of a random page's checksum unit is rarely read.
-            exact: self.short_is_random && len < CHECKSUM_UNIT && len.is_multiple_of(4096),
-            trace: dfs_telemetry::trace::context(),
-        };
+        let encoding =
+            if self.is_wide_area() { ReadEncoding::ReadCompressed } else { ReadEncoding::ReadPlain };
+        let request = self.request(peer, access, from, len, encoding);
 
         let patience = ATTEMPT_TIMEOUT + self.peers.bandwidth.patience(len);
         let tier_only = access.form.is_some_and(|form| form.tier_only);
         let sent = async {
             if tier_only {
-                self.peers.send_tier_read(peer, request).await
+                self.peers.send_unmeasured_read(peer, request).await
             } else {
                 self.peers.send_read(peer, request).await
             }
@@ -285,6 +352,7 @@ impl Fetcher {
             }
         };
 
+        let reply = if self.is_wide_area() { reply.decompressed()? } else { reply };
         verify(reply, from, len, checksums).inspect_err(|error| {
             if error.code == ErrorCode::ErrorBusy {
                 return;

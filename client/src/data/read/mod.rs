@@ -23,6 +23,7 @@ pub(crate) mod short_circuit;
 pub(crate) mod single_flight;
 pub(crate) mod small_file_readahead;
 mod tier_downloads;
+mod wide_area;
 
 pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;
@@ -264,7 +265,8 @@ impl Reader {
         let mut most = if few { SLICES_FEW } else { LAYOUT_SLICES_MAX };
         for _ in 0..LAYOUT_ANSWERS_MAX {
             let ticket = self.layouts.asking();
-            let (layout, complete) = self.fetch_layout(ino, at, most).await?;
+            let until = if self.fetcher.is_wide_area() { to } else { FILE_SIZE_MAX };
+            let (layout, complete) = self.fetch_layout(ino, at..until, most).await?;
             if version != ANY_VERSION && layout.attr.is_some_and(|attr| attr.version != version) {
                 return Err(FsError::new(ErrorCode::ErrorConflict, "another client has changed the file"));
             }
@@ -311,23 +313,29 @@ impl Reader {
             return Ok(cached);
         }
         let ticket = self.layouts.asking();
-        let (layout, complete) = self.fetch_layout(ino, first.start, count.max(SLICES_FEW)).await?;
+        let (layout, complete) =
+            self.fetch_layout(ino, first.start..FILE_SIZE_MAX, count.max(SLICES_FEW)).await?;
         // The chunks are not cached: a file that is open only for writing gets no tokens.
         self.layouts.learn(ino, &layout, first.start, complete, ticket);
         Ok((layout.slices, complete))
     }
 
-    async fn fetch_layout(&self, ino: InodeNo, from: u64, max_slices: u32) -> FsResult<(Layout, u64)> {
+    async fn fetch_layout(
+        &self,
+        ino: InodeNo,
+        range: Range<u64>,
+        max_slices: u32,
+    ) -> FsResult<(Layout, u64)> {
         let query = query::Op::GetSlices(GetSlices {
             ino: ino.get(),
-            offset: from,
-            length: FILE_SIZE_MAX - from,
+            offset: range.start,
+            length: range.end - range.start,
             max_slices,
         });
 
         match self.master.query(&Cred::default(), query).await? {
             Body::Layout(layout) => {
-                let complete = layout::complete_to(&layout, from, FILE_SIZE_MAX, max_slices);
+                let complete = layout::complete_to(&layout, range.start, range.end, max_slices);
                 Ok((layout, complete))
             }
             other => {

@@ -244,8 +244,12 @@ impl Peers {
         millis(self.env.clock.boot()) < peer.penalty_ms.load(Ordering::Relaxed)
     }
 
-    /// Sends a read that a bucket serves. Its latency says nothing about the daemon or the link.
-    pub(crate) async fn send_tier_read(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
+    /// Sends a read that a bucket serves, or for a digest. Its latency says nothing about the link.
+    pub(crate) async fn send_unmeasured_read(
+        &self,
+        peer: &Peer,
+        request: ReadRequest,
+    ) -> FsResult<ReadReply> {
         peer.link(&self.env, &self.handle).send_read(request).await
     }
 

@@ -5,7 +5,7 @@ use crate::vfs::{Client, ClientState, OpenFile, own_cred, unexpected};
 use bytes::Bytes;
 use dfs_proto::tree::{BLOCKS_XATTR, HANDOVER_SECONDS};
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{self, ErrorCode, answer, query, tree_change};
+use dfs_proto::v1::{self, Cred, ErrorCode, answer, query, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +29,17 @@ impl Client {
     /// As [`Client::query_tree`].
     #[doc(hidden)]
     pub async fn snapshot_root(&self, dir: InodeNo, name: &[u8]) -> FsResult<(InodeNo, Vec<(u64, u64)>)> {
-        let cred = &process_cred();
+        self.snapshot_root_as(&process_cred(), dir, name).await
+    }
+
+    /// The same for a user.
+    #[doc(hidden)]
+    pub async fn snapshot_root_as(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        name: &[u8],
+    ) -> FsResult<(InodeNo, Vec<(u64, u64)>)> {
         let snapshots = self.query_tree(cred, dir, Topic::Snapshots, &[]).await?.snapshots;
         let Some(root) = snapshots.iter().find(|snapshot| snapshot.name == name).and_then(|found| found.attr)
         else {

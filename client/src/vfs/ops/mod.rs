@@ -7,6 +7,7 @@ pub(super) mod history;
 pub(super) mod journals;
 pub(super) mod locks;
 pub(super) mod lost_locks;
+mod mirrors;
 pub(super) mod namespace;
 mod quotas;
 pub(super) mod ranges;

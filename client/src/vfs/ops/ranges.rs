@@ -207,7 +207,8 @@ impl Client {
     }
 
     /// Copies a range of any length by reference. Returns how many bytes were copied.
-    pub(crate) async fn clone_range(
+    #[doc(hidden)]
+    pub async fn clone_range(
         &self,
         cred: &Cred,
         from: &OpenFile,

@@ -1,0 +1,81 @@
+//! What a mirror needs of a client: change lists, its state at the masters, and reads from another site.
+
+use crate::cache::Touched;
+use crate::vfs::{Client, OpenFile};
+use bytes::Bytes;
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, Cred, ErrorCode, answer, mirror_change, tree_change};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use prost::Message;
+
+#[doc(hidden)]
+impl Client {
+    /// The page of a change list that follows a cursor.
+    ///
+    /// # Errors
+    /// `ErrorStale` if a snapshot is gone; `ErrorAccess`; `ErrorNotSupported` from older masters.
+    pub async fn snapshot_changes(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        query: v1::ChangesQuery,
+        cursor: Bytes,
+    ) -> FsResult<v1::ChangePage> {
+        let query = v1::TreeQuery { changes: Some(Box::new(query)), cursor, ..v1::TreeQuery::default() };
+        v1::ChangePage::from_compressed(&self.query_tree_data(cred, dir, query).await?)
+    }
+
+    /// The mirrors at and below a directory.
+    ///
+    /// # Errors
+    /// `ErrorNotPermitted` for others than root; `ErrorNotSupported` below feature level 7.
+    pub async fn mirrors(&self, cred: &Cred, dir: InodeNo) -> FsResult<v1::MirrorReport> {
+        let data = self
+            .query_tree_data(cred, dir, v1::TreeQuery { mirrors: true, ..v1::TreeQuery::default() })
+            .await?;
+        v1::MirrorReport::decode(data)
+            .map_err(|error| FsError::new(ErrorCode::ErrorCorrupt, error.to_string()))
+    }
+
+    async fn query_tree_data(&self, cred: &Cred, dir: InodeNo, query: v1::TreeQuery) -> FsResult<Bytes> {
+        let query = v1::TreeQuery { ino: dir.get(), topic: Topic::Snapshots.into(), ..query };
+        match self.query_tree_page(cred, &query).await? {
+            answer::Body::Data(data) => Ok(data),
+            _ => Err(FsError::new(
+                ErrorCode::ErrorNotSupported,
+                "this needs masters of release 0.3.0 or later",
+            )),
+        }
+    }
+
+    /// Claims a target, saves its row, or takes or deletes a snapshot of a source.
+    ///
+    /// # Errors
+    /// The masters' refusal, and the session's.
+    pub async fn change_mirror(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        change: mirror_change::Op,
+        snapshot: Option<tree_change::Op>,
+    ) -> FsResult<()> {
+        let (_in_flight, answer) =
+            self.inner.change(cred, change.on(dir, snapshot), Touched::default()).await;
+        answer.map(drop)
+    }
+
+    /// From now on, reads spare the link instead of hiding its latency. The client should have no read cache.
+    pub fn use_wide_area_reads(&self) {
+        self.inner.data.reader.use_wide_area_reads();
+    }
+
+    /// Whether the chunk daemons confirm by SHA-256 that a file of a snapshot has these bytes at an offset.
+    /// None: it is encrypted there.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn has_bytes(&self, file: &OpenFile, offset: u64, bytes: &[u8]) -> FsResult<Option<bool>> {
+        let attr = self.inner.attr_now(file.ino).await?;
+        self.inner.data.reader.has_bytes(&attr, offset, bytes).await
+    }
+}
