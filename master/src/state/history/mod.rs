@@ -15,6 +15,7 @@
 //! snapshot of one file.
 
 pub(super) mod as_of;
+pub(super) mod changes;
 pub(super) mod content;
 pub(super) mod coverage;
 pub(super) mod keys;

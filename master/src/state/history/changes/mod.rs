@@ -1,0 +1,216 @@
+//! The change list between two snapshots of a directory. `docs/design/change-list.md` has the design.
+//!
+//! This file finds the changes in order, and `page.rs` describes them. A row of an inode that both snapshots
+//! contain differs only if it has a history row with an id between theirs. A directory that only one of them
+//! contains is walked.
+//!
+//! The cursor comes from the client, so every inode in it is located again.
+
+mod page;
+mod ranges;
+mod side;
+
+use super::as_of::AsOf;
+use super::keys::history_by_id;
+use crate::state::context::directory;
+use crate::state::keys::{self, tag};
+use crate::state::kv::Tx;
+use crate::state::permissions::{self, EXEC, READ};
+use crate::state::rows::{OpResult, number, refused};
+use bytes::Bytes;
+use dfs_proto::InodeNo;
+use dfs_proto::mirror::INODES_MAX;
+use dfs_proto::v1::snapshot_change::Action;
+use dfs_proto::v1::{ChangePage, ChangesCursor, ChangesQuery, Cred, ErrorCode, WalkedDirectory};
+use page::{Listed, Page};
+use prost::Message;
+use side::{Link, Side, after_name};
+
+/// The page of a change list that follows a cursor. `tx` includes the views.
+pub fn page(
+    tx: &Tx<'_>,
+    cred: &Cred,
+    dir: InodeNo,
+    query: &ChangesQuery,
+    cursor: &[u8],
+) -> OpResult<ChangePage> {
+    permissions::require(tx, cred, &directory(tx, dir)?, READ | EXEC)?;
+    if query.inodes.len() > INODES_MAX {
+        return refused(ErrorCode::ErrorInvalid, "too many inodes in one query");
+    }
+
+    let old = (query.old != 0).then(|| Side::open(tx, cred, dir, query.old)).transpose()?;
+    let new = Side::open(tx, cred, dir, query.new)?;
+    let cursor = match cursor {
+        [] => first_cursor(dir, query),
+        cursor => ChangesCursor::decode(cursor).map_err(|_| ErrorCode::ErrorInvalid)?,
+    };
+
+    let page = Page::new(cred, old, new, query.bytes_max, (InodeNo(cursor.file), cursor.offset));
+    Finder { tx, query, cursor, page, has_ended: false }.run()
+}
+
+fn first_cursor(dir: InodeNo, query: &ChangesQuery) -> ChangesCursor {
+    if query.old != 0 {
+        return ChangesCursor { position: u64::MAX, ..ChangesCursor::default() };
+    }
+
+    let root = query.inodes.is_empty().then(|| WalkedDirectory { ino: dir.get(), key: Bytes::new() });
+    ChangesCursor { stage: Action::Added.into(), walk: Vec::from_iter(root), ..ChangesCursor::default() }
+}
+
+struct Finder<'t> {
+    tx: &'t Tx<'t>,
+    query: &'t ChangesQuery,
+    cursor: ChangesCursor,
+    page: Page<'t>,
+    has_ended: bool,
+}
+
+impl Finder<'_> {
+    fn run(mut self) -> OpResult<ChangePage> {
+        loop {
+            self.page.charge();
+            match self.cursor.walk.pop() {
+                Some(dir) => self.walk(&dir)?,
+                None if self.query.old == 0 => self.next_name_of_inodes()?,
+                None => self.next_history_row()?,
+            }
+            if self.has_ended || self.page.is_full() {
+                break;
+            }
+        }
+
+        (InodeNo(self.cursor.file), self.cursor.offset) = self.page.unfinished;
+        let next = if self.has_ended { Bytes::new() } else { self.cursor.encode_to_vec().into() };
+        Ok(ChangePage { changes: self.page.changes, next })
+    }
+
+    fn push_walk(&mut self, dir: InodeNo, key: Vec<u8>) {
+        self.cursor.walk.push(WalkedDirectory { ino: dir.get(), key: key.into() });
+    }
+
+    /// Lists some entries of a directory that only one snapshot has, and at their end the directory.
+    fn walk(&mut self, walked: &WalkedDirectory) -> OpResult<()> {
+        let stage = self.cursor.stage();
+        let dir = InodeNo(walked.ino);
+        let side = self.page.side(stage)?;
+        let own_link = side.ancestry(dir)?.into_iter().next().ok_or(ErrorCode::ErrorInvalid)?;
+        let entries = side.entries(dir, walked.key.to_vec())?;
+
+        for (key, link) in entries.found {
+            let listed = self.page.add_name(stage, &link)?;
+            if listed == Listed::Wholly && !self.page.is_full() {
+                continue;
+            }
+
+            self.push_walk(dir, if listed == Listed::Partly { key } else { after_name(&key) });
+            if listed == Listed::NeedsWalk {
+                self.push_walk(link.ino, Vec::new());
+            }
+            return Ok(());
+        }
+
+        match entries.next {
+            Some(next) => self.push_walk(dir, next),
+            None => self.page.end_directory(stage, &own_link)?,
+        }
+        Ok(())
+    }
+
+    fn next_name_of_inodes(&mut self) -> OpResult<()> {
+        let index = usize::try_from(self.cursor.position).unwrap_or(usize::MAX);
+        let Some(ino) = self.query.inodes.get(index).copied().map(InodeNo) else {
+            self.has_ended = true;
+            return Ok(());
+        };
+
+        let side = self.page.side(Action::Added)?;
+        let is_inside = side.locate(ino)?.is_some();
+        let Some(link) = side.link_from(ino, self.cursor.key.to_vec())?.filter(|_| is_inside) else {
+            self.cursor.position += 1;
+            self.cursor.key.clear();
+            return Ok(());
+        };
+        let Some(parent) = side.locate(link.dir)? else {
+            self.cursor.key = keys::parents_after(ino, link.dir).0.into();
+            return Ok(());
+        };
+
+        if self.page.add_name(Action::Added, &link)? != Listed::Partly {
+            self.page.end_directory(Action::Added, &parent)?;
+            self.cursor.key = after_name(&keys::parent(ino, link.dir, &link.name)).into();
+        }
+        Ok(())
+    }
+
+    fn next_history_row(&mut self) -> OpResult<()> {
+        let stage = self.cursor.stage();
+        let table = if matches!(stage, Action::Removed | Action::Added) { tag::DENTRY } else { tag::INODE };
+        let id = self.cursor.position;
+        let ids = self.page.ids();
+        if !ids.contains(&id) {
+            return self.next_id();
+        }
+
+        let from = self.cursor.key.to_vec().clamp(vec![table], vec![table + 1]);
+        let range = (history_by_id(id, &from), history_by_id(id, &[table + 1]));
+        let row_key = |key: &[u8], _: &[u8]| Ok(keys::tail(key, 1).unwrap_or_default().to_vec());
+        let Some(key) = self.tx.collect(&range, 1, row_key)?.pop() else { return self.next_id() };
+
+        // All rows of another inode are passed at once, so the cursor never shows a name of another tree.
+        let owner = InodeNo(number(&key, 0)?);
+        if !self.page.is_in_both(owner)? {
+            self.cursor.key = keys::after(&keys::key(table, &[owner.get()], &[])).into();
+            return Ok(());
+        }
+        if table == tag::DENTRY {
+            self.page.side(Action::Removed)?.ancestry(owner)?;
+            self.page.side(Action::Added)?.ancestry(owner)?;
+        }
+
+        let first_change = AsOf { tx: self.tx, id: ids.start }.history_row(&key)?;
+        let listed = match table {
+            _ if first_change.is_none_or(|(first, _)| first != id) => Listed::Wholly,
+            tag::DENTRY => self.compare_entry(stage, &key)?,
+            _ => self.page.add_inode(stage, owner)?,
+        };
+
+        self.cursor.key = if listed == Listed::Partly { key } else { keys::successor(&key) }.into();
+        Ok(())
+    }
+
+    fn compare_entry(&mut self, stage: Action, key: &[u8]) -> OpResult<Listed> {
+        let old = self.page.side(Action::Removed)?.rows.get(key)?;
+        let new = self.page.side(Action::Added)?.rows.get(key)?;
+        let own = if stage == Action::Removed { &old } else { &new };
+        let Some(value) = own.as_ref().filter(|_| old != new) else { return Ok(Listed::Wholly) };
+
+        let link = Link::of_entry(key, value)?;
+        let listed = self.page.add_name(stage, &link)?;
+        if listed == Listed::NeedsWalk {
+            self.push_walk(link.ino, Vec::new());
+        }
+        Ok(listed)
+    }
+
+    /// Ids are read downwards, because the release of a snapshot moves its rows to lower ones meanwhile.
+    fn next_id(&mut self) -> OpResult<()> {
+        let ids = self.page.ids();
+        let below = self.cursor.position.clamp(ids.start, ids.end);
+        self.cursor.key.clear();
+        if let Some((key, _)) = self.tx.last(&history_by_id(ids.start, &[]), &history_by_id(below, &[]))? {
+            self.cursor.position = number(&key, 0)?;
+            return Ok(());
+        }
+
+        self.cursor.position = u64::MAX;
+        match self.cursor.stage() {
+            Action::Removed => self.cursor.set_stage(Action::Permissions),
+            Action::Permissions => self.cursor.set_stage(Action::Added),
+            Action::Added => self.cursor.set_stage(Action::Updated),
+            Action::Updated => self.has_ended = true,
+        }
+        Ok(())
+    }
+}

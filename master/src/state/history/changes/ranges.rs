@@ -1,0 +1,121 @@
+//! The byte ranges in which a file differs between two snapshots, and its xattrs.
+//!
+//! Bytes are equal if both snapshots map them to the same place of one chunk. Compaction moves the slices of
+//! both alike, so it makes no difference.
+
+use crate::state::history::keys::{history_in, split_history};
+use crate::state::keys;
+use crate::state::kv::Tx;
+use crate::state::ops::data::slices::{self, Placed};
+use crate::state::rows::{Inode, number};
+use bytes::Bytes;
+use dfs_proto::v1::{Envelope, XattrValue};
+use dfs_proto::{ByteOffset, InodeNo};
+use std::io;
+use std::ops::{ControlFlow, Range};
+
+/// The history rows that one search for a changed slice reads.
+const SEARCH_ROWS: usize = if cfg!(test) { 2 } else { 32 };
+/// The most that a change carries of an inode's xattrs.
+const XATTR_BYTES_MAX: usize = 32 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Equal,
+    Data,
+    Hole,
+}
+
+/// What a snapshot has at an offset, and up to where.
+#[derive(Clone, Copy, PartialEq)]
+struct Mapping {
+    place: Option<(u64, u64, Option<Envelope>)>,
+    end: u64,
+}
+
+impl Mapping {
+    /// `next`: the first slice that ends after `at`.
+    fn at(at: u64, next: Option<Placed>) -> Self {
+        match next {
+            Some((ByteOffset(start), row)) if start <= at => Self {
+                place: Some((row.chunk, row.chunk_offset + (at - start), row.envelope)),
+                end: start + row.length,
+            },
+            later => Self { place: None, end: later.map_or(u64::MAX, |(start, _)| start.get()) },
+        }
+    }
+}
+
+pub struct Comparison<'c> {
+    pub tx: &'c Tx<'c>,
+    pub ino: InodeNo,
+    pub old: Option<&'c Inode>,
+    pub new: &'c Inode,
+    /// The ids of the history rows that lie between the snapshots.
+    pub ids: Range<u64>,
+}
+
+impl Comparison<'_> {
+    /// Compares the bytes at an offset. Returns up to where the verdict holds.
+    pub fn step(&self, at: u64) -> io::Result<(Verdict, u64)> {
+        let size = self.new.attr.size;
+        let is_beyond_old = self.old.is_none_or(|old| at >= old.attr.size);
+        if is_beyond_old && self.new.mapped.get() == size {
+            return Ok((Verdict::Data, size));
+        }
+
+        // Defragmentation replaces slices, but leaves the version.
+        if self.old.is_some_and(|old| old.attr.version == self.new.attr.version) {
+            return Ok((Verdict::Equal, size));
+        }
+
+        let old = self.old.map_or(Ok(Mapping::at(at, None)), |old| self.mapping(old, at))?;
+        let new = self.mapping(self.new, at)?;
+        let end = old.end.min(new.end).min(size);
+        Ok(match new.place {
+            // No slice that began earlier reaches further, so the next difference begins with a changed row.
+            _ if old == new => (Verdict::Equal, self.next_changed_slice(end)?.min(size)),
+            place if place == old.place => (Verdict::Equal, end),
+            Some(_) => (Verdict::Data, end),
+            None => (Verdict::Hole, end),
+        })
+    }
+
+    fn mapping(&self, file: &Inode, at: u64) -> io::Result<Mapping> {
+        let next =
+            slices::overlapping(self.tx, file.ino(), ByteOffset(at), ByteOffset(file.attr.size), 1)?.pop();
+        Ok(Mapping::at(at, next))
+    }
+
+    /// An offset below which no slice from `from` on has changed.
+    fn next_changed_slice(&self, from: u64) -> io::Result<u64> {
+        let (first, end) = keys::slices(self.ino, ByteOffset(from), ByteOffset(u64::MAX));
+        let rows = self.tx.collect(&history_in(&first, &end), SEARCH_ROWS, |key, _| {
+            let (slice, id) = split_history(key)?;
+            Ok((number(slice, 1)?, id))
+        })?;
+
+        let changed = rows.iter().find(|(_, id)| self.ids.contains(id));
+        Ok(changed.or(rows.get(SEARCH_ROWS - 1)).map_or(u64::MAX, |(offset, _)| *offset))
+    }
+}
+
+/// None: they are too large.
+pub fn xattrs(tx: &Tx<'_>, inode: &Inode) -> io::Result<Option<Vec<XattrValue>>> {
+    let mut found: Vec<XattrValue> = Vec::new();
+    if inode.attr.bare && !inode.attr.has_acl && !inode.attr.has_default_acl {
+        return Ok(Some(found));
+    }
+
+    let (from, to) = keys::xattrs(inode.ino());
+    let mut bytes = 0;
+    tx.scan(&from, &to, &mut |key, value| {
+        let (name, _) = keys::xattr_name(key).unwrap_or_default();
+        let earlier_parts = found.pop_if(|last| last.name == name).unwrap_or_default().value;
+        let value = Bytes::from([&earlier_parts[..], value].concat());
+        bytes += key.len() + value.len();
+        found.push(XattrValue { name: Bytes::copy_from_slice(name), value });
+        if bytes > XATTR_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok((bytes <= XATTR_BYTES_MAX).then_some(found))
+}
