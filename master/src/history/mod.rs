@@ -2,6 +2,7 @@
 
 mod allowances;
 mod early_purge;
+pub mod mirror_status;
 mod schedule;
 mod trash_expiry;
 mod trash_index;

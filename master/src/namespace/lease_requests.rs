@@ -1,5 +1,6 @@
 //! Lease requests: a session asks for leases that other sessions must return first.
 
+use super::confinement::mirrors;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::queries::{self, Read, ReadOp, gone};
@@ -84,6 +85,10 @@ fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<
     }
 
     let attr = attr?;
+    if needs_open_for_writing {
+        mirrors::check_writable(link, ino)?;
+    }
+
     if link.namespace.tables().leases.is_full(link.session, ino) {
         // Only the writer of a file cannot do without a lease, and retries.
         let retries = kind == Kind::Write && attr.kind() != v1::Kind::Dir;

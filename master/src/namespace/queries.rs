@@ -1,6 +1,7 @@
 //! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and
 //! grants leases on what it returns.
 
+use super::confinement::{WRITE, mirrors};
 use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, opened};
 use super::locks::table::{Owner, Range};
@@ -61,6 +62,17 @@ pub enum ReadOp {
 impl ReadOp {
     fn lists_view(&self) -> bool {
         matches!(self, Self::Query(Query { op: Some(query::Op::ReadDir(op)) }) if !InodeNo(op.ino).is_live())
+    }
+
+    /// The inode that it asks to write.
+    fn written(&self) -> Option<InodeNo> {
+        match self {
+            Self::Hold(hold::Op::Open(open)) => open.write.then_some(InodeNo(open.ino)),
+            Self::Query(Query { op: Some(query::Op::Access(access)) }) => {
+                (access.mask & WRITE != 0).then_some(InodeNo(access.ino))
+            }
+            Self::Query(_) | Self::Hold(_) => None,
+        }
     }
 
     /// The others never wait for a turn: a release of locks must not fall behind a later request.
@@ -364,7 +376,9 @@ fn try_answer(
         ReadOp::Hold(hold::Op::Open(open)) => link.confinement().check_reachable(InodeNo(open.ino)),
         ReadOp::Hold(_) => Ok(()),
     };
-    if let Err(error) = allowed {
+    if let Err(error) =
+        allowed.and_then(|()| read.op.written().map_or(Ok(()), |ino| mirrors::check_writable(link, ino)))
+    {
         return Ok(Shown::new(failed(error), seen));
     }
 
@@ -474,6 +488,10 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
                 answer.body = Some(Body::NameChanges(v1::NameChanges { changes }));
             }
 
+            if matches!(&query.op, Some(query::Op::Tree(op)) if op.mirrors) {
+                mirrors::complete_report(link, &mut answer);
+            }
+
             // A write-only open may see the file's layout (for lseek), but gets no token to read it.
             if reads {
                 add_tokens(link, query, &mut answer);
@@ -535,7 +553,7 @@ fn lease_returned_inodes(
         _ => None,
     };
     let uncovered = match &answer.body {
-        Some(Body::DirPage(page)) if taken.is_some() => write_grants::with_own_quotas(link, page),
+        Some(Body::DirPage(page)) if taken.is_some() => write_grants::with_own_rules(link, page),
         _ => Vec::new(),
     };
 

@@ -1,6 +1,7 @@
-//! Where a session may hold write leases: only where neither a quota nor the depth limit can refuse what it
+//! Where a session may hold write leases: only where no quota, mirror or depth limit can refuse what it
 //! acknowledges under them.
 
+use super::confinement::mirrors;
 use super::link::SessionLink;
 use super::{quotas, write_barrier};
 use crate::state::usage::{self, depth};
@@ -20,13 +21,16 @@ const RECALL_WAIT: Duration = Duration::from_secs(60);
 
 pub fn may_lease_directory(link: &SessionLink, dir: InodeNo) -> bool {
     depth::of(&*link.namespace.kv(), dir).is_ok_and(|depth| depth <= LEASED_DEPTH_MAX)
+        && mirrors::check_writable(link, dir).is_ok()
         && quotas::may_buffer(link, dir)
 }
 
-/// The subdirectories in a listing that the reservations for their parent do not cover.
-pub fn with_own_quotas(link: &SessionLink, page: &v1::DirPage) -> Vec<InodeNo> {
+/// The subdirectories in a listing that the reservations for their parent do not cover, or that are a
+/// mirror's target.
+pub fn with_own_rules(link: &SessionLink, page: &v1::DirPage) -> Vec<InodeNo> {
     let dirs = page.entries.iter().filter(|entry| entry.kind() == Kind::Dir).map(|entry| InodeNo(entry.ino));
-    dirs.filter(|dir| usage::has_own_quotas(&*link.namespace.kv(), *dir).unwrap_or(true)).collect()
+    let has_own_quotas = |dir| usage::has_own_quotas(&*link.namespace.kv(), dir).unwrap_or(true);
+    dirs.filter(|dir| has_own_quotas(*dir) || mirrors::check_writable(link, *dir).is_err()).collect()
 }
 
 /// What a mutation means for the existing write leases.

@@ -70,6 +70,9 @@ impl Source for Supervisor<Subsystems> {
         sessions(scrape, &term);
         super::backups::scrape(scrape, &term);
         crate::space::report::scrape(scrape, &term.chunks);
+        if let Ok(mirrors) = super::overview::mirrors(&term) {
+            mirrors.scrape(scrape);
+        }
         if let Err(error) = quotas(scrape, &term).and_then(|()| audit(scrape, &term)) {
             store_failed("collecting metrics", &error);
         }

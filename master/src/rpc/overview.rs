@@ -2,6 +2,7 @@
 
 use super::admin::AdminService;
 use super::{gate, status};
+use crate::history::mirror_status::MirrorStatus;
 use crate::leader::redirect_to_leader;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{self, OverviewReply, OverviewRequest};
@@ -32,6 +33,9 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
 
     status.warnings.extend(crate::space::report::warnings(&term.chunks));
     overview.space = crate::space::report::collect(&term.chunks);
+    status
+        .warnings
+        .extend(mirrors(term).map_or_else(|error| vec![error.to_string()], |found| found.warnings()));
 
     if request.sessions {
         status.sessions = status::sessions(term, |_| true);
@@ -47,4 +51,8 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
         super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?;
     overview.status = Some(status);
     Ok(overview)
+}
+
+pub(super) fn mirrors(term: &Subsystems) -> dfs_proto::FsResult<MirrorStatus> {
+    MirrorStatus::read(&*term.leader.kv(), term.leader.master.clock.reading().now_ms)
 }

@@ -69,6 +69,8 @@
 //! 50   directory, account                      Quota of a user or a group
 //! 51   identity                                LockGrant
 //! 52   identity, seconds since 1970            LockCharge: the sum of those that end then
+//! 53   0 or, once promoted, 1; directory       MirrorRow, of a mirror's target
+//! 54   directory, snapshot name                MirrorHold, at a mirror's source
 //! 47   subject, number / 64, retention         8 bytes: a bitmap of the trash entries of a path or directory
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
@@ -117,6 +119,8 @@ pub mod tag {
     pub const OWNER_QUOTA: u8 = 0x50;
     pub const LOCK_GRANT: u8 = 0x51;
     pub const LOCK_CHARGE: u8 = 0x52;
+    pub const MIRROR: u8 = 0x53;
+    pub const MIRROR_HOLD: u8 = 0x54;
     pub const SNAPSHOT: u8 = 0x23;
     pub const SNAPSHOT_ROOT: u8 = 0x24;
     pub const SNAPSHOT_NAME: u8 = 0x25;

@@ -57,6 +57,7 @@ pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
 pub use ops::history::trim;
 pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots};
+pub use ops::mirrors;
 pub use ops::namespace::{storage_policy, trash};
 pub use ops::object_lock;
 pub use query::{
@@ -212,11 +213,14 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
             };
 
             let answer = dedup::once(state, command, |state| {
+                let fence_check = op.op.as_ref().map(|op| mirrors::fence::check(state, by.session, op));
+                let fence_check = answered(fence_check.unwrap_or(Ok(false)))?;
+                let is_mirroring = matches!(fence_check, Ok(true));
                 let audited = audit::change::Change::begin(state, command, op)?;
                 let now = state.now;
                 state.now = by.behind.and_then(|behind| past(behind.made, now)).unwrap_or(now);
 
-                if succession::needs_preparation(state, &by, op)? {
+                if fence_check.is_ok() && succession::needs_preparation(state, &by, op)? {
                     // The mutation itself reports a refusal.
                     let _refused =
                         attempt(state, command, |state| succession::prepare(state, &by, command, op))?;
@@ -231,12 +235,16 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                             state.reached.entry(by.session).or_default(),
                         )?;
                     }
+                    fence_check.clone()?;
+
                     // Only for the operation itself: snapshots preserve the rows as they are.
                     state.tx.ctime_limit = state.ctime_limit();
+                    state.tx.is_mirroring = is_mirroring;
                     let result = apply_mutation(state, &by, op).and_then(|mut answer| {
                         succession::complete(state, &by, op, &mut answer).map(|()| answer)
                     });
                     state.tx.ctime_limit = None;
+                    state.tx.is_mirroring = false;
                     result
                 });
 
@@ -248,7 +256,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                 if access::scope::outdates_reached(&body) {
                     state.reached.clear();
                 }
-                audited.map_or(Ok(()), |change| change.end(state, &body))?;
+                audited.map_or(Ok(()), |change| change.end(state, &body, is_mirroring))?;
                 Ok(v1::Answer { body: Some(body) })
             })?;
             Ok(Applied::Answer(answer))

@@ -2,10 +2,11 @@
 
 use super::access::view_scope;
 use super::context::{directory, find_dentry};
-use super::history::views;
+use super::history::{changes, views};
 use super::keys;
 use super::kv::{Kv, Tx, at_one_moment};
 use super::ops::data::slices;
+use super::ops::mirrors;
 use super::ops::namespace::xattr;
 use super::permissions::{self, EXEC, READ};
 use super::rows::{Inode, OpResult, answered, corrupt, decode, number, refused};
@@ -76,6 +77,12 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
             )?))
         }
         Some(Op::StatFs(_)) => Ok(reader.stat_fs()),
+        Some(Op::Tree(v1::TreeQuery { ino, cursor, changes: Some(query), .. })) => {
+            Ok(Body::Data(changes::page(tx, cred, InodeNo(*ino), query, cursor)?.compressed()?))
+        }
+        Some(Op::Tree(op)) if op.mirrors => {
+            mirrors::report::answer(tx, &reader.cluster, cred, InodeNo(op.ino))
+        }
         Some(Op::Tree(op)) if op.accounts.is_some() => {
             super::usage::report::answer(tx, &reader.cluster, cred, op).map(Body::Quotas)
         }

@@ -118,6 +118,7 @@ impl Tx<'_> {
         let Some(row) = self.row::<v1::InodeRow>(&key)? else { return Ok(None) };
 
         let mut inode = Inode::from_row(&key, row)?;
+        inode.ignores_flags = self.is_mirroring && inode.object_lock.is_none();
         if let Some(limit) = self.ctime_limit
             && inode.attr.ctime.is_some_and(|ctime| ctime.key() > limit.latest.key())
         {
@@ -208,6 +209,8 @@ pub struct Inode {
     /// See `ops/edits.rs`.
     pub is_overwritten: bool,
     pub backdated_edits: u64,
+    /// Not stored. A mirror must follow its source also where the copy is immutable or append-only.
+    pub ignores_flags: bool,
 }
 
 impl Inode {
@@ -228,6 +231,7 @@ impl Inode {
             object_lock: None,
             is_overwritten: false,
             backdated_edits: 0,
+            ignores_flags: false,
         }
     }
 
@@ -250,6 +254,7 @@ impl Inode {
             object_lock: row.object_lock,
             is_overwritten: row.is_overwritten,
             backdated_edits: row.backdated_edits,
+            ignores_flags: false,
         })
     }
 
@@ -299,7 +304,7 @@ impl Inode {
     }
 
     pub fn has_flag(&self, flag: u32) -> bool {
-        self.attr.flags & flag != 0
+        self.attr.flags & flag != 0 && !self.ignores_flags
     }
 
     /// Records a change of the inode's metadata, not of its content.

@@ -5,6 +5,7 @@
 //! mutations again.
 
 mod bounds;
+pub mod mirrors;
 mod rule;
 mod safeguards;
 
@@ -20,7 +21,7 @@ use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, Scope, hold, mutation, 
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 
 /// The write bit of an access mask.
-const WRITE: u32 = 2;
+pub const WRITE: u32 = 2;
 /// The most access times in one request, each of which costs a walk to the root.
 const TOUCHES_MAX: usize = 1024;
 
@@ -190,7 +191,8 @@ impl<'c> Confinement<'c> {
             _ if !self.rule.is_restricted() => false,
             request::Op::Mutation(v1::Mutation { op: Some(op) }) => {
                 self.check_subtree(op, resolved)?;
-                !matches!(op, mutation::Op::Touch(_))
+                let is_mirror_snapshot = matches!(op.mirror_op(), Some(v1::mirror_change::Op::Hold(_)));
+                !is_mirror_snapshot && !matches!(op, mutation::Op::Touch(_))
             }
             request::Op::Query(v1::Query { op: Some(query::Op::Access(access)) }) => access.mask & WRITE != 0,
             request::Op::Hold(v1::Hold { op: Some(op) }) => match op {

@@ -2,6 +2,7 @@
 //! neither.
 
 use crate::leader::{LeaderResult, store_failed};
+use crate::namespace::confinement::mirrors;
 use crate::namespace::link::SessionLink;
 use crate::namespace::write_barrier::{Barrier, Pass};
 use crate::namespace::{charges, recall_guard};
@@ -9,7 +10,7 @@ use crate::state::kv::{Tx, at_one_moment};
 use crate::state::{self, Applied, feature_level, snapshots};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
-use dfs_proto::v1::{self, Answer, Cred, Timestamp, command};
+use dfs_proto::v1::{self, Answer, Cred, Timestamp, command, mirror_change, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 
 /// What a mutation holds until it is applied.
@@ -26,23 +27,31 @@ pub async fn admit(
     seq: u64,
     earlier: &[v1::EarlierSession],
 ) -> LeaderResult<Admission> {
-    let needs_pass = match op {
-        Op::Tree(v1::TreeChange { ino, op: Some(change), .. }) if Barrier::is_needed(change) => {
-            super::ended(link, earlier).await;
-            drop(recall_guard::see(link, InodeNo(*ino)).await?);
-            // In this order: the first attempt of a repeated request may be applied at any time.
-            let outcome = dry_run(link, op, cred);
-            let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
-
-            if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) {
-                return Ok(Admission::default());
-            }
-            outcome?;
-            check_lock(link, InodeNo(*ino), change)?;
-
-            let barrier = Barrier::raise(&link.namespace, InodeNo(*ino), change).await?;
-            return Ok(Admission { barrier: Some(barrier), _pass: None });
+    if let Some((dir, change)) = barrier_of(op) {
+        super::ended(link, earlier).await;
+        if let Some(mirror_change::Op::Claim(claim)) = op.mirror_op() {
+            mirrors::check_claim(link, dir, claim)?;
         }
+        drop(recall_guard::see(link, dir).await?);
+
+        // In this order: the first attempt of a repeated request may be applied at any time.
+        let outcome = dry_run(link, op, cred);
+        let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+        if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) {
+            return Ok(Admission::default());
+        }
+
+        outcome?;
+        check_lock(link, dir, change)?;
+        let barrier = Barrier::raise(&link.namespace, dir, change).await?;
+        // Another claim may have had the barrier first.
+        if let Some(mirror_change::Op::Claim(claim)) = op.mirror_op() {
+            mirrors::check_claim(link, dir, claim)?;
+        }
+        return Ok(Admission { barrier: Some(barrier), _pass: None });
+    }
+
+    let needs_pass = match op {
         Op::Rename(rename) => rename.parent != rename.new_parent,
         Op::SetAttr(set) => set.size.is_some(),
         Op::Link(_) | Op::Fallocate(_) => true,
@@ -64,9 +73,22 @@ pub async fn admit(
     })
 }
 
+/// The directory and the change for which a mutation needs a barrier.
+fn barrier_of(op: &Op) -> Option<(InodeNo, &tree_change::Op)> {
+    /// A claim ends all write leases in the tree, as a new quota does.
+    static AS_FOR_QUOTA: tree_change::Op = tree_change::Op::SetQuota(v1::Quota { bytes: None, files: None });
+
+    let Op::Tree(tree) = op else { return None };
+    let change = match op.mirror_op() {
+        Some(mirror_change::Op::Claim(_)) => &AS_FOR_QUOTA,
+        _ => tree.op.as_ref().filter(|change| Barrier::is_needed(change))?,
+    };
+    Some((InodeNo(tree.ino), change))
+}
+
 /// The state machine compares a snapshot's lock with the state's time, which a wrong clock may have advanced.
-fn check_lock(link: &SessionLink, dir: InodeNo, change: &v1::tree_change::Op) -> FsResult<()> {
-    let v1::tree_change::Op::DeleteSnapshot(name) = change else { return Ok(()) };
+fn check_lock(link: &SessionLink, dir: InodeNo, change: &tree_change::Op) -> FsResult<()> {
+    let tree_change::Op::DeleteSnapshot(name) = change else { return Ok(()) };
     let hash_key = link.namespace.leader.master.cluster()?.hash_key.as_ref().try_into().unwrap_or_default();
     let row = at_one_moment(&*link.namespace.kv(), |kv| snapshots::find(&Tx::new(kv), &hash_key, dir, name))
         .map_err(|error| store_failed("reading a snapshot", &error))?;

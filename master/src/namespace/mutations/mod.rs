@@ -9,6 +9,7 @@ mod overtaken;
 mod steps;
 mod trash;
 
+use super::confinement::mirrors;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
@@ -81,6 +82,10 @@ async fn try_mutate(
     if earlier.len() > EARLIER_SESSIONS_MAX {
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
         return Err(error.into());
+    }
+
+    if let Some(op) = &mut mutation.op {
+        mirrors::stamp(&link, op);
     }
 
     let Some(op) = &mutation.op else { return Ok(not_understood(seq)) };

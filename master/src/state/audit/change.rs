@@ -34,6 +34,7 @@ impl<'c> Change<'c> {
             | Op::Touch(_)
             | Op::ReserveInos(_)
             | Op::Tree(v1::TreeChange { op: Some(tree_change::Op::KeepVersion(_)), .. }) => return Ok(None),
+            Op::Tree(_) if op.is_mirror_progress() => return Ok(None),
             Op::Rename(rename) if names_one_inode(s, rename)? => return Ok(None),
             Op::Commit(commit) if commit.only_decides() => return Ok(None),
             Op::Commit(commit) => commit.slices.iter().map(|slice| slice.file_offset).min(),
@@ -64,8 +65,9 @@ impl<'c> Change<'c> {
         }))
     }
 
-    /// Adds the record, unless the result shows that nothing has changed.
-    pub fn end(self, s: &mut ApplyContext<'_>, result: &Body) -> io::Result<()> {
+    /// Adds the record, unless the result shows that nothing has changed. A mirror loses no file, because
+    /// its snapshots keep what it replaces.
+    pub fn end(self, s: &mut ApplyContext<'_>, result: &Body, is_mirroring: bool) -> io::Result<()> {
         let loss = |cause: Cause, attr: Option<Attr>| {
             let attr = attr
                 .filter(|attr| attr.kind() == Kind::File && (cause != Cause::Removed || attr.nlink == 0))?;
@@ -114,7 +116,7 @@ impl<'c> Change<'c> {
             new_path,
             detail,
             ino,
-            loss,
+            loss: loss.filter(|_| !is_mirroring),
             ..AuditRecord::default()
         });
 

@@ -6,6 +6,7 @@ use crate::state::history::keys::{handover_by_age, history_by_id, snapshot, spli
 use crate::state::history::trash::{index, read_row};
 use crate::state::keys::{self, tag};
 use crate::state::ops::data::prepared;
+use crate::state::ops::mirrors;
 use crate::state::ops::namespace::orphan::Orphan;
 use crate::state::read::pending_change_version;
 use crate::state::retention;
@@ -106,6 +107,8 @@ tables! {
     /// The rows of the indexes by root and by name.
     snapshot_index: (Key, Vec<u8>),
     deleted_snapshots: u64,
+    /// A mirror's target, and whether it needs a fence.
+    mirrors: (u64, bool),
     /// The inodes that are marked as having snapshots.
     snapshot_owners: u64,
     /// The keys that the history rows need in the index by id, and those that it has.
@@ -451,6 +454,15 @@ impl Found {
                     return Err(corrupt(key, "an identity under another key"));
                 }
             }
+            Some(tag::MIRROR) => {
+                let dir = number(key, 1)?;
+                let state = decode::<v1::MirrorRow>(key, value)?.state();
+                if mirrors::key(InodeNo(dir), state) != key {
+                    return Err(corrupt(key, "a mirror under the key of another state"));
+                }
+                self.tables.mirrors.push(&(dir, state != v1::mirror_row::State::Promoted));
+            }
+            Some(tag::MIRROR_HOLD) => decode::<v1::MirrorHold>(key, value).map(drop)?,
             Some(tag::LOCK_GRANT) => decode::<v1::LockGrant>(key, value).map(drop)?,
             Some(tag::LOCK_CHARGE) => {
                 let bytes = decode::<v1::LockCharge>(key, value)?.bytes;

@@ -161,6 +161,8 @@ pub struct Tx<'k> {
     undo: Vec<(Key, Option<Write>)>,
     /// Applies to the inodes that are read.
     pub(super) ctime_limit: Option<CtimeLimit>,
+    /// A mirror is changing its own target.
+    pub(super) is_mirroring: bool,
 }
 
 /// An inode's times never fall below its ctime. One from before a rewind would keep them in the future.
@@ -174,7 +176,7 @@ pub struct CtimeLimit {
 impl<'k> Tx<'k> {
     /// A transaction without writes.
     pub fn new(base: &'k dyn Kv) -> Self {
-        Self { base, writes: WriteSet::new(), undo: Vec::new(), ctime_limit: None }
+        Self { base, writes: WriteSet::new(), undo: Vec::new(), ctime_limit: None, is_mirroring: false }
     }
 
     /// The key's value, as this transaction sees it.

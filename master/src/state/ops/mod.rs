@@ -7,6 +7,7 @@ pub(crate) mod data;
 pub mod dormancy;
 pub(crate) mod edits;
 pub(crate) mod history;
+pub mod mirrors;
 pub(crate) mod namespace;
 pub mod object_lock;
 pub(crate) mod session;

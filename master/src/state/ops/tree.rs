@@ -7,6 +7,7 @@ use crate::state::keys::tag;
 use crate::state::ops::history::{
     charge, handovers, placement, preserve, release, snapshots, trim, versions,
 };
+use crate::state::ops::mirrors;
 use crate::state::ops::namespace::trash;
 use crate::state::rows::{OpResult, refused};
 use crate::state::usage::{self, accounting, policy};
@@ -21,10 +22,17 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
     }
 
     let inode = s.tx.inode(InodeNo(change.ino))?;
+    if let Some(mirror) = &change.mirror {
+        return mirrors::change(s, by, inode, mirror, change.op.as_ref());
+    }
+
     match &change.op {
         Some(Op::CreateSnapshot(op)) => return snapshots::create(s, by, inode, op),
         Some(Op::PurgeTrash(op)) => return trash::purge(s, op, Some((by.cred, by.root))),
-        Some(Op::DeleteSnapshot(name)) => snapshots::delete(s, by, inode, name)?,
+        Some(Op::DeleteSnapshot(name)) => {
+            mirrors::holds::note_deletion(s, inode.ino(), name)?;
+            snapshots::delete(s, by, inode, name)?;
+        }
         Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
         Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
         Some(Op::SetQuota(op)) => match change.settings_from {

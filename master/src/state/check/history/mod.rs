@@ -7,11 +7,13 @@ use super::found::Tables;
 use super::{Found, Subject, Violations};
 use crate::state::keys;
 use crate::state::sort::{Decode, Encode, Table};
+use std::collections::BTreeSet;
 
 pub fn check(found: &mut Found, violations: &mut Violations) {
     allowances::check(found, violations);
     snapshots::check(found, violations);
     check_history_rows(&found.tables, violations);
+    check_mirrors(found, violations);
 
     // Expiry removes a superfluous row of this index.
     for key in difference(&found.tables.handovers, &found.tables.handover_index) {
@@ -55,5 +57,19 @@ fn check_history_rows(tables: &Tables, violations: &mut Violations) {
     for (holder, at) in symmetric_difference(&tables.holder_slices, &tables.held) {
         let text = format!("the slice at {at} of holder {holder} and the history rows disagree");
         violations.push(&Subject::Nothing, text);
+    }
+}
+
+fn check_mirrors(found: &Found, violations: &mut Violations) {
+    let fences = found.cluster.tree.iter().flat_map(|tree| &tree.mirror_fences);
+    let mut fenced: BTreeSet<u64> = fences.map(|fence| fence.dir).collect();
+    let mut inodes = found.tables.inodes.read();
+    for (dir, needs_fence) in found.tables.mirrors.read() {
+        let agrees = fenced.remove(&dir) == needs_fence && inodes.contains(&dir);
+        violations.unless(agrees, &Subject::Nothing, || format!("directory {dir} and its mirror disagree"));
+    }
+
+    for dir in fenced {
+        violations.push(&Subject::Nothing, format!("directory {dir} is fenced, but has no mirror"));
     }
 }

@@ -177,7 +177,8 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
         orphan::delete(s, inode.ino());
     }
 
-    if inode.attr.nlink >= LINK_MAX {
+    // A mirror gives a file one more name during a pass.
+    if inode.attr.nlink >= LINK_MAX + u32::from(s.tx.is_mirroring) {
         return Err(ErrorCode::ErrorTooManyLinks.into());
     }
 

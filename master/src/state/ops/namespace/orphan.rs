@@ -5,6 +5,7 @@ use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
 use crate::state::ops::history::versions;
+use crate::state::ops::mirrors::fence;
 use crate::state::ops::namespace::trash;
 use crate::state::ops::object_lock;
 use crate::state::preallocation::Preallocation;
@@ -154,7 +155,7 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
         };
         let atime = if atime.key() > s.now.key() { s.now } else { atime };
         let read = v1::TouchItem { atime: Some(atime), ..*item };
-        if atime.nanos < 1_000_000_000 && inode.attr.was_read(&read) {
+        if atime.nanos < 1_000_000_000 && inode.attr.was_read(&read) && !fence::contains(s, inode.ino())? {
             s.tx.put_inode(&inode);
         }
     }

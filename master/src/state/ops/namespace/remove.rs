@@ -5,7 +5,7 @@ use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
 use crate::state::ops::history::alert_snapshots;
 use crate::state::ops::namespace::trash;
-use crate::state::ops::object_lock;
+use crate::state::ops::{mirrors, object_lock};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
@@ -70,6 +70,7 @@ pub fn lose_name(
     name: &[u8],
     deletion: &trash::Deletion<'_>,
 ) -> OpResult<()> {
+    mirrors::before_removal(s, inode)?;
     if inode.attr.has_snapshots {
         alert_snapshots::pass_up(s, inode, dir)?;
     }

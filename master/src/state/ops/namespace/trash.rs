@@ -94,7 +94,8 @@ pub(in crate::state) fn record(
     name: &[u8],
     deletion: &Deletion<'_>,
 ) -> io::Result<()> {
-    if !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_trash) {
+    // A mirror's snapshots keep what it removes.
+    if s.tx.is_mirroring || !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_trash) {
         return Ok(());
     }
 
