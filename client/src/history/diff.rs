@@ -17,6 +17,25 @@ pub enum Difference {
     Modified,
 }
 
+pub(super) fn shown(path: &[u8]) -> Vec<u8> {
+    if path.is_empty() { b".".to_vec() } else { path.to_vec() }
+}
+
+/// Whether two inodes differ in what a listing shows, apart from a directory's size and time.
+pub(super) fn attrs_differ(old: &Attr, new: &Attr) -> bool {
+    let summary = |attr: &Attr| {
+        (
+            attr.kind,
+            attr.mode,
+            attr.uid,
+            attr.gid,
+            attr.rdev,
+            (!is_dir(attr)).then_some((attr.size, attr.mtime)),
+        )
+    };
+    summary(old) != summary(new)
+}
+
 /// Snapshots keep the lower half of an inode's number.
 pub(super) fn is_same_inode(old: &Attr, new: &Attr) -> bool {
     (old.ino << 32, old.btime) == (new.ino << 32, new.btime)
@@ -24,11 +43,29 @@ pub(super) fn is_same_inode(old: &Attr, new: &Attr) -> bool {
 
 impl History<'_> {
     /// Compares two snapshots of a directory, or one with the directory. Returns relative paths in order.
+    /// Between two snapshots, its cost follows the differences.
     ///
     /// # Errors
     /// `ErrorAccess` for a directory that the user cannot read, and the session's.
     pub async fn diff(self, old: Attr, new: Attr) -> FsResult<Vec<(Vec<u8>, Difference)>> {
-        let mut pending = vec![(Vec::new(), Some(old), Some(new))];
+        if !InodeNo(old.ino).is_live() && !InodeNo(new.ino).is_live() {
+            match self.diff_by_change_list(old, new).await {
+                Err(error) if error.code == ErrorCode::ErrorNotSupported => {}
+                found => return found,
+            }
+        }
+
+        self.diff_by_walk(Vec::new(), Some(old), Some(new)).await
+    }
+
+    /// Compares everything at and below a path.
+    pub(super) async fn diff_by_walk(
+        self,
+        path: Vec<u8>,
+        old: Option<Attr>,
+        new: Option<Attr>,
+    ) -> FsResult<Vec<(Vec<u8>, Difference)>> {
+        let mut pending = vec![(path, old, new)];
         let mut found = Vec::new();
         while let Some((path, old, new)) = pending.pop() {
             let difference = match (&old, &new) {
@@ -45,8 +82,7 @@ impl History<'_> {
             }
 
             if let Some(difference) = difference {
-                let path = if path.is_empty() { b".".to_vec() } else { path };
-                found.push((path, difference));
+                found.push((shown(&path), difference));
             }
         }
 
@@ -62,17 +98,7 @@ impl History<'_> {
     }
 
     pub(super) async fn differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
-        let summary = |attr: &Attr| {
-            (
-                attr.kind,
-                attr.mode,
-                attr.uid,
-                attr.gid,
-                attr.rdev,
-                (!is_dir(attr)).then_some((attr.size, attr.mtime)),
-            )
-        };
-        if summary(old) != summary(new) {
+        if attrs_differ(old, new) {
             return Ok(true);
         }
 

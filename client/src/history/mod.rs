@@ -4,6 +4,7 @@
 //! caller's permissions, quotas and leases. It replaces each file atomically, but not the whole tree; an
 //! interrupted restore can be repeated.
 
+mod changes;
 mod clone;
 mod completeness;
 mod diff;
@@ -12,6 +13,7 @@ mod snapshot;
 mod trash;
 mod trash_listing;
 
+pub use changes::Change;
 pub use diff::Difference;
 pub use snapshot::NewFiles;
 pub use trash::Selection;
