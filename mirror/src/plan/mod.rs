@@ -1,0 +1,5 @@
+//! A mirror's decisions, without I/O.
+
+pub mod admission;
+pub mod names;
+pub mod retention;

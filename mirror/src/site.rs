@@ -1,0 +1,192 @@
+//! One end of a mirror: a directory, and the client that reaches it as root.
+
+use crate::error::{Error, Result};
+use bytes::Bytes;
+use dfs_client::history::History;
+use dfs_client::{Client, OpenFile, OpenFlags};
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{
+    self, Attr, ChangePage, ChangesQuery, Cred, ErrorCode, MirrorPass, MirrorRow, mirror_change, tree_change,
+};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use futures::Stream;
+use std::collections::BTreeMap;
+
+pub(crate) static ROOT: Cred = Cred { uid: 0, gid: 0, groups: Vec::new() };
+
+#[derive(Clone)]
+pub struct Site {
+    pub(crate) client: Client,
+    pub(crate) dir: InodeNo,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Snapshot {
+    pub root: Attr,
+    pub created_ms: u64,
+}
+
+/// What a mirror's decisions need to know about a directory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey {
+    pub cluster: String,
+    /// Its number in the whole cluster.
+    pub dir: u64,
+    pub has_entries: bool,
+    pub row: Option<MirrorRow>,
+    pub snapshots: BTreeMap<String, Snapshot>,
+    pub holds: BTreeMap<String, v1::MirrorHold>,
+}
+
+impl Survey {
+    /// Whether it has the very snapshot that a pass was copied from.
+    pub fn has_source_of(&self, pass: &MirrorPass) -> bool {
+        let found = self.snapshots.get(&pass.source_snapshot);
+        found.is_some_and(|found| {
+            (found.root.ino, found.created_ms) == (pass.source_root, pass.source_created_ms)
+        })
+    }
+}
+
+/// None: the call has failed with this code.
+pub(crate) fn unless<T>(code: ErrorCode, result: FsResult<T>) -> FsResult<Option<T>> {
+    match result {
+        Err(error) if error.code == code => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn creation(name: &str) -> tree_change::Op {
+    tree_change::Op::CreateSnapshot(v1::CreateSnapshot { name: name.to_owned().into(), ..Default::default() })
+}
+
+fn deletion(name: &str) -> tree_change::Op {
+    tree_change::Op::DeleteSnapshot(name.to_owned().into())
+}
+
+impl Site {
+    #[must_use]
+    pub const fn new(client: Client, dir: InodeNo) -> Self {
+        Self { client, dir }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.client.master().now().millis()
+    }
+
+    /// The state of the mirror whose target this is, or was.
+    pub async fn row(&self) -> FsResult<Option<MirrorRow>> {
+        Ok(own_row(&self.client.mirrors(&ROOT, self.dir).await?))
+    }
+
+    pub(crate) async fn survey(&self) -> FsResult<Survey> {
+        // In this order, a snapshot that is deleted meanwhile shows as present or as deleted.
+        let (snapshots, attr) = futures::try_join!(self.snapshots(), self.client.getattr(self.dir))?;
+        let report = self.client.mirrors(&ROOT, self.dir).await?;
+
+        let own = report.held.iter().filter(|held| held.dir == report.dir);
+        Ok(Survey {
+            cluster: self.client.cluster_id(),
+            dir: report.dir,
+            has_entries: attr.size > 0,
+            row: own_row(&report),
+            snapshots,
+            holds: own.filter_map(|held| Some((held.name.clone(), held.hold.clone()?))).collect(),
+        })
+    }
+
+    pub(crate) async fn snapshots(&self) -> FsResult<BTreeMap<String, Snapshot>> {
+        let listed = self.client.query_tree(&ROOT, self.dir, Topic::Snapshots, &[]).await?.snapshots;
+        let entry = |found: v1::Snapshot| {
+            let snapshot = Snapshot { root: found.attr?, created_ms: found.created?.millis() };
+            Some((String::from_utf8(found.name.into()).ok()?, snapshot))
+        };
+        Ok(listed.into_iter().filter_map(entry).collect())
+    }
+
+    pub(crate) async fn snapshot(&self, name: &str) -> FsResult<Snapshot> {
+        let gone = || FsError::new(ErrorCode::ErrorStale, format!("the snapshot {name} was deleted"));
+        self.snapshots().await?.remove(name).ok_or_else(gone)
+    }
+
+    pub(crate) async fn take_snapshot(&self, name: &str) -> FsResult<()> {
+        self.client.sync().await?;
+        self.client.change_tree(&ROOT, self.dir, creation(name)).await.map(drop)
+    }
+
+    pub(crate) async fn delete_snapshot(&self, name: &str) -> FsResult<()> {
+        unless(ErrorCode::ErrorNotFound, self.client.change_tree(&ROOT, self.dir, deletion(name)).await)
+            .map(drop)
+    }
+
+    /// Takes a snapshot of a source, which warns of it after `lag_max_s`.
+    pub(crate) async fn hold(&self, name: &str, lag_max_s: u64) -> FsResult<()> {
+        let hold = mirror_change::Op::Hold(v1::MirrorHold { lag_max_s, ..Default::default() });
+        self.client.change_mirror(&ROOT, self.dir, hold, Some(creation(name))).await
+    }
+
+    /// Deletes such a snapshot, unless it is locked or another identity's. The source warns of those.
+    pub(crate) async fn release(&self, name: &str) -> FsResult<()> {
+        let hold = mirror_change::Op::Hold(v1::MirrorHold::default());
+        let released = self.client.change_mirror(&ROOT, self.dir, hold, Some(deletion(name))).await;
+        unless(ErrorCode::ErrorNotPermitted, released).map(drop)
+    }
+
+    pub(crate) async fn find(&self, from: Attr, path: &[u8]) -> FsResult<Option<Attr>> {
+        History { client: &self.client, cred: &ROOT }.find_below(from, path).await
+    }
+
+    pub(crate) async fn with_file<T>(&self, ino: u64, work: impl AsyncFnOnce(&OpenFile) -> T) -> FsResult<T> {
+        let file =
+            self.client.open(&ROOT, InodeNo(ino), OpenFlags { read: true, ..OpenFlags::default() }).await?;
+        let result = work(&file).await;
+        self.client.release(file).await.map(|()| result)
+    }
+
+    /// The names of a changed inode's xattrs, in order.
+    pub(crate) async fn xattr_names(
+        &self,
+        inode: &Attr,
+        contents: &v1::ChangedContents,
+    ) -> Result<Vec<Bytes>> {
+        if contents.omits_xattrs {
+            return self.client.listxattr(&ROOT, InodeNo(inode.ino)).await.map_err(Error::Source);
+        }
+        Ok(contents.xattrs.iter().map(|xattr| xattr.name.clone()).collect())
+    }
+
+    pub(crate) async fn xattr(
+        &self,
+        inode: &Attr,
+        contents: &v1::ChangedContents,
+        name: &[u8],
+    ) -> Result<Bytes> {
+        match contents.xattrs.iter().find(|xattr| xattr.name == name) {
+            Some(listed) => Ok(listed.value.clone()),
+            None => self.client.getxattr(&ROOT, InodeNo(inode.ino), name).await.map_err(Error::Source),
+        }
+    }
+
+    /// The pages of a change list after a cursor. `bytes_max` gives that of each page, once it may be fetched.
+    pub(crate) fn pages(
+        &self,
+        query: ChangesQuery,
+        cursor: Bytes,
+        bytes_max: impl AsyncFn() -> u64 + Copy,
+    ) -> impl Stream<Item = FsResult<ChangePage>> {
+        futures::stream::try_unfold(Some(cursor), move |cursor| {
+            let query = query.clone();
+            async move {
+                let Some(cursor) = cursor else { return Ok(None) };
+                let query = ChangesQuery { bytes_max: bytes_max().await, ..query };
+                let page = self.client.snapshot_changes(&ROOT, self.dir, query, cursor).await?;
+                let next = Some(page.next.clone()).filter(|next| !next.is_empty());
+                Ok(Some((page, next)))
+            }
+        })
+    }
+}
+
+fn own_row(report: &v1::MirrorReport) -> Option<MirrorRow> {
+    report.targets.iter().find(|target| target.dir == report.dir)?.row.clone()
+}
