@@ -1,0 +1,64 @@
+//! Promotion: makes a target equal to one of its passes, and writable. It needs nothing from the source.
+
+use crate::claim::Claim;
+use crate::error::{Refusal, Result};
+use crate::plan::names::{Name, Role};
+use crate::site::Site;
+use dfs_env::Env;
+use dfs_proto::v1::mirror_row::State;
+use dfs_proto::v1::{MirrorClaim, MirrorPass, MirrorRow};
+
+/// Which state a promotion makes writable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Choice {
+    /// The last pass, which must be complete.
+    Last,
+    LastComplete,
+    LastEvenIfPartial,
+    /// The tree as the mirror has left it.
+    AsIs,
+}
+
+fn choose(row: &MirrorRow, choice: Choice) -> Result<Option<MirrorPass>, Refusal> {
+    match (choice, &row.last) {
+        (Choice::AsIs, _) => Ok(None),
+        (_, None) => Err(Refusal::NoPass),
+        (Choice::Last, Some(last)) if last.missing_files > 0 => Err(Refusal::NeedsChoice),
+        (Choice::LastComplete, _) => row.last_complete.clone().map(Some).ok_or(Refusal::NoCompletePass),
+        (_, last) => Ok(last.clone()),
+    }
+}
+
+/// Returns the pass that the tree now equals. A mirror that still runs loses its claim.
+pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<MirrorPass>> {
+    let row = target.row().await?.ok_or(Refusal::NoMirror)?;
+    if row.state() == State::Promoted {
+        return Err(Refusal::Promoted.into());
+    }
+    choose(&row, choice)?;
+
+    // The mirror may have finished another pass meanwhile.
+    let mut claim = Claim::take(target, MirrorClaim { first: None, displaces: true }).await?;
+    let mut chosen = choose(&claim.row, choice)?;
+    claim.keep_own_files().await?;
+    claim.row = MirrorRow { state: State::Promoting.into(), base: None, progress: None, ..claim.row };
+    claim.save().await?;
+
+    if let Some(pass) = &mut chosen {
+        *pass = claim.roll_back(env, pass.clone()).await?;
+        claim.row.last = Some(pass.clone());
+        if pass.missing_files == 0 {
+            claim.row.last_complete = Some(pass.clone());
+        }
+    }
+
+    for name in claim.target.snapshots().await?.keys() {
+        if Name::parse(name).is_some_and(|name| name.role == Role::Scratch) {
+            claim.target.delete_snapshot(name).await?;
+        }
+    }
+
+    claim.row = MirrorRow { state: State::Promoted.into(), error: String::new(), ..claim.row };
+    claim.save().await.map(|()| chosen)
+}
