@@ -1,0 +1,33 @@
+//! Mirrors: keeps a directory equal to snapshots of one in another cluster (I24).
+//!
+//! A mirror is a client of both clusters, and all its state is in the target cluster.
+//! `docs/design/mirrors.md` has the design.
+//!
+//! ```text
+//!   source   snapshot 1 ──── change list ────▶ snapshot 2          release 1
+//!                                 │                                    ▲
+//!   target   snapshot 1 ───────▶ tree ───────▶ snapshot 2 ──▶ save ────┘
+//! ```
+
+mod apply;
+mod claim;
+mod error;
+mod fetch;
+mod link;
+mod meter;
+mod missing;
+mod pass;
+mod plan;
+mod promote;
+mod run;
+mod site;
+mod verify;
+
+pub use error::{Error, Refusal, Result};
+pub use link::Link;
+pub use missing::MissingFile;
+pub use pass::PassReport;
+pub use promote::{Choice, promote};
+pub use run::{Mirror, Options, check_source, record_error};
+pub use site::Site;
+pub use verify::{Verified, verify};
