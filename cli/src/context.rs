@@ -48,6 +48,15 @@ impl Context {
         admin.into_iter().chain([config]).map(secured).collect()
     }
 
+    /// The settings with the credential for administration.
+    pub fn admin_config(&self) -> Result<ClientConfig> {
+        let config = self.config()?;
+        Ok(ClientConfig {
+            authority_file: self.admin_credential(&config).or(config.authority_file),
+            ..config
+        })
+    }
+
     /// On a master that is also a client: the admin credential, if this user can read it and has chosen
     /// neither a credential nor a settings file.
     fn admin_credential(&self, config: &ClientConfig) -> Option<PathBuf> {

@@ -29,6 +29,7 @@ mod ln;
 mod logs;
 mod ls;
 mod master;
+mod mirror;
 mod mkdir;
 mod mv;
 mod node;
@@ -38,6 +39,7 @@ mod restore_check;
 mod rm;
 mod set;
 mod snapshot;
+mod snapshot_diff;
 mod stat;
 mod status;
 mod storage;
@@ -142,6 +144,9 @@ enum Command {
     /// Take, compare, restore and schedule snapshots of directories
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// Copy a directory of another cluster into this one, once or continuously
+    #[command(subcommand)]
+    Mirror(mirror::Command),
     /// List and restore removed files
     #[command(subcommand)]
     Trash(trash::Command),
@@ -274,6 +279,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Quota(args) => {
             context.with_remote(async |remote| quota::run(&context, remote, args).await).await
         }
+        Command::Mirror(command) => Box::pin(mirror::run(&context, command)).await,
         Command::Status(args) => status::run(&context, args).await,
         Command::Health => health::run(&context).await,
         Command::Top(args) => top::run(&context, args).await,

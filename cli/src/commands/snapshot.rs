@@ -1,6 +1,6 @@
 //! `dfs snapshot`: takes, lists, compares, restores, locks, schedules and deletes snapshots of directories.
 
-use super::{restore_check, undo};
+use super::{restore_check, snapshot_diff, undo};
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, components, join};
@@ -10,7 +10,7 @@ use crate::{Result, arguments, format, json};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dfs_client::InodeNo;
-use dfs_client::history::{Difference, NewFiles, Target};
+use dfs_client::history::{NewFiles, Target};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
@@ -49,6 +49,9 @@ pub enum Command {
         /// Default: the directory as it is now
         #[arg(value_name = "B", value_parser = name())]
         new: Option<Bytes>,
+        /// List a rename as one line (R), and with --json the changed bytes of each file
+        #[arg(long, requires = "new")]
+        renames: bool,
     },
     /// Make a directory, or one path in it, equal to a snapshot, without copying data
     Restore {
@@ -222,8 +225,21 @@ pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Re
             "locked",
         ),
         Command::Ls { dir } => return list(context, remote, dir.as_bytes()).await,
-        Command::Diff { dir, old, new } => {
-            return diff(context, remote, dir.as_bytes(), &old, new.as_deref()).await;
+        Command::Diff { dir, old, new, renames } => {
+            let dir = dir.as_bytes();
+            let new = match new {
+                Some(name) => snapshot_root(remote, dir, &name).await?,
+                None => remote.existing(dir, Last::Follow).await?.1,
+            };
+            return snapshot_diff::run(
+                context,
+                remote,
+                dir,
+                snapshot_root(remote, dir, &old).await?,
+                new,
+                renames,
+            )
+            .await;
         }
         Command::Restore { snapshot, path, to, keep_new, force } => {
             return restore(
@@ -300,30 +316,6 @@ async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
         return context.output.value(&values);
     }
     context.output.text(&table(&["NAME", "CREATED", ">EXCLUSIVE", "LOCKED UNTIL"], &rows))
-}
-
-async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: Option<&[u8]>) -> Result {
-    let new = match new {
-        Some(name) => snapshot_root(remote, dir, name).await?,
-        None => remote.existing(dir, Last::Follow).await?.1,
-    };
-    let found =
-        remote.history().diff(snapshot_root(remote, dir, old).await?, new).await.about(format::name(dir))?;
-    let found = found.iter().map(|(path, difference)| match difference {
-        Difference::Added => (path, "+", "added"),
-        Difference::Removed => (path, "-", "removed"),
-        Difference::Modified => (path, "M", "modified"),
-    });
-
-    if context.output.json {
-        let differences =
-            found.map(|(path, _, change)| json::Difference { path: json::Name::new(path), change });
-        return context.output.value(&differences.collect::<Vec<_>>());
-    }
-
-    context.output.text(
-        &found.map(|(path, sign, _)| [sign, " ", &format::name(path), "\n"].concat()).collect::<String>(),
-    )
 }
 
 async fn restore(

@@ -1,7 +1,9 @@
 //! Which command prints which type. The reference page and the compatibility scenario read this catalog from
 //! the hidden command `dfs json-schema`.
 
-use super::{access::*, backups::*, cluster::*, files::*, history::*, machine::*, monitor::*, storage::*};
+use super::{
+    access::*, backups::*, cluster::*, files::*, history::*, machine::*, mirrors::*, monitor::*, storage::*,
+};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
@@ -62,6 +64,10 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("master add", one::<MasterAdded>),
     ("master ls", one::<Vec<Master>>),
     ("master remove", one::<MasterRemoved>),
+    ("mirror promote", one::<MirrorPromoted>),
+    ("mirror run", lines::<MirrorPass>),
+    ("mirror status", one::<MirrorStatus>),
+    ("mirror verify", one::<MirrorVerified>),
     ("mkdir", one::<Created>),
     ("mv", one::<Moved>),
     ("node drain", one::<NodeChange>),

@@ -39,8 +39,23 @@ pub struct Snapshot {
 pub struct Difference {
     /// The path in the directory.
     pub path: Name,
-    /// `added`, `removed` or `modified`.
+    /// `added`, `removed` or `modified`; with `--renames` also `renamed`.
     pub change: &'static str,
+    /// The path that a renamed file or directory had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Name>,
+    /// With `--renames`: the bytes of a modified file that were written or became a hole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ranges: Option<Vec<ByteRange>>,
+}
+
+/// A part of a file.
+#[derive(Serialize, JsonSchema)]
+pub struct ByteRange {
+    /// Its first byte.
+    pub offset: u64,
+    /// Its size in bytes.
+    pub length: u64,
 }
 
 /// How many scheduled snapshots a directory keeps.
