@@ -33,7 +33,7 @@ install -d "$prefix/usr/sbin"
 # What mount(8) and umount(8) call for the type fuse.dfs; dfs-mount knows by its name what is wanted.
 ln -sf ../bin/dfs-mount "$prefix/usr/sbin/mount.fuse.dfs"
 ln -sf ../bin/dfs-mount "$prefix/usr/sbin/umount.fuse.dfs"
-for unit in dfs-master.service dfs-chunkd.service dfs-mount@.service; do
+for unit in dfs-master.service dfs-chunkd.service dfs-mount@.service dfs-mirror@.service; do
     install -Dm644 "$here/$unit" "$prefix/usr/lib/systemd/system/$unit"
 done
 install -Dm644 -t "$prefix/usr/share/doc/dfs" "$here"/../{README,CHANGELOG}.md

@@ -162,3 +162,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Data written on {{ $labels.instance }} conflicted with another client's after an outage"
+      - alert: DfsMirrorLagging
+        expr: dfs_cluster_mirror_lag_seconds > dfs_cluster_mirror_lag_limit_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror to directory {{ $labels.inode }} has no complete pass within its --max-lag"
+      - alert: DfsMirrorPartial
+        expr: dfs_cluster_mirror_missing_files > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror to directory {{ $labels.inode }} cannot read some files of its source"
+      - alert: DfsMirrorStalled
+        expr: dfs_cluster_mirror_stalled_snapshots > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A stalled mirror keeps a snapshot in this cluster"
