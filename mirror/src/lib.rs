@@ -29,5 +29,5 @@ pub use missing::MissingFile;
 pub use pass::PassReport;
 pub use promote::{Choice, promote};
 pub use run::{Mirror, Options, check_source, record_error};
-pub use site::Site;
+pub use site::{Site, source_config, target_config};
 pub use verify::{Verified, verify};

@@ -76,8 +76,7 @@ pub async fn record_error(target: Site, source_path: &[u8], error: &str) -> Resu
 }
 
 impl<'m> Mirror<'m> {
-    /// Claims the target. Neither client should update access times, and the source's should have no read
-    /// cache.
+    /// Claims the target. The clients need [`crate::source_config`] and [`crate::target_config`].
     pub async fn open(
         env: Env,
         source: Site,

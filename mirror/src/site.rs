@@ -3,7 +3,8 @@
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use dfs_client::history::History;
-use dfs_client::{Client, OpenFile, OpenFlags};
+use dfs_client::{Client, ClientConfig, OpenFile, OpenFlags};
+use dfs_proto::mirror::SESSION_NAME;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{
     self, Attr, ChangePage, ChangesQuery, Cred, ErrorCode, MirrorPass, MirrorRow, mirror_change, tree_change,
@@ -12,6 +13,7 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::Stream;
 use std::collections::BTreeMap;
 
+const WRITE_MEMORY: u64 = 64 << 20;
 pub(crate) static ROOT: Cred = Cred { uid: 0, gid: 0, groups: Vec::new() };
 
 #[derive(Clone)]
@@ -53,6 +55,24 @@ pub(crate) fn unless<T>(code: ErrorCode, result: FsResult<T>) -> FsResult<Option
     match result {
         Err(error) if error.code == code => Ok(None),
         result => result.map(Some),
+    }
+}
+
+/// The settings for a client of the source. Each byte is read once, so a cache would only fetch too much.
+#[must_use]
+pub fn source_config(config: ClientConfig) -> ClientConfig {
+    ClientConfig { name: "dfs mirror".to_owned(), noatime: true, read_cache: 0, local_reads: false, ..config }
+}
+
+/// The settings for a client of the target, which can change nothing else.
+#[must_use]
+pub fn target_config(config: ClientConfig) -> ClientConfig {
+    ClientConfig {
+        name: SESSION_NAME.to_owned(),
+        noatime: true,
+        read_cache: 0,
+        write_memory: WRITE_MEMORY,
+        ..config
     }
 }
 

@@ -64,7 +64,7 @@ pub struct Create {
     /// Confine it to this directory, which it sees as /
     #[arg(long, value_name = "DIR")]
     path: Option<OsString>,
-    /// Refuse all changes
+    /// Refuse all changes, except the snapshots of a mirror
     #[arg(long)]
     read_only: bool,
     /// Run all its requests as this user; further groups may follow, as in 1000:1000,27

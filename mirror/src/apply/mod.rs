@@ -230,14 +230,17 @@ impl<'a> Applier<'a> {
     async fn attach(&self, change: &SnapshotChange, old_path: &[u8]) -> FsResult<()> {
         let ino = self.known(old_path).await?;
         let (dir, name) = self.place(change).await?;
-        if !is_dir(change) {
-            return self.link(ino, dir, name).await;
-        }
+
         if self.child(dir, name).await? == Some(ino) {
             return Ok(());
         }
 
         let (staging, staged) = self.staged(change).await?;
+        if !is_dir(change) && self.child(staging, &staged).await?.is_none() {
+            return self.link(ino, dir, name).await;
+        }
+
+        // A link would count the file twice in a quota.
         self.target.client.rename(&ROOT, staging, &staged, dir, name, true, false).await
     }
 

@@ -59,13 +59,14 @@ pub fn admit(source: &Survey, target: &Survey, resyncs: bool, id: u32) -> Result
             .last_complete
             .clone()
             .filter(|pass| target.snapshots.contains_key(closest_snapshot(pass)));
-        first.last_complete.clone_from(&first.base);
-        first.last.clone_from(&first.base);
-        accept_any_source(&mut first);
     } else if target.has_entries && !resyncs {
         return Err(Refusal::NotEmpty);
     }
 
+    // The base can be promoted until a pass has ended.
+    first.last_complete.clone_from(&first.base);
+    first.last.clone_from(&first.base);
+    accept_any_source(&mut first);
     Ok(Some(first))
 }
 
@@ -77,6 +78,7 @@ fn reverse(pass: &MirrorPass, source: &Survey, target: &Survey) -> Option<Mirror
         source_root: copy.root.ino,
         source_created_ms: copy.created_ms,
         snapshot: pass.source_snapshot.clone(),
+        began_ms: pass.source_created_ms,
         ..MirrorPass::default()
     })
 }
@@ -141,7 +143,7 @@ mod tests {
         assert_eq!(admit(&earlier, &later, false, 1), Err(Refusal::Promoted));
 
         let first = admit(&later, &earlier, false, 1).unwrap().unwrap();
-        assert!(first.has_own_files && first.base.is_some() && first.generation == 3);
+        assert!(first.has_own_files && first.base.is_some() && first.last.is_some() && first.generation == 3);
     }
 
     #[test]

@@ -10,6 +10,9 @@ use crate::v1::{self, mirror_change, mutation, tree_change};
 pub const FEATURE: &str = "a mirror";
 /// How the names of a mirror's snapshots begin.
 pub const SNAPSHOT_PREFIX: &str = "mirror-";
+/// The name of a mirror's sessions at its target. They can change nothing outside a target that they have
+/// claimed, so a mirror that has been displaced does no harm after a promotion.
+pub const SESSION_NAME: &str = "dfs mirror target";
 /// The most files whose names one change list is asked for.
 pub const INODES_MAX: usize = 1024;
 

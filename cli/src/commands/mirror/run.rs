@@ -9,7 +9,7 @@ use crate::transfer::Stop;
 use crate::typed_path::Needs;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
-use dfs_client::v1::{Create, ErrorCode, Kind};
+use dfs_client::v1::ErrorCode;
 use dfs_mirror::{Error, Link, Mirror, Options, PassReport, Refusal, Site};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -237,14 +237,7 @@ impl Runner<'_> {
             Some(_) => return Err(refused("the target is not a directory")),
             None if self.has_claimed => return Err(refused("the target directory was renamed")),
             None => {
-                let dir = Create {
-                    parent: place.parent.get(),
-                    name: place.name.into(),
-                    kind: Kind::Dir.into(),
-                    mode: 0o700,
-                    ..Create::default()
-                };
-                remote.client.create(&remote.cred, dir).await.map_err(|error| refused(&reason(&error)))?.attr
+                sites::create_target(self.context, &place).await?.map_err(|error| refused(&reason(&error)))?
             }
         };
         Ok(Site::new(remote.client.clone(), InodeNo(attr.ino)))

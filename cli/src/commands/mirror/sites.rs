@@ -4,16 +4,15 @@ use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Place, Remote};
 use crate::{Result, format};
-use dfs_client::{ClientConfig, Cred, InodeNo};
+use dfs_client::v1::{Attr, Create, Kind};
+use dfs_client::{ClientConfig, Cred, FsResult, InodeNo};
 use dfs_env::tls::Credential;
-use dfs_mirror::{Link, Site};
+use dfs_mirror::{Link, Site, source_config, target_config};
 use dfs_proto::units::parse_bytes;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-const SESSION_NAME: &str = "dfs mirror";
-const WRITE_MEMORY: u64 = 64 << 20;
 const RATE_MIN: u64 = 64 << 10;
 
 #[derive(clap::Args, Debug)]
@@ -37,20 +36,9 @@ fn rate(text: &str) -> Result<u64, &'static str> {
     bytes.filter(|bytes| *bytes >= RATE_MIN).ok_or("expected bytes a second, from 64KiB, as in 10MiB")
 }
 
-/// Each byte is read once, so a cache would only fetch more than was asked for.
-fn for_mirror(config: ClientConfig) -> ClientConfig {
-    ClientConfig {
-        name: SESSION_NAME.to_owned(),
-        noatime: true,
-        read_cache: 0,
-        write_memory: WRITE_MEMORY,
-        ..config
-    }
-}
-
 /// Connects to the command's own cluster as root, who alone can give files their owners.
 pub async fn connect_target(context: &Context) -> Result<Remote> {
-    let remote = Remote::connect(context.env.clone(), for_mirror(context.admin_config()?)).await?;
+    let remote = Remote::connect(context.env.clone(), target_config(context.admin_config()?)).await?;
     let operator = remote.client.getattr(InodeNo::ROOT).await.about("/")?.uid;
     if !remote.cred.is_root() && remote.cred.uid != operator {
         remote.client.leave().await;
@@ -67,6 +55,16 @@ pub async fn with_target(context: &Context, work: impl AsyncFnOnce(&Remote) -> R
     let result = work(&remote).await;
     remote.client.leave().await;
     result
+}
+
+/// Creates a target in a session of its own, because that of a mirror changes only what it has claimed.
+pub async fn create_target(context: &Context, place: &Place) -> Result<FsResult<Attr>> {
+    let remote = Remote::connect(context.env.clone(), context.admin_config()?).await?;
+    let name = place.name.clone().into();
+    let dir =
+        Create { parent: place.parent.get(), name, kind: Kind::Dir.into(), mode: 0o700, ..Create::default() };
+    let created = remote.client.create(&Cred::default(), dir).await;
+    remote.close().await.map(|()| created.map(|entry| entry.attr))
 }
 
 pub async fn existing_target(remote: &Remote, path: &[u8]) -> Result<Site> {
@@ -96,8 +94,8 @@ impl Pair {
 
         let ClientConfig { operation_timeout, connect_timeout, .. } = context.config()?;
         let config = ClientConfig::new(&credential.issued.masters).with_credential(&self.from);
-        let config = ClientConfig { operation_timeout, connect_timeout, local_reads: false, ..config };
-        let remote = Remote::connect(link.meter(context.env.clone()), for_mirror(config)).await?;
+        let config = ClientConfig { operation_timeout, connect_timeout, ..config };
+        let remote = Remote::connect(link.meter(context.env.clone()), source_config(config)).await?;
         Ok(Remote { cred: Cred::default(), ..remote })
     }
 

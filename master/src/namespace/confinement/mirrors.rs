@@ -16,10 +16,7 @@ fn read<T>(result: io::Result<T>) -> FsResult<T> {
 
 /// Refuses an inode in the target of another session's mirror.
 pub fn check_writable(link: &SessionLink, ino: InodeNo) -> FsResult<()> {
-    match read(mirrors::fence::around(&*link.namespace.kv(), ino))? {
-        Some(fence) if fence.session != link.session.get() => Err(mirrors::fence::refusal()),
-        _ => Ok(()),
-    }
+    read(mirrors::fence::check_writable(&*link.namespace.kv(), link.session, ino))?
 }
 
 /// Puts the caller's identity into the change of a mirror.

@@ -4,17 +4,21 @@ use crate::state::access::parent_index;
 use crate::state::context::ApplyContext;
 use crate::state::keys::{self, NO_PARENT};
 use crate::state::kv::{Kv, Tx, at_one_moment};
-use crate::state::rows::{OpResult, refused};
+use crate::state::rows::{OpResult, answered, refused};
 use crate::state::usage::Directories;
-use dfs_proto::mirror::SNAPSHOT_PREFIX;
+use dfs_proto::mirror::{SESSION_NAME, SNAPSHOT_PREFIX};
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, ClusterRow, ErrorCode, MirrorFence, tree_change};
-use dfs_proto::{FsError, InodeNo, SessionId};
+use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use std::io;
 
 #[must_use]
 pub fn refusal() -> FsError {
     FsError::new(ErrorCode::ErrorReadOnly, "a mirror's target is read-only until `dfs mirror promote`")
+}
+
+pub(super) fn is_in_use(cluster: &ClusterRow) -> bool {
+    cluster.tree.as_ref().is_some_and(|tree| tree.uses_mirrors)
 }
 
 pub(super) fn all(cluster: &ClusterRow) -> &[MirrorFence] {
@@ -58,13 +62,41 @@ pub fn around(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<MirrorFence>> {
     })
 }
 
+/// Whether a session may buffer changes of an inode.
+///
+/// # Errors
+/// The store's.
+pub fn check_writable(kv: &dyn Kv, session: SessionId, ino: InodeNo) -> io::Result<FsResult<()>> {
+    at_one_moment(kv, |kv| {
+        let tx = Tx::new(kv);
+        let Some(cluster) = tx.row(&keys::cluster())?.filter(is_in_use) else { return Ok(Ok(())) };
+        match find(&tx, &mut Directories::default(), &cluster, ino)? {
+            Some(fence) if fence.session == session.get() => Ok(Ok(())),
+            Some(_) => Ok(Err(refusal())),
+            None => answered(check_not_a_mirror(&tx, session)),
+        }
+    })
+}
+
+fn check_not_a_mirror(tx: &Tx<'_>, session: SessionId) -> OpResult<()> {
+    if tx.find_session(session)?.is_some_and(|row| row.client == SESSION_NAME) {
+        lost_claim()
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn lost_claim() -> OpResult<()> {
+    refused(ErrorCode::ErrorReadOnly, "the mirror has lost its claim on the target")
+}
+
 pub(in crate::state) fn contains(s: &mut ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     Ok(find(&s.tx, &mut s.directories, &s.cluster, ino)?.is_some())
 }
 
 /// Refuses another session's change of a target. Returns whether a mirror changes its own.
 pub(in crate::state) fn check(s: &mut ApplyContext<'_>, session: SessionId, op: &Op) -> OpResult<bool> {
-    if all(&s.cluster).is_empty() {
+    if !is_in_use(&s.cluster) {
         return Ok(false);
     }
 
@@ -81,11 +113,11 @@ pub(in crate::state) fn check(s: &mut ApplyContext<'_>, session: SessionId, op: 
         match find(&s.tx, &mut s.directories, &s.cluster, *ino)? {
             Some(fence) if fence.session == session.get() => inside += 1,
             Some(_) => return Err(refusal().into()),
-            None => {}
+            None => check_not_a_mirror(&s.tx, session)?,
         }
     }
 
-    // A mirror's removals pass the trash and the alerts, so it must not bring other files into its target.
+    // A mirror's removals bypass the trash and the alerts, so it must bring no other files into its target.
     if inside > 0 && inside < changed.len() {
         return Err(ErrorCode::ErrorCrossDevice.into());
     }
@@ -100,7 +132,12 @@ fn only_sets_policy(set: &v1::SetAttr) -> bool {
 /// Others may set quotas and retentions, and have snapshots of the whole target.
 fn check_tree_change(s: &mut ApplyContext<'_>, session: SessionId, change: &v1::TreeChange) -> OpResult<()> {
     let dir = InodeNo(change.ino);
-    let Some(fence) = find(&s.tx, &mut s.directories, &s.cluster, dir)? else { return Ok(()) };
+    let fence = find(&s.tx, &mut s.directories, &s.cluster, dir)?;
+    if change.mirror.is_none() && fence.is_none_or(|fence| fence.session != session.get()) {
+        check_not_a_mirror(&s.tx, session)?;
+    }
+
+    let Some(fence) = fence else { return Ok(()) };
     let is_below = fence.dir != dir.get();
     // The leader tries a change as session 0 before it raises a barrier for it.
     let is_stranger = fence.session != session.get() && session.get() != 0;

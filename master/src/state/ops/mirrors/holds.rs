@@ -11,7 +11,8 @@ use dfs_proto::mirror::SNAPSHOT_PREFIX;
 use dfs_proto::v1::{CreateSnapshot, ErrorCode, MirrorHold, TreeReport};
 use std::io;
 
-/// The most of a cluster, and of one identity. A mirror needs up to three.
+/// The most of a cluster, and of one identity. A mirror needs up to three. Confined identities leave half
+/// of them to others.
 const HOLDS_MAX: usize = 2048;
 const OWN_MAX: usize = 128;
 /// The source warns of a snapshot after this time at the latest, whatever its mirror asks for.
@@ -44,9 +45,10 @@ pub fn take(
     let own = present.iter().filter(|(_, hold)| hold.identity == identity && !hold.is_deleted).count();
     let oldest_deleted =
         present.iter().filter(|(_, hold)| hold.is_deleted).min_by_key(|(_, hold)| hold.created_ms);
-    let is_full = present.len() == HOLDS_MAX;
+    let limit = if by.root == InodeNo::ROOT { HOLDS_MAX } else { HOLDS_MAX / 2 };
+    let is_full = present.len() >= limit;
     if own >= OWN_MAX || (is_full && oldest_deleted.is_none()) {
-        let text = format!("mirrors can keep {OWN_MAX} snapshots for each identity, and {HOLDS_MAX} in all");
+        let text = format!("mirrors can keep {OWN_MAX} snapshots for each identity, and {limit} in all");
         return refused(ErrorCode::ErrorTooManyLinks, text);
     }
     if let Some((key, _)) = oldest_deleted.filter(|_| is_full) {

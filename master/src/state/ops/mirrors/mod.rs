@@ -52,7 +52,6 @@ pub(in crate::state) fn change(
     }
     policy::require_owner(by, &dir)?;
 
-    s.tree().uses_mirrors = true;
     match (&change.op, op) {
         (Some(mirror_change::Op::Claim(op)), None) => claim(s, by, &dir, op, &change.identity)?,
         (Some(mirror_change::Op::Save(row)), None) => save(s, by, dir.ino(), row)?,
@@ -101,6 +100,7 @@ fn claim(
         return refused(ErrorCode::ErrorExists, "the directory contains another mirror's target");
     }
 
+    s.tree().uses_mirrors = true;
     s.tree().mirror_fences.push(fence);
     s.tx.delete(key(dir.ino(), State::Promoted));
     put(
@@ -113,7 +113,7 @@ fn claim(
 fn save(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: InodeNo, new: &MirrorRow) -> OpResult<()> {
     let fence = MirrorFence { dir: dir.get(), session: by.session.get() };
     if !s.tree().mirror_fences.contains(&fence) {
-        return refused(ErrorCode::ErrorReadOnly, "the mirror has lost its claim on the target");
+        return fence::lost_claim();
     }
 
     let identity = row(&s.tx, dir)?.unwrap_or_default().identity;
@@ -137,7 +137,7 @@ fn put(s: &mut ApplyContext<'_>, dir: InodeNo, row: &MirrorRow) -> OpResult<()> 
 
 /// Refuses the removal of a target, and forgets a promoted one.
 pub(in crate::state) fn before_removal(s: &mut ApplyContext<'_>, inode: &Inode) -> OpResult<()> {
-    if !inode.is_dir() || !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_mirrors) {
+    if !inode.is_dir() || !fence::is_in_use(&s.cluster) {
         return Ok(());
     }
     if s.tree().mirror_fences.iter().any(|fence| fence.dir == inode.attr.ino) {
