@@ -118,7 +118,7 @@ impl Tx<'_> {
         let Some(row) = self.row::<v1::InodeRow>(&key)? else { return Ok(None) };
 
         let mut inode = Inode::from_row(&key, row)?;
-        inode.ignores_flags = self.is_mirroring && inode.object_lock.is_none();
+        inode.ignores_flags = self.is_mirroring && inode.file_lock().is_none();
         if let Some(limit) = self.ctime_limit
             && inode.attr.ctime.is_some_and(|ctime| ctime.key() > limit.latest.key())
         {

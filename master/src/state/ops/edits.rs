@@ -25,8 +25,8 @@ pub fn note_explicit_time(s: &mut ApplyContext<'_>, file: &mut Inode) -> io::Res
     }
     file.backdated_edits += 1;
 
-    // Clients read the count only from an inode that is not bare.
-    if std::mem::take(&mut file.attr.bare) {
+    // Clients read the count only from an inode that is not bare. A mirror sets the record of the new data.
+    if std::mem::take(&mut file.attr.bare) || s.tx.is_mirroring {
         return Ok(());
     }
 

@@ -257,10 +257,17 @@ pub(in crate::state) fn before_removal(s: &mut ApplyContext<'_>, file: &mut Inod
     Ok(release(s, file)?)
 }
 
-/// Whether a change of a locked file only adds replicas, or brings data back from its tier.
+/// Whether a change of a locked file only adds replicas, brings data back from its tier, or is a mirror's
+/// copy of an access time.
 pub(in crate::state) fn spares_policy(s: &ApplyContext<'_>, inode: &Inode, op: &v1::SetAttr) -> bool {
     if inode.file_lock().is_none() {
         return false;
+    }
+
+    let access =
+        v1::SetAttr { ino: op.ino, atime: op.atime, mtime: inode.attr.mtime, ..v1::SetAttr::default() };
+    if s.tx.is_mirroring && *op == access {
+        return true;
     }
 
     let policy = v1::SetAttr { ino: op.ino, replicas: op.replicas, tier: op.tier, ..v1::SetAttr::default() };
