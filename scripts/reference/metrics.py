@@ -40,7 +40,7 @@ SECTIONS = {
 LABELS = {
     "error": "The error, such as `io` or `no_space`",
     "form": "How data is stored, such as `replicas`, `4+2`, `tier cold` or `4+2 and tier cold`",
-    "inode": "The inode number of a directory with a quota: the 100 fullest of the first 10,000",
+    "inode": "The inode number of a mirror's target, or of the 100 fullest of the first 10,000 quotas",
     "kind": "`erasure` or `tier`",
     "master": "A master's id",
     "node": "A chunk daemon's id, as 16 hex digits",

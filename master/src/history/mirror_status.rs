@@ -65,20 +65,29 @@ impl MirrorStatus {
         of_targets.take(WARNINGS_MAX).chain(of_sources.take(WARNINGS_MAX)).collect()
     }
 
-    pub fn scrape(&self, scrape: &mut Scrape) {
-        let mut gauges = |name, help, value: &dyn Fn(&MirrorRow) -> u64| {
-            scrape.gauges(name, help, "inode", self.targets().map(|(target, row)| (target.dir, value(row))));
-        };
-        gauges("cluster_mirror_lag_seconds", "The age of a target's last complete pass", &|row| {
-            row.lag_s(self.now_ms)
-        });
-        gauges("cluster_mirror_lag_limit_seconds", "The lag that a mirror should stay within", &|row| {
-            row.lag_max_s
-        });
-        gauges("cluster_mirror_missing_files", "Files that a mirror's last pass lacks", &missing_files);
+    fn by_target(&self, value: impl Fn(&MirrorRow) -> u64) -> Vec<(String, u64)> {
+        self.targets().map(|(target, row)| (target.dir.to_string(), value(row))).collect()
+    }
 
-        let received: Vec<_> =
-            self.targets().map(|(target, row)| (target.dir.to_string(), row.received_bytes)).collect();
+    pub fn scrape(&self, scrape: &mut Scrape) {
+        let lags = self.by_target(|row| row.lag_s(self.now_ms));
+        let limits = self.by_target(|row| row.lag_max_s);
+        let missing = self.by_target(missing_files);
+        scrape.gauges(
+            "cluster_mirror_lag_seconds",
+            "The age of a mirror's last complete pass",
+            "inode",
+            lags,
+        );
+        scrape.gauges("cluster_mirror_lag_limit_seconds", "A mirror's --max-lag", "inode", limits);
+        scrape.gauges(
+            "cluster_mirror_missing_files",
+            "Files that a mirror's last pass lacks",
+            "inode",
+            missing,
+        );
+
+        let received = self.by_target(|row| row.received_bytes);
         let received: Vec<_> = received.iter().map(|(dir, bytes)| (dir.as_str(), *bytes)).collect();
         scrape.counters(
             "cluster_mirror_received_bytes",

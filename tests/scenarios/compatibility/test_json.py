@@ -22,10 +22,14 @@ FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
 ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", "1GiB"]}
 ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
+# They need two clusters, so mirror/passes checks them.
+MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "verify")}
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
 ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
 ADDED_FIELDS |= {f"Usage.{key}" for key in ("used_bytes", "used_files", "uid", "user", "gid", "group")}
 ADDED_FIELDS |= {f"Usage.{prefix}history_{unit}" for prefix in ("", "quota_") for unit in ("bytes", "rows")}
+ADDED_FIELDS |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"}
+ADDED_FIELDS |= {"ByteRange.offset", "ByteRange.length"}
 ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports", "Setup.ports.[]", "Snapshot.lock_postponed_until"}
 ADDED_FIELDS |= {"Space.uses", "Space.uses.[]", "SpaceUse.name"}
 ADDED_FIELDS |= {"SpaceUse.logical_bytes", "SpaceUse.local_bytes", "SpaceUse.tier_bytes"}
@@ -126,7 +130,7 @@ def test_newer_commands_print_what_is_documented(sandbox):
 def test_every_command_is_recorded_with_a_success_and_a_failure():
     catalog = read_catalog()
     steps = recorded_steps(*TOURS)
-    expected = catalog.commands.keys() - ADDED_COMMANDS
+    expected = catalog.commands.keys() - ADDED_COMMANDS - MIRROR_COMMANDS
 
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] == 0} == expected
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] != 0} == expected
@@ -139,5 +143,5 @@ def test_every_key_is_recorded_with_a_value_and_every_list_with_an_item():
         fields = catalog.check(catalog.command_of(step["line"]), step["shape"])
         seen |= {field for path, field in fields.items() if step["shape"][path] != "null"}
 
-    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS)
+    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS - MIRROR_COMMANDS)
     assert documented - seen == ADDED_FIELDS | WITHOUT_VALUE

@@ -68,10 +68,10 @@ def test_the_dashboard_and_the_rules_have_data_and_no_alert_fires(cluster):
     def without_data():
         write_synced(cluster.place("writer") / "file", os.urandom(100_000))
         (cluster.place("reader") / "file").read_bytes()
-        # The tests of the tier check its metrics.
+        # The tests of tiers and mirrors check their metrics.
         return [
             one
-            for one in queries + re.findall(r"dfs_(?!cluster_tier_)\w+", RULES.read_text())
+            for one in queries + re.findall(r"dfs_(?!cluster_tier_|cluster_mirror_)\w+", RULES.read_text())
             if not query(one)
         ]
 
