@@ -5,6 +5,8 @@ USUAL_LOAD = 0.25
 BUSY = 0.5
 # At full size every scenario has more data.
 LEAST_FULL_LOAD = 0.5
+# At full size these run several tests at once.
+FULL_LOADS: dict[str, float] = {"mirror/site_loss": 1.5}
 
 # The longest come first, so that none runs alone at the end.
 LOADS: dict[str, float] = {
@@ -18,6 +20,10 @@ LOADS: dict[str, float] = {
     "cluster/two_mounts": BUSY,
     "install/packages": 1,
     "kubernetes/cluster": 1,
+    "mirror/site_loss": USUAL_LOAD,
+    "mirror/passes": USUAL_LOAD,
+    "mirror/failover": USUAL_LOAD,
+    "mirror/drill": USUAL_LOAD,
     "mount/crashes": WAITING,
     "kubernetes/restarts": WAITING,
     "install/containers": BUSY,

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from . import cargo, tools
-from .loads import LEAST_FULL_LOAD, LOADS, USUAL_LOAD
+from .loads import FULL_LOADS, LEAST_FULL_LOAD, LOADS, USUAL_LOAD
 from .part import Counting, Part, SetupError
 from .paths import ROOT
 
@@ -32,7 +32,10 @@ FULL_ONLY |= {"engines/scripts"}
 FULL_ONLY |= {"kubernetes/cluster"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
+# In the gate this part has only one test.
+FULL_WORKERS = WORKERS | {"mirror/site_loss": 4}
 FULL_TIMEOUTS = {
+    "mirror/site_loss": 3600,
     "callers/renames": 3600,
     "masters/power_cuts": 7200,
     "install": 3600,
@@ -90,6 +93,7 @@ EXTRA_PACKAGES = {
     "history/wrong_clock": {"faketime": "faketime"},
     "kubernetes/cluster": CONTAINERD,
     "masters/second_cluster": {"faketime": "faketime"},
+    "mirror": {"git": "git"},
     "space/alert_space": {"faketime": "faketime"},
     "tier/clocks": {"faketime": "faketime"},
     "monitoring/monitor": {"tmux": "tmux"},
@@ -204,11 +208,12 @@ def part(name: str, env: dict[str, str], *, full: bool) -> Part:
     timeout = full_timeout(name) if full else Part.timeout
     load = LOADS.get(name, USUAL_LOAD)
     if full:
-        load = max(load, LEAST_FULL_LOAD)
+        load = FULL_LOADS.get(name, max(load, LEAST_FULL_LOAD))
     if is_script(name):
         return Part(name, files, timeout=timeout, load=load, own_network=family(name) == "cluster", env=env)
 
-    parallel = [f"--numprocesses={WORKERS[name]}"] if name in WORKERS else []
+    workers = FULL_WORKERS if full else WORKERS
+    parallel = [f"--numprocesses={workers[name]}"] if name in workers else []
     return Part(
         name,
         [pytest_program(), "--color=no", *parallel, *files],

@@ -124,7 +124,7 @@ class Selection(unittest.TestCase):
 
     def test_the_tables_name_scenarios_that_exist(self):
         known = set(scenarios.names(full=True))
-        self.assertLessEqual({*loads.LOADS, *scenarios.WORKERS, *scenarios.FULL_ONLY}, known)
+        self.assertLessEqual({*loads.LOADS, *loads.FULL_LOADS, *scenarios.FULL_WORKERS, *scenarios.FULL_ONLY}, known)
 
         tables = [scenarios.CRATES, scenarios.EXTRA_PACKAGES, scenarios.FULL_TIMEOUTS, scenarios.NEED_S3_SERVER]
         named = set().union(*tables, *aliases.ALIASES.values())

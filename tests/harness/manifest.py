@@ -45,7 +45,7 @@ def extents(fd):
         found.append([start, end - start, digest(os.pread(fd, end - start, start))])
 
 
-def attributes(path):
+def attributes(path, policy=True):
     """Everything about one name that can be read without a chunk daemon."""
     info = os.lstat(path)
     entry = {
@@ -53,16 +53,16 @@ def attributes(path):
     }
     entry |= {key: getattr(info, f"st_{key}_ns") for key in ("atime", "mtime", "ctime")}
     entry["mode"] = stat.filemode(info.st_mode)
-    entry["xattrs"] = xattrs(path, policy=entry["mode"][0] in "-d")
+    entry["xattrs"] = xattrs(path, policy=policy and entry["mode"][0] in "-d")
     if stat.S_ISLNK(info.st_mode):
         entry["target"] = os.readlink(path)
     return entry
 
 
-def describe(top, relative="."):
+def describe(top, relative=".", policy=True):
     """Maps each path below `top` to its entry. The mount must have noatime."""
     path = os.path.join(top, relative)
-    entry = attributes(path)
+    entry = attributes(path, policy)
     tree = {relative: entry}
     if entry["mode"][0] == "-":
         with open(path, "rb") as file:
@@ -70,7 +70,7 @@ def describe(top, relative="."):
             entry["extents"] = extents(file.fileno())
     elif entry["mode"][0] == "d":
         for name in sorted(os.listdir(path)):
-            tree |= describe(top, f"{relative}/{name}")
+            tree |= describe(top, f"{relative}/{name}", policy)
     return tree
 
 
