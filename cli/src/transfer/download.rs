@@ -6,9 +6,8 @@ use crate::file_access::{Listing, Remote, join};
 use crate::{Result, format};
 use bytes::Bytes;
 use dfs_client::v1::{Attr, Kind};
-use dfs_client::{InodeNo, OpenFile, OpenFlags, SeekKind};
+use dfs_client::{InodeNo, OpenFile, OpenFlags};
 use dfs_env::Env;
-use dfs_proto::error::ErrorCode;
 use futures::TryStreamExt;
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -161,7 +160,7 @@ impl Download {
         let open = client.open(&self.remote.cred, ino, READ).await.about(shown)?;
         let copy = async {
             let attr = client.getattr(ino).await.about(shown)?;
-            let data = self.data_ranges(&open, attr.size).await.about(shown)?;
+            let data = ranges::remote_data(client, &open, attr.size).await.about(shown)?;
             // What looks like a hole at the end may have been cut off meanwhile.
             let hole = data.last().map_or(0, |last| last.end) < attr.size;
             if hole && client.getattr(ino).await.about(shown)?.size < attr.size {
@@ -224,30 +223,6 @@ impl Download {
             Some(own) => copied.and(client.release(own).await.about(shown)),
             None => copied,
         }
-    }
-
-    /// The parts of a remote file that are not holes.
-    async fn data_ranges(&self, open: &OpenFile, size: u64) -> dfs_client::FsResult<Vec<Range<u64>>> {
-        let client = &self.remote.client;
-        let mut found = Vec::new();
-        let mut at = 0;
-        while at < size {
-            let start = match client.seek(open, at, SeekKind::Data).await {
-                Ok(start) => start,
-                Err(error) if error.code == ErrorCode::ErrorNoDeviceAddress => break,
-                Err(error) => return Err(error),
-            };
-
-            let end = client.seek(open, start, SeekKind::Hole).await?.min(size);
-            if start >= end {
-                break;
-            }
-
-            found.push(start..end);
-            at = end;
-        }
-
-        Ok(found)
     }
 
     /// Downloads a tree: one task walks and makes directories, several move files.

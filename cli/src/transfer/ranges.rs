@@ -1,5 +1,6 @@
 //! Sparse file support: finds the data ranges of a file and splits them into pieces for transfer.
 
+use dfs_client::{Client, ErrorCode, FsResult, OpenFile, SeekKind};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -26,6 +27,29 @@ pub fn local_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
     }
 
     Ok(ranges)
+}
+
+/// The parts of a remote file that are not holes.
+pub async fn remote_data(client: &Client, open: &OpenFile, size: u64) -> FsResult<Vec<Range<u64>>> {
+    let mut found = Vec::new();
+    let mut at = 0;
+    while at < size {
+        let start = match client.seek(open, at, SeekKind::Data).await {
+            Ok(start) => start,
+            Err(error) if error.code == ErrorCode::ErrorNoDeviceAddress => break,
+            Err(error) => return Err(error),
+        };
+
+        let end = client.seek(open, start, SeekKind::Hole).await?.min(size);
+        if start >= end {
+            break;
+        }
+
+        found.push(start..end);
+        at = end;
+    }
+
+    Ok(found)
 }
 
 /// One range over all of a file.
