@@ -239,7 +239,7 @@ impl Remote {
             .is_ok_and(|place| place.is_none_or(|place| place.attr.is_none()))
     }
 
-    async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
+    pub async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
         let identifying = tokio::task::spawn_blocking({
             let point = point.to_owned();
             let path = path.to_owned();
