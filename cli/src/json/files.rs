@@ -8,6 +8,7 @@ use dfs_client::v1::{AccountUsage, Attr, Kind, TreeUsage};
 use dfs_proto::quota::Account;
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// The attributes of a file, directory or other inode.
 #[derive(Serialize, JsonSchema)]
@@ -279,6 +280,62 @@ pub struct Copied {
     pub bytes: u64,
     /// Whether no error occurred.
     pub ok: bool,
+}
+
+/// The totals of a transfer with `--archive`, `--update`, `--delete` or `--exclude`.
+#[derive(Default, Serialize, JsonSchema)]
+pub struct Transferred {
+    /// The names that were copied or linked, without directories.
+    pub files: u64,
+    /// The bytes that were copied.
+    pub bytes: u64,
+    /// The names that were left as they are, without directories.
+    pub unchanged: u64,
+    /// The files and directories that only got other attributes.
+    pub adjusted: u64,
+    /// The names that were removed.
+    pub deleted: u64,
+    /// What at least one copy lacks.
+    pub not_kept: BTreeSet<NotKept>,
+    /// Whether no error occurred.
+    pub ok: bool,
+}
+
+/// What a transfer could not keep: `owners`, `modes`, `times`, `acls`, `xattrs`, `capabilities`, `flags`,
+/// `hard_links`, `symlinks` or `special_files`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NotKept {
+    Owners,
+    Modes,
+    Times,
+    Acls,
+    Xattrs,
+    Capabilities,
+    Flags,
+    HardLinks,
+    Symlinks,
+    SpecialFiles,
+}
+
+/// A change that a transfer would make without `--dry-run`.
+#[derive(Serialize, JsonSchema)]
+pub struct PlannedChange {
+    /// What would be done.
+    pub action: TransferAction,
+    /// The path in the target.
+    pub path: Name,
+}
+
+/// What a transfer does to a name: `copy`, `link`, `mkdir`, `attributes` or `delete`.
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferAction {
+    Copy,
+    Link,
+    Mkdir,
+    Attributes,
+    Delete,
 }
 
 /// The result of an append.
