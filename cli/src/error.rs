@@ -104,7 +104,7 @@ impl<T> About<T> for io::Result<T> {
 }
 
 /// "Permission denied", without the number that the standard library adds.
-fn io_reason(error: &io::Error) -> String {
+pub fn io_reason(error: &io::Error) -> String {
     error.raw_os_error().and_then(strerror).unwrap_or_else(|| error.to_string())
 }
 
