@@ -1,0 +1,177 @@
+//! One name that is not a directory's: keeps its copy, or builds a new one and renames it into place.
+
+use super::settle::initial_mode;
+use super::state::{Engine, Item, TargetDir, name_of};
+use crate::error::{About, CliError};
+use crate::json::{NotKept, TransferAction};
+use crate::transfer::sync::attributes::{Attributes, PROTECTING_FLAGS, Step, plan};
+use crate::transfer::sync::temporary;
+use crate::transfer::sync::tree::{InodeId, InodeOf, Tree};
+use crate::{Result, format};
+use dfs_client::v1::Kind;
+use std::rc::Rc;
+
+/// Where a new inode is built, and what it will replace.
+pub struct Draft<'d, T: Tree> {
+    pub dir: &'d T::Handle,
+    pub name: Vec<u8>,
+    pub old: Option<&'d InodeOf<T>>,
+}
+
+impl<'d, T: Tree> Draft<'d, T> {
+    pub fn new(dir: &'d T::Handle, path: &[u8], old: Option<&'d InodeOf<T>>) -> Self {
+        Self { dir, name: temporary::name_for(name_of(path), rand::random()), old }
+    }
+}
+
+impl<S: Tree, T: Tree> Engine<S, T> {
+    pub(super) async fn sync_entry(self: &Rc<Self>, item: Item<S>, dir: &TargetDir<T>) -> Result {
+        let kind = item.inode.shape.kind;
+        if !self.options.archive && !matches!(kind, Kind::File | Kind::Symlink) {
+            let cause = format!("is a {}, which only --archive copies", format::kind(kind));
+            return Err(CliError::failed(&item.origin, cause));
+        }
+        if matches!(kind, Kind::Char | Kind::Block) && !self.target.user().is_root() {
+            self.report.not_kept(NotKept::SpecialFiles, "only root can create devices", &item.origin);
+            return Ok(());
+        }
+
+        let mut old = self.target_entry(dir, &item.path).await?;
+        if old.is_some() && self.options.keeps_existing {
+            self.report.unchanged();
+            return Ok(());
+        }
+        if let Some(other) =
+            old.as_ref().filter(|old| self.options.previews_plain_copy && old.shape.kind != kind)
+        {
+            let cause = format!("is a {}, not a {}", format::kind(other.shape.kind), format::kind(kind));
+            return Err(CliError::failed(self.shown(&item.path), cause));
+        }
+        if let Some(in_the_way) = old.take_if(|old| old.is_dir()) {
+            Box::pin(self.make_way(&item, dir, in_the_way)).await?;
+        }
+
+        if self.options.archive && item.inode.has_other_names() {
+            return Box::pin(self.sync_linked(&item, dir, old.as_ref())).await;
+        }
+        if let Some(old) = &old
+            && self.keep_if_current(&item, old).await?
+        {
+            return Ok(());
+        }
+        Box::pin(self.copy(&item, dir, old.as_ref())).await.map(drop)
+    }
+
+    /// Gives an earlier copy the item's attributes. False: it cannot serve as the copy.
+    pub(super) async fn keep_if_current(&self, item: &Item<S>, old: &InodeOf<T>) -> Result<bool> {
+        if !self.options.update || !old.has_contents_of(&item.inode) {
+            return Ok(false);
+        }
+
+        let wanted = self.wanted(item, &old.attributes);
+        let steps = plan(&old.attributes, &wanted);
+        let would_change_other_files = !steps.is_empty() && old.links > item.inode.links;
+        let is_shared = self.options.archive && old.has_other_names();
+        if would_change_other_files || (is_shared && !self.links.claim(old.id)?) {
+            return Ok(false);
+        }
+        if steps.is_empty() {
+            self.report.unchanged();
+            return Ok(true);
+        }
+
+        if !self.options.dry_run {
+            let changes_flags = steps.iter().any(|step| matches!(step, Step::Flags(_)));
+            let _flags = if changes_flags { Some(self.flags_lock.write().await) } else { None };
+            self.settle(old, wanted, &item.path).await?;
+        }
+        self.changed(TransferAction::Attributes, &item.path);
+        Ok(true)
+    }
+
+    /// Returns the new inode, except in a dry run.
+    pub(super) async fn copy(
+        &self,
+        item: &Item<S>,
+        dir: &TargetDir<T>,
+        old: Option<&InodeOf<T>>,
+    ) -> Result<Option<InodeId>> {
+        let created = match self.writable(dir).await?.map(|dir| Draft::new(dir, &item.path, old)) {
+            Some(draft) if item.inode.is_file() => Some(self.copy_file(item.clone(), &draft).await?),
+            Some(draft) => Some(self.copy_special(item, &draft).await?),
+            None => {
+                self.preview_losses(item);
+                self.report.progress.add_bytes(if item.inode.is_file() { item.inode.stamp.size } else { 0 });
+                None
+            }
+        };
+        self.changed(TransferAction::Copy, &item.path);
+        Ok(created)
+    }
+
+    /// A symlink, a device, a FIFO or a socket.
+    async fn copy_special(&self, item: &Item<S>, draft: &Draft<'_, T>) -> Result<InodeId> {
+        let shown = self.shown(&item.path);
+        let shape = &item.inode.shape;
+        let handle =
+            match self.target.create(draft.dir, &draft.name, shape, initial_mode(&item.inode, true)).await {
+                Err(error) if error.is_refusal() => {
+                    let loss =
+                        if shape.kind == Kind::Symlink { NotKept::Symlinks } else { NotKept::SpecialFiles };
+                    self.report.refused(loss, error, &shown);
+                    return Err(CliError::Reported);
+                }
+                created => self.unless_silent(created, &shown)?,
+            };
+
+        let published = self.publish(item, draft, &handle, async { Ok(()) }).await;
+        if published.is_err() {
+            self.discard(draft).await;
+        }
+        published
+    }
+
+    /// Gives a new inode its attributes and, after `flush`, its name.
+    pub(super) async fn publish(
+        &self,
+        item: &Item<S>,
+        draft: &Draft<'_, T>,
+        handle: &T::Handle,
+        flush: impl Future<Output = Result>,
+    ) -> Result<InodeId> {
+        let mut new = self.inspect_target(handle, &item.path).await?;
+        new.attributes.mtime = None;
+        let wanted = self.wanted(item, &self.inherited(&new, draft.old));
+        let flags = wanted.flags;
+        self.settle(&new, Attributes { flags: flags & !PROTECTING_FLAGS, ..wanted }, &item.path).await?;
+        flush.await?;
+
+        let rename = self.target.rename(draft.dir, &draft.name, name_of(&item.path));
+        self.unprotected(draft.old.as_slice(), rename).await.about(self.shown(&item.path))?;
+
+        if flags & PROTECTING_FLAGS != 0 {
+            let named = self.inspect_target(handle, &item.path).await?;
+            self.settle(&named, Attributes { flags, ..named.attributes.clone() }, &item.path).await?;
+        }
+        Ok(new.id)
+    }
+
+    /// Without `--archive`, a file that is replaced leaves its mode and, for root, its owner to the new one.
+    fn inherited(&self, new: &InodeOf<T>, old: Option<&InodeOf<T>>) -> Attributes {
+        let mut attributes = new.attributes.clone();
+        if let Some(old) = old.filter(|old| !self.options.archive && old.is_file() && new.is_file()) {
+            attributes.mode = old.attributes.mode.map(|mode| mode & 0o777);
+            if self.target.user().is_root() {
+                attributes.uid = old.attributes.uid;
+                attributes.gid = old.attributes.gid;
+            }
+        }
+        attributes
+    }
+
+    /// Returns whether the temporary name is removed. Otherwise the next run does that.
+    pub(super) async fn discard(&self, draft: &Draft<'_, T>) -> bool {
+        let removed = self.target.remove(draft.dir, &draft.name, false).await;
+        removed.inspect_err(|error| tracing::warn!(%error, "cannot remove a temporary file")).is_ok()
+    }
+}
