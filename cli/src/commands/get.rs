@@ -5,6 +5,7 @@ use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name};
 use crate::transfer::download::Download;
+use crate::transfer::sync::{self, Operand, Request};
 use crate::transfer::{Options, Progress};
 use crate::{Result, format, json};
 use dfs_client::v1::Kind;
@@ -26,10 +27,13 @@ pub struct Args {
     /// Do not overwrite existing files
     #[arg(short, long)]
     no_clobber: bool,
+    #[command(flatten)]
+    sync: sync::Flags,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut paths: Vec<Vec<u8>> = args.paths.into_iter().map(OsStringExt::into_vec).collect();
+    let names_target = paths.len() > 1;
     let target = match paths.len() {
         1 => PathBuf::from("."),
         _ => PathBuf::from(OsString::from_vec(paths.pop().unwrap_or_default())),
@@ -40,12 +44,30 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if pipe && (paths.len() > 1 || args.recursive) {
         return Err(CliError::Usage("get: only one file can go to standard output".to_owned()));
     }
+
+    let options =
+        Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
+    if let Some(options) = args.sync.with(options, pipe)? {
+        if options.delete && !names_target {
+            return Err(CliError::Usage("get: with --delete, name the local target".to_owned()));
+        }
+
+        let operand = |path: &Vec<u8>| {
+            let mut operand = Operand::new(path);
+            if options.previews_plain_copy {
+                operand.name = base_name(path);
+            }
+            operand
+        };
+        let sources = paths.iter().map(operand).collect();
+        let target = Operand::new(target.as_os_str().as_bytes());
+        return Box::pin(sync::get(context, Request { sources, target, options })).await;
+    }
+
     if paths.len() > 1 && !target.is_dir() {
         return Err(CliError::failed(target.display(), "several sources need an existing directory"));
     }
 
-    let options =
-        Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
     context
         .with_remote(async |remote| {
             if !pipe && !args.no_clobber {

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, base_name};
+use crate::transfer::sync::{self, Operand, Request};
 use crate::transfer::upload::Upload;
 use crate::transfer::{Options, Progress};
 use crate::{Result, format, json};
@@ -28,6 +29,8 @@ pub struct Args {
     /// Do not overwrite existing files
     #[arg(short, long)]
     no_clobber: bool,
+    #[command(flatten)]
+    sync: sync::Flags,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -37,9 +40,22 @@ pub async fn run(context: &Context, args: Args) -> Result {
         return Err(CliError::Usage("put: - cannot be mixed with other sources".to_owned()));
     }
 
-    let total = if pipe { None } else { Some(sources.iter().map(|source| size_of(source)).sum()) };
     let options =
         Options { recursive: args.recursive, preserve: args.preserve, keep_existing: args.no_clobber };
+    if let Some(options) = args.sync.with(options, pipe)? {
+        let operand = |source: &PathBuf| {
+            let mut operand = Operand::new(source.as_os_str().as_bytes());
+            if options.previews_plain_copy {
+                operand.name = name_of(source).ok();
+            }
+            operand
+        };
+        let sources = sources.iter().map(operand).collect();
+        let target = Operand::new(args.target.as_bytes());
+        return Box::pin(sync::put(context, Request { sources, target, options })).await;
+    }
+
+    let total = if pipe { None } else { Some(sources.iter().map(|source| size_of(source)).sum()) };
     context
         .with_remote(async |remote| {
             if !args.no_clobber {

@@ -2,6 +2,7 @@
 
 pub mod download;
 pub mod ranges;
+pub mod sync;
 pub mod upload;
 
 use crate::Result;

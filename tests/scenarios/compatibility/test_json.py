@@ -20,6 +20,8 @@ from .json_tours import TOURS
 FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
 # Commands and keys that 0.2.0 lacks. These commands must run with their ARGUMENTS, or with none.
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
+ARGUMENTS |= {f"get {flag}": ["/file", "copy"] for flag in ("--archive", "--dry-run")}
+ARGUMENTS |= {f"put {flag}": ["file", "/file"] for flag in ("--archive", "--dry-run")}
 ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", "1GiB"]}
 ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
 # They need two clusters, so mirror/passes checks them.
@@ -121,6 +123,10 @@ def test_output_is_that_of_the_release(sandbox, tour):
 def test_newer_commands_print_what_is_documented(sandbox):
     cluster = Cluster(sandbox, settings={"authentication": "optional"}).up()
     cluster.as_admin("access", "create", "locker", "--out", sandbox.work / "locker")
+    os.chdir(sandbox.work)
+    (sandbox.work / "file").touch()
+    cluster.as_admin("put", "file", "/file")
+
     for command in sorted(ADDED_COMMANDS):
         _, values = parse(cluster.as_admin("--json", *command.split(), *ARGUMENTS.get(command, [])))
         assert values[0], command
