@@ -16,10 +16,10 @@ use crate::attributes::Attributes;
 use crate::config::Config;
 use crate::http::Refusal;
 use crate::identities::{Identities, Identity};
-use crate::s3::Turns;
 use crate::sorted_dirs::SortedDirs;
 use crate::throttle::Throttle;
 use crate::webdav::LockTable;
+use dfs_client::named_locks::NamedLocks;
 use dfs_client::v1::AccessKey;
 use dfs_client::{Admin, ClientConfig, Cred, Delegation, ErrorCode, FileSystem, FsError, FsResult};
 use dfs_env::LogRateLimit;
@@ -43,7 +43,7 @@ pub struct Tenant {
     pub delegation: Delegation,
     pub dirs: SortedDirs,
     pub attributes: Arc<Attributes>,
-    pub turns: Turns,
+    pub turns: NamedLocks,
     /// How many S3 puts in a row have found their key unused.
     pub new_keys: AtomicU32,
     pub locks: LockTable,
@@ -60,7 +60,7 @@ impl Tenant {
             delegation,
             dirs: SortedDirs::new(),
             attributes: Attributes::new(),
-            turns: Turns::default(),
+            turns: NamedLocks::default(),
             new_keys: AtomicU32::new(0),
             locks: LockTable::default(),
             user,

@@ -38,7 +38,6 @@ mod versions;
 
 pub use bucket::check_removable;
 pub use lifecycle::sweep;
-pub use slot::Turns;
 
 use crate::Gateway;
 use crate::http::{self, Refusal, Request, Response};

@@ -18,10 +18,7 @@ use dfs_client::v1::Kind;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::{Attr, ErrorCode, FsResult, Inode, Replacing};
 use hyper::StatusCode;
-use parking_lot::Mutex;
 use s3s::crypto::{Checksum, Md5};
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
@@ -56,21 +53,6 @@ impl Attempts {
     }
 }
 
-/// Lets one of a tenant's requests at a time change a key, so that only gateways and mounts race.
-#[derive(Default)]
-pub struct Turns(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Turns {
-    fn queue(&self, path: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut queues = self.0.lock();
-        queues.retain(|_, queue| queue.strong_count() > 0);
-
-        let queue = queues.get(path).and_then(Weak::upgrade).unwrap_or_default();
-        queues.insert(path.to_owned(), Arc::downgrade(&queue));
-        queue
-    }
-}
-
 pub struct Slot<'s> {
     pub(super) store: &'s Store<'s>,
     pub bucket: &'s Bucket,
@@ -100,6 +82,7 @@ impl Slot<'_> {
         &self.path.as_bytes()[..self.path.rfind('/').unwrap_or(0)]
     }
 
+    /// Lets one of a tenant's requests at a time change a key, so that only gateways and mounts race.
     pub async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
         self.store.tenant.turns.queue(&self.path).lock_owned().await
     }
@@ -333,16 +316,5 @@ mod tests {
             assert_eq!(attempts.outcome(failure(ErrorCode::ErrorConflict)).await.unwrap(), None);
         }
         assert_eq!(outcome(attempts.outcome(failure(ErrorCode::ErrorConflict)).await), "SlowDown");
-    }
-
-    #[test]
-    fn a_key_has_one_queue_while_it_is_in_use() {
-        let turns = Turns::default();
-        let first = turns.queue("/b/a");
-        assert!(Arc::ptr_eq(&first, &turns.queue("/b/a")));
-
-        drop(first);
-        turns.queue("/b/c");
-        assert_eq!(turns.0.lock().len(), 1);
     }
 }
