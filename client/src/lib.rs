@@ -58,6 +58,8 @@ pub mod master;
 #[doc(hidden)]
 pub mod mount_ioctl;
 #[doc(hidden)]
+pub mod named_locks;
+#[doc(hidden)]
 pub mod session;
 pub mod settings;
 #[doc(hidden)]
@@ -72,6 +74,8 @@ pub use facade::{
     TEMPORARY_PREFIX,
 };
 
+#[doc(hidden)]
+pub use async_meta::turns::DirectoryTurns;
 pub use cache::Edition;
 pub use data::read::ShortCircuitReads;
 pub use data::{DataError, DataResult};

@@ -14,4 +14,5 @@ pub(crate) mod inode_numbers;
 pub(crate) mod ordered_queue;
 pub(crate) mod refused_resizes;
 pub(crate) mod tracker;
+pub(crate) mod turns;
 pub(crate) mod xattrs;

@@ -14,7 +14,7 @@ use crate::error::{Error, Result, shown};
 use crate::plan::names;
 use crate::site::{ROOT, Site, unless};
 use bytes::Bytes;
-use dfs_client::{OpenFile, OpenFlags};
+use dfs_client::{DirectoryTurns, OpenFile, OpenFlags};
 use dfs_proto::v1::snapshot_change::Action;
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, SnapshotChange};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -109,6 +109,7 @@ pub struct Applier<'a> {
     base: Option<(InodeNo, Vec<(u64, u64)>)>,
     staging_name: String,
     staging: OnceCell<InodeNo>,
+    turns: DirectoryTurns,
 }
 
 impl<'a> Applier<'a> {
@@ -117,7 +118,14 @@ impl<'a> Applier<'a> {
             Some(name) => Some(target.client.snapshot_root_as(&ROOT, target.dir, name.as_bytes()).await?),
             None => None,
         };
-        Ok(Self { target, origin, base, staging_name: names::staging(nonce), staging: OnceCell::new() })
+        Ok(Self {
+            target,
+            origin,
+            base,
+            staging_name: names::staging(nonce),
+            staging: OnceCell::new(),
+            turns: DirectoryTurns::default(),
+        })
     }
 
     pub async fn page(&self, updates: Vec<Update>) -> Result {
@@ -222,7 +230,7 @@ impl<'a> Applier<'a> {
         if is_dir(change) {
             client.rmdir(&ROOT, dir, name).await
         } else {
-            client.unlink(&ROOT, dir, name).await
+            self.turns.run(dir, client.unlink(&ROOT, dir, name)).await
         }
     }
 
@@ -284,9 +292,12 @@ impl<'a> Applier<'a> {
             Create { parent: dir.get(), name: Bytes::copy_from_slice(name), mode, exclusive: true, ..new };
         let created = if new.open {
             let flags = OpenFlags { write: true, ..OpenFlags::default() };
-            client.create_open(&ROOT, new, flags).await.map(|(_, file)| (file.ino, Some(file)))
+            self.turns
+                .run(dir, client.create_open(&ROOT, new, flags))
+                .await
+                .map(|(_, file)| (file.ino, Some(file)))
         } else {
-            client.create(&ROOT, new).await.map(|entry| (InodeNo(entry.attr.ino), None))
+            self.turns.run(dir, client.create(&ROOT, new)).await.map(|entry| (InodeNo(entry.attr.ino), None))
         };
         if let Some(created) = unless(ErrorCode::ErrorExists, created)? {
             return Ok(created);

@@ -2,28 +2,26 @@
 //! fills the cache that answers the lookups of its names.
 
 use super::interface::{Detail, Inode, InodeOf, Shape, Stamp, Tree, TreeResult};
-use super::turns::Turns;
 use crate::Result;
 use crate::file_access::{Last, Remote};
 use crate::transfer::ranges;
 use crate::transfer::sync::attributes::{Attributes, STORED_FLAGS, Step};
 use bytes::Bytes;
 use dfs_client::v1::{Attr, Create, Cred, Kind, SetAttr};
-use dfs_client::{ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal};
+use dfs_client::{
+    DirectoryTurns, ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal,
+};
 use dfs_proto::attr::POLICY_PREFIX;
 use dfs_proto::{acl, limits};
 use std::ops::Range;
 use std::sync::Arc;
-
-/// Directories share these by their inode numbers.
-const QUEUES: usize = 4093;
 
 pub struct Cluster {
     remote: Remote,
     user: Cred,
     /// One restore from the trash brings back all that a run has deleted.
     removal: Removal,
-    turns: Vec<Turns>,
+    turns: DirectoryTurns,
 }
 
 pub struct Listing {
@@ -35,7 +33,7 @@ pub struct Listing {
 impl Cluster {
     pub fn new(remote: &Remote) -> Self {
         let user = remote.client.taken_for(&remote.cred);
-        let turns = std::iter::repeat_with(Turns::default).take(QUEUES).collect();
+        let turns = DirectoryTurns::default();
         Self { remote: remote.clone(), user, removal: Removal::of_tree(), turns }
     }
 
@@ -44,7 +42,7 @@ impl Cluster {
         dir: &InodeNo,
         change: impl Future<Output = FsResult<T>>,
     ) -> TreeResult<T> {
-        Ok(self.turns[dir.get() as usize % QUEUES].run(Box::pin(change)).await?)
+        Ok(self.turns.run(*dir, change).await?)
     }
 
     async fn describe(&self, attr: Attr, detail: Detail) -> TreeResult<InodeOf<Self>> {

@@ -6,7 +6,6 @@
 mod cluster;
 mod interface;
 mod local;
-mod turns;
 
 pub use cluster::Cluster;
 pub use interface::{Detail, Inode, InodeId, InodeOf, Shape, Tree, TreeError, TreeResult};

@@ -1,9 +1,10 @@
-//! Decides whether the changes of a directory's names in the cluster take turns or overlap.
+//! Decides whether the changes of a directory's names take turns or overlap.
 //!
 //! The client can make a change asynchronous only while no synchronous one is in flight in that directory.
 //! If changes always overlapped, the first synchronous one would make all later ones synchronous. So they
 //! take turns, and overlap for a while only if many have had to wait for the master anyway.
 
+use dfs_proto::InodeNo;
 use std::cell::Cell;
 use std::pin::pin;
 use std::task::Poll;
@@ -14,8 +15,27 @@ const COST_OF_WAIT: u32 = 8;
 const DEBT_MAX: u32 = 4 * COST_OF_WAIT;
 const OVERLAPPING_CHANGES: u32 = 256;
 
+/// Directories share these by their inode numbers.
+const QUEUES: usize = 4093;
+
+/// For a program that changes many names at a time, in one thread.
+pub struct DirectoryTurns(Vec<Turns>);
+
+impl Default for DirectoryTurns {
+    fn default() -> Self {
+        Self(std::iter::repeat_with(Turns::default).take(QUEUES).collect())
+    }
+}
+
+impl DirectoryTurns {
+    /// Runs a change of a directory's names.
+    pub async fn run<T>(&self, dir: InodeNo, change: impl Future<Output = T>) -> T {
+        self.0[dir.get() as usize % QUEUES].run(Box::pin(change)).await
+    }
+}
+
 #[derive(Default)]
-pub struct Turns {
+struct Turns {
     /// Taken before `in_flight`.
     queue: Mutex<()>,
     in_flight: RwLock<()>,
@@ -25,7 +45,7 @@ pub struct Turns {
 }
 
 impl Turns {
-    pub async fn run<T>(&self, change: impl Future<Output = T>) -> T {
+    async fn run<T>(&self, change: impl Future<Output = T>) -> T {
         let turn = self.queue.lock().await;
         if let Some(left) = self.overlapping.get().checked_sub(1) {
             self.overlapping.set(left);
