@@ -71,6 +71,7 @@ CONTAINERD |= {"/usr/lib/cni/bridge": "containernetworking-plugins", "busybox": 
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
+    "commands/archive": {"setcap": "libcap2-bin"},
     "exports/nfs": {
         "ganesha.nfsd": "nfs-ganesha",
         "/usr/lib/*/ganesha/libfsalvfs.so": "nfs-ganesha-vfs",
