@@ -25,6 +25,7 @@ use dfs_proto::v1::{ChangePage, ChangesCursor, ChangesQuery, Cred, ErrorCode, Wa
 use page::{Listed, Page};
 use prost::Message;
 use side::{Link, Side, after_name};
+use std::io;
 
 /// The page of a change list that follows a cursor. `tx` includes the views.
 pub fn page(
@@ -59,6 +60,14 @@ fn first_cursor(dir: InodeNo, query: &ChangesQuery) -> ChangesCursor {
     ChangesCursor { stage: Action::Added.into(), walk: Vec::from_iter(root), ..ChangesCursor::default() }
 }
 
+/// A position between an entry's key and the next one. Neither snapshot may have the entry's name, so the
+/// position has it only if the two hashes collide.
+fn after_entry(key: &[u8], next: Option<&[u8]>) -> io::Result<Vec<u8>> {
+    let (next_hash, _) = keys::dentries_after(InodeNo(number(key, 0)?), number(key, 1)?);
+    let collides = next.is_some_and(|next| next < &next_hash[..]);
+    Ok(if collides { keys::successor(key) } else { next_hash })
+}
+
 struct Finder<'t> {
     tx: &'t Tx<'t>,
     query: &'t ChangesQuery,
@@ -69,6 +78,8 @@ struct Finder<'t> {
 
 impl Finder<'_> {
     fn run(mut self) -> OpResult<ChangePage> {
+        self.check_cursor_key()?;
+
         loop {
             self.page.charge();
             match self.cursor.walk.pop() {
@@ -84,6 +95,24 @@ impl Finder<'_> {
         (InodeNo(self.cursor.file), self.cursor.offset) = self.page.unfinished;
         let next = if self.has_ended { Bytes::new() } else { self.cursor.encode_to_vec().into() };
         Ok(ChangePage { changes: self.page.changes, next })
+    }
+
+    /// Refuses a position among names that the caller may not list. Where the page ends would tell whether
+    /// one of them follows it.
+    fn check_cursor_key(&mut self) -> OpResult<()> {
+        let key = &self.cursor.key;
+        let (dir_index, stages): (_, &[Action]) = match key.first() {
+            Some(&tag::DENTRY) => (0, &[Action::Removed, Action::Added]),
+            Some(&tag::PARENT) => (1, &[Action::Added]),
+            _ => return Ok(()),
+        };
+
+        if keys::tail(key, dir_index + 1).is_some_and(|rest| !rest.is_empty()) {
+            for stage in stages {
+                self.page.side(*stage)?.ancestry(InodeNo(number(key, dir_index)?))?;
+            }
+        }
+        Ok(())
     }
 
     fn push_walk(&mut self, dir: InodeNo, key: Vec<u8>) {
@@ -156,7 +185,8 @@ impl Finder<'_> {
         let from = self.cursor.key.to_vec().clamp(vec![table], vec![table + 1]);
         let range = (history_by_id(id, &from), history_by_id(id, &[table + 1]));
         let row_key = |key: &[u8], _: &[u8]| Ok(keys::tail(key, 1).unwrap_or_default().to_vec());
-        let Some(key) = self.tx.collect(&range, 1, row_key)?.pop() else { return self.next_id() };
+        let mut rows = self.tx.collect(&range, 2, row_key)?.into_iter();
+        let Some(key) = rows.next() else { return self.next_id() };
 
         // All rows of another inode are passed at once, so the cursor never shows a name of another tree.
         let owner = InodeNo(number(&key, 0)?);
@@ -176,7 +206,12 @@ impl Finder<'_> {
             _ => self.page.add_inode(stage, owner)?,
         };
 
-        self.cursor.key = if listed == Listed::Partly { key } else { keys::successor(&key) }.into();
+        let next = match table {
+            _ if listed == Listed::Partly => key,
+            tag::DENTRY => after_entry(&key, rows.next().as_deref())?,
+            _ => keys::successor(&key),
+        };
+        self.cursor.key = next.into();
         Ok(())
     }
 
@@ -212,5 +247,17 @@ impl Finder<'_> {
             Action::Updated => self.has_ended = true,
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_the_same_hash_is_not_skipped() {
+        let [first, second] = [b"a", b"b"].map(|name| keys::key(tag::DENTRY, &[1, 7], name));
+        let position = after_entry(&first, Some(&second)).unwrap();
+        assert!(first < position && position <= second);
     }
 }
