@@ -68,11 +68,13 @@ pub enum Defect {
     AllowanceIgnored,
     /// A mass-change alert protects the trash of every directory.
     AlertUnscoped,
+    /// A change list omits the ranges that have become holes.
+    HolesUnlisted,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -104,6 +106,7 @@ impl Defect {
         Self::DeadBytesKept,
         Self::AllowanceIgnored,
         Self::AlertUnscoped,
+        Self::HolesUnlisted,
     ];
 }
 

@@ -19,7 +19,7 @@ fn run_at(w: &World, at: FeatureLevel, op: system::Op) -> Option<FsError> {
     }
 }
 
-fn started_at(at: FeatureLevel) -> World {
+pub(super) fn started_at(at: FeatureLevel) -> World {
     let w = World::over(MemKv::new(), 1_000_000);
     let hash_key = bytes::Bytes::from_static(b"0123456789abcdef");
     let init = v1::Init { hash_key, replicas: 3, chunk_size: CHUNK, ..v1::Init::default() };

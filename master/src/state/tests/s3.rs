@@ -97,6 +97,25 @@ fn root_cannot_change_a_locked_file_before_its_date() {
 }
 
 #[test]
+fn a_mirror_changes_only_the_access_time_of_a_locked_file() {
+    let (w, ino) = locked(retain(Mode::Compliance, 1000));
+    let access =
+        v1::SetAttr { ino, atime: Some(w.now()), mtime: w.attr(ino).unwrap().mtime, ..Default::default() };
+    assert_eq!(code(w.set_attr(&root(), access)), ErrorNotPermitted);
+
+    w.settle();
+    let first = Some(v1::MirrorRow { has_own_files: true, ..Default::default() });
+    let claim = v1::mirror_change::Op::Claim(v1::MirrorClaim { first, displaces: false });
+    w.mutate(&root(), claim.on(InodeNo::ROOT, None)).unwrap();
+    assert_eq!(w.set_attr(&root(), access).unwrap().atime, access.atime);
+
+    for op in [v1::SetAttr { mtime: access.atime, ..access }, v1::SetAttr { size: Some(0), ..access }] {
+        assert_eq!(code(w.set_attr(&root(), op)), ErrorNotPermitted);
+    }
+    assert_eq!(code(remove_at(&w, 998)), ErrorNotPermitted);
+}
+
+#[test]
 fn only_a_granted_bypass_of_governance_shortens_a_retention() {
     for mode in [Mode::Compliance, Mode::Governance] {
         let (w, ino) = locked(retain(mode, 1000));

@@ -183,7 +183,7 @@ impl<'t> Page<'t> {
         }
 
         let (file, offset) = std::mem::replace(&mut self.unfinished, (InodeNo(0), 0));
-        let comparison = Comparison { tx, ino, old, new, ids: self.ids() };
+        let mut comparison = Comparison::new(tx, ino, old, new, self.ids());
         let size = if new.is_file() { new.attr.size } else { 0 };
         let mut at = if file == ino { offset } else { 0 };
         let mut ranges: Vec<ChangedRange> = Vec::new();

@@ -6,10 +6,10 @@
 use crate::state::history::keys::{history_in, split_history};
 use crate::state::keys;
 use crate::state::kv::Tx;
-use crate::state::ops::data::slices::{self, Placed};
-use crate::state::rows::{Inode, number};
+use crate::state::rows::{Inode, decode, number};
 use bytes::Bytes;
-use dfs_proto::v1::{Envelope, XattrValue};
+use dfs_env::defect::{self, Defect};
+use dfs_proto::v1::{Envelope, SliceRow, XattrValue};
 use dfs_proto::{ByteOffset, InodeNo};
 use std::io;
 use std::ops::{ControlFlow, Range};
@@ -25,6 +25,9 @@ pub enum Verdict {
     Data,
     Hole,
 }
+
+/// A slice, and where it begins.
+type Placed = (ByteOffset, SliceRow);
 
 /// What a snapshot has at an offset, and up to where.
 #[derive(Clone, Copy, PartialEq)]
@@ -46,45 +49,89 @@ impl Mapping {
     }
 }
 
-pub struct Comparison<'c> {
-    pub tx: &'c Tx<'c>,
-    pub ino: InodeNo,
-    pub old: Option<&'c Inode>,
-    pub new: &'c Inode,
-    /// The ids of the history rows that lie between the snapshots.
-    pub ids: Range<u64>,
+/// Reads the slices of a file in one snapshot, at rising offsets. A search backwards passes every slice that
+/// another snapshot has there, so it is made only after a jump.
+struct Slices<'s> {
+    file: &'s Inode,
+    /// The first slice that ends after the last offset. None: nothing was read yet.
+    next: Option<Option<Placed>>,
 }
 
-impl Comparison<'_> {
+impl Slices<'_> {
+    fn mapping(&mut self, tx: &Tx<'_>, at: u64) -> io::Result<Mapping> {
+        let ino = self.file.ino();
+        let size = ByteOffset(self.file.attr.size);
+        let from = ByteOffset(at).min(size);
+        let read = |key: &[u8], value: &[u8]| -> io::Result<Placed> {
+            Ok((ByteOffset(number(key, 1)?), decode(key, value)?))
+        };
+        let end_of = |(start, row): Placed| start.get() + row.length;
+
+        let covering = match self.next {
+            Some(next) if next.is_none_or(|next| end_of(next) > at) => return Ok(Mapping::at(at, next)),
+            Some(Some(next)) if end_of(next) == at => None,
+            _ if from == size => None,
+            _ => {
+                let (first, end) = keys::slices(ino, ByteOffset(0), from);
+                let before = tx.last(&first, &end)?.map(|(key, value)| read(&key, &value));
+                before.transpose()?.filter(|before| end_of(*before) > at)
+            }
+        };
+
+        let next = match covering {
+            None if from < size => tx.collect(&keys::slices(ino, from, size), 1, read)?.pop(),
+            covering => covering,
+        };
+        self.next = Some(next);
+        Ok(Mapping::at(at, next))
+    }
+}
+
+pub struct Comparison<'c> {
+    tx: &'c Tx<'c>,
+    ino: InodeNo,
+    old: Option<Slices<'c>>,
+    new: Slices<'c>,
+    /// The ids of the history rows that lie between the snapshots.
+    ids: Range<u64>,
+}
+
+impl<'c> Comparison<'c> {
+    pub fn new(
+        tx: &'c Tx<'c>,
+        ino: InodeNo,
+        old: Option<&'c Inode>,
+        new: &'c Inode,
+        ids: Range<u64>,
+    ) -> Self {
+        let slices = |file| Slices { file, next: None };
+        Self { tx, ino, old: old.map(slices), new: slices(new), ids }
+    }
+
     /// Compares the bytes at an offset. Returns up to where the verdict holds.
-    pub fn step(&self, at: u64) -> io::Result<(Verdict, u64)> {
-        let size = self.new.attr.size;
-        let is_beyond_old = self.old.is_none_or(|old| at >= old.attr.size);
-        if is_beyond_old && self.new.mapped.get() == size {
+    pub fn step(&mut self, at: u64) -> io::Result<(Verdict, u64)> {
+        let size = self.new.file.attr.size;
+        let is_beyond_old = self.old.as_ref().is_none_or(|old| at >= old.file.attr.size);
+        if is_beyond_old && self.new.file.mapped.get() == size {
             return Ok((Verdict::Data, size));
         }
 
         // Defragmentation replaces slices, but leaves the version.
-        if self.old.is_some_and(|old| old.attr.version == self.new.attr.version) {
+        if self.old.as_ref().is_some_and(|old| old.file.attr.version == self.new.file.attr.version) {
             return Ok((Verdict::Equal, size));
         }
 
-        let old = self.old.map_or(Ok(Mapping::at(at, None)), |old| self.mapping(old, at))?;
-        let new = self.mapping(self.new, at)?;
+        let old = self.old.as_mut().map_or(Ok(Mapping::at(at, None)), |old| old.mapping(self.tx, at))?;
+        let new = self.new.mapping(self.tx, at)?;
         let end = old.end.min(new.end).min(size);
         Ok(match new.place {
             // No slice that began earlier reaches further, so the next difference begins with a changed row.
             _ if old == new => (Verdict::Equal, self.next_changed_slice(end)?.min(size)),
             place if place == old.place => (Verdict::Equal, end),
             Some(_) => (Verdict::Data, end),
+            None if defect::has(Defect::HolesUnlisted) => (Verdict::Equal, end),
             None => (Verdict::Hole, end),
         })
-    }
-
-    fn mapping(&self, file: &Inode, at: u64) -> io::Result<Mapping> {
-        let next =
-            slices::overlapping(self.tx, file.ino(), ByteOffset(at), ByteOffset(file.attr.size), 1)?.pop();
-        Ok(Mapping::at(at, next))
     }
 
     /// An offset below which no slice from `from` on has changed.

@@ -46,7 +46,7 @@ impl World {
     }
 
     /// Finishes the background work.
-    pub(super) fn settle(&self) {
+    pub(in crate::state::tests) fn settle(&self) {
         while usage::recount::is_pending(&self.kv, &self.row()).unwrap() {
             self.step(Step::CountUsage(v1::CountUsage {}));
         }
@@ -60,7 +60,7 @@ impl World {
         self.check();
     }
 
-    fn snapshot(&self, dir: u64, name: &str) -> FsResult<u64> {
+    pub(super) fn snapshot(&self, dir: u64, name: &str) -> FsResult<u64> {
         let create = v1::CreateSnapshot { name: name.to_owned().into(), ..Default::default() };
         Ok(self.change_tree(dir, Change::CreateSnapshot(create))?.snapshots[0].attr.unwrap().ino)
     }
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Every name at and below an inode, parents first: its directory, its path and its attributes.
-    fn walk(&self, top: u64) -> Vec<(u64, String, Attr)> {
+    pub(super) fn walk(&self, top: u64) -> Vec<(u64, String, Attr)> {
         let mut found = vec![(0, String::new(), self.attr(top).unwrap())];
         let mut next = 0;
         while let Some((_, path, attr)) = found.get(next).cloned() {
@@ -115,7 +115,7 @@ impl World {
         self.walk(top).into_iter().map(describe).collect()
     }
 
-    fn count_rows(&self, table: u8) -> usize {
+    pub(super) fn count_rows(&self, table: u8) -> usize {
         kv::Tx::new(&self.kv).collect(&keys::table(table), usize::MAX, |_, _| Ok(())).unwrap().len()
     }
 }
@@ -129,18 +129,22 @@ fn base(path: &str) -> &str {
     path.rsplit('/').next().unwrap()
 }
 
-struct Run {
-    w: World,
+pub(super) struct Run {
+    pub(super) w: World,
     writer: Writer,
     /// The directory, name and root of each snapshot, and what it must show.
-    snapshots: Vec<(u64, String, u64, Dump)>,
+    pub(super) snapshots: Vec<(u64, String, u64, Dump)>,
     /// The bytes of each version, by its inode.
     versions: BTreeMap<u64, Vec<u64>>,
 }
 
 impl Run {
+    pub(super) fn new(w: World) -> Self {
+        Self { writer: w.writer(), w, snapshots: Vec::new(), versions: BTreeMap::new() }
+    }
+
     /// Many of these operations are refused, which must change nothing either.
-    fn act(&mut self, (kind, a, b, c): (u8, usize, usize, u64)) -> FsResult<()> {
+    pub(super) fn act(&mut self, (kind, a, b, c): (u8, usize, usize, u64)) -> FsResult<()> {
         let w = &self.w;
         let all = self.w.walk(ROOT);
         let pick = |kind, at: usize| {
@@ -226,7 +230,7 @@ impl Run {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the size of the test, not an input of the state machine")]
-fn cases() -> u32 {
+pub(super) fn cases() -> u32 {
     if std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short") { 12 } else { 300 }
 }
 
@@ -237,8 +241,7 @@ proptest! {
     fn history_never_changes_and_leaves_nothing(
         ops in prop::collection::vec((0_u8..35, 0_usize..64, 0_usize..64, 0_u64..40), 0..300),
     ) {
-        let w = World::new();
-        let mut run = Run { writer: w.writer(), w, snapshots: Vec::new(), versions: BTreeMap::new() };
+        let mut run = Run::new(World::new());
         for (at, op) in ops.into_iter().enumerate() {
             let _refused = run.act(op);
             match at {

@@ -7,6 +7,7 @@ mod dead_bytes;
 mod encryption;
 mod history;
 mod lifecycle;
+mod mirrors;
 mod model;
 mod quotas;
 mod steps;

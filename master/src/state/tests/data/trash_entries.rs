@@ -87,6 +87,7 @@ impl Trash {
                 cursor,
                 trash: Some(options),
                 accounts: None,
+                ..Default::default()
             };
             let request = v1::Query { op: Some(v1::query::Op::Tree(op)) };
             match query_below(&self.0.kv, InodeNo(base), cred, &request).unwrap().body {
