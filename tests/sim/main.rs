@@ -26,6 +26,7 @@ mod group;
 mod history;
 mod idle;
 mod linear;
+mod mirrors;
 mod mishaps;
 mod outages;
 mod pages;
@@ -82,6 +83,7 @@ const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 const MISHAP_FIRST_SEED: u64 = 4;
 const WRONG_CLOCK_SEEDS: Count = Count { full: 500, short: 4 };
 const TENANT_SEEDS: Count = Count { full: 500, short: 4 };
+const MIRROR_SEEDS: Count = Count { full: 200, short: 1 };
 const OUTAGE_SEEDS: Count = Count { full: 500, short: 8 };
 const PAUSED_LEADER_SEEDS: Count = Count { full: 100, short: 3 };
 /// Too rare for the gate's seeds of `World`, so the gate requires it of the power cuts.
@@ -144,10 +146,12 @@ enum Scenario {
     Outages,
     /// The same programs with short sessions, while leaders are paused under their lease.
     PausedLeaders,
+    /// Random histories are mirrored, promoted and mirrored back, with interruptions and every fault.
+    Mirrors,
 }
 
 impl Scenario {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 27] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -174,6 +178,7 @@ impl Scenario {
         Self::Weeks,
         Self::Outages,
         Self::PausedLeaders,
+        Self::Mirrors,
     ];
 
     fn run(self, seed: u64) -> Result<Report, Violation> {
@@ -200,6 +205,7 @@ impl Scenario {
             Self::Resizes => resizes::run(seed),
             Self::WrongClock => wrong_clock::run(seed),
             Self::Tenants => tenants::run(seed),
+            Self::Mirrors => mirrors::run(seed),
             Self::Year => year::run(seed, 365),
             Self::Weeks => year::run(seed, 14),
             Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
@@ -224,6 +230,7 @@ impl Scenario {
             Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::WrongClock => "one_wrong_clock_expires_nothing",
             Self::Tenants => "tenants_are_contained_and_space_comes_back",
+            Self::Mirrors => "a_mirror_completes_only_snapshots_of_its_source",
             Self::Year | Self::Weeks => "space_and_metadata_level_off",
             Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
             Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
@@ -401,6 +408,12 @@ fn tenants_are_contained_and_space_comes_back() {
 }
 
 #[test]
+fn a_mirror_completes_only_snapshots_of_its_source() {
+    let faults = faults::everything().filter(|_| !seeds::is_short());
+    seeds::covering(Scenario::Mirrors, seeds::chosen(MIRROR_SEEDS), faults.chain(mirrors::must()));
+}
+
+#[test]
 fn space_and_metadata_level_off() {
     let scenario = if seeds::is_short() { Scenario::Weeks } else { Scenario::Year };
     let seed = number("DFS_SIM_SEED").unwrap_or(1);
@@ -462,6 +475,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::DeadBytesKept => (Scenario::Tenants, "I22:", 2),
         Defect::AllowanceIgnored => (Scenario::Tenants, "I23:", 2),
         Defect::AlertUnscoped => (Scenario::Tenants, "I23:", 2),
+        Defect::HolesUnlisted => (Scenario::Mirrors, "I24:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 16),
         Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),

@@ -10,6 +10,7 @@ pub mod i20;
 pub mod i21;
 pub mod i22;
 pub mod i23;
+pub mod i24;
 mod i4;
 mod i6;
 pub mod i7;
