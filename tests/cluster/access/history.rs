@@ -6,7 +6,7 @@ use dfs_proto::tree::InodeClass;
 use dfs_proto::v1::tree_change::Op as Change;
 use dfs_proto::v1::tree_query::Topic;
 
-async fn tree(session: &mut RawSession, op: request::Op) -> v1::TreeReport {
+pub(super) async fn tree(session: &mut RawSession, op: request::Op) -> v1::TreeReport {
     match session.send(op).await {
         Ok(Body::Tree(report)) => report,
         other => panic!("{other:?}"),

@@ -2,6 +2,8 @@
 //! files.
 
 use super::*;
+use dfs_proto::v1::mirror_change::Op as Mirror;
+use dfs_proto::v1::mirror_row::State;
 use dfs_proto::v1::tree_change::Op as Change;
 use dfs_proto::v1::tree_query::Topic;
 use std::collections::BTreeSet;
@@ -151,6 +153,30 @@ async fn every_rpc_admits_exactly_its_roles() {
     secure.stop().await;
 }
 
+fn mirror(dir: u64, op: Mirror, snapshot: Option<Change>) -> request::Op {
+    request::Op::Mutation(v1::Mutation { op: Some(op.on(dfs_proto::InodeNo(dir), snapshot)) })
+}
+
+/// As [`operations`]. `empty` is a directory in `dir`, and `snapshot` the root of a snapshot of `dir`.
+fn mirror_operations(dir: u64, empty: u64, snapshot: u64) -> Vec<(request::Op, &'static str)> {
+    let ask = |op| request::Op::Query(v1::Query { op: Some(query::Op::Tree(op)) });
+    let changes = message!(ChangesQuery { new: snapshot });
+    let hold = |op| mirror(dir, Mirror::Hold(message!(MirrorHold {})), Some(op));
+    let claim = |dir, first| mirror(dir, Mirror::Claim(message!(MirrorClaim { first: Some(first) })), None);
+    let promoted = message!(MirrorRow { state: State::Promoted.into() });
+
+    vec![
+        (ask(message!(TreeQuery { ino: dir, changes: Some(changes.into()) })), "......s"),
+        (ask(message!(TreeQuery { ino: dir, mirrors: true })), "....pps"),
+        (hold(Change::CreateSnapshot(message!(CreateSnapshot { name: "mirror-1".into() }))), "....pps"),
+        (hold(Change::DeleteSnapshot("mirror-1".into())), "....pps"),
+        (hold(Change::DeleteSnapshot("mirror-admin".into())), "pppppps"),
+        (claim(empty, message!(MirrorRow {})), "...rpps"),
+        (mirror(empty, Mirror::Save(promoted), None), "...rpps"),
+        (claim(dir, message!(MirrorRow { has_own_files: true })), ".pprpps"),
+    ]
+}
+
 /// Root's own directory (0755) with a file (0600) and a symlink. The results are for an admin, a machine, a
 /// machine confined to this directory, a read-only one, one with root squash, a user, and a machine confined
 /// to another directory: `.` succeeds, `r` EROFS, `a` EACCES, `p` EPERM, `s` ESTALE, `d` ENODATA, `n` ENOENT.
@@ -218,8 +244,8 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_follows_the_rule_of_its_identity() {
     let words = definitions();
-    let listed = format!("{:?}", operations(0, 0, 0));
-    for kind in ["Mutation", "Query", "Hold", "TreeChange"] {
+    let listed = format!("{:?}", [operations(0, 0, 0), mirror_operations(0, 0, 0)]);
+    for kind in ["Mutation", "Query", "Hold", "TreeChange", "MirrorChange"] {
         let at = words.windows(2).position(|words| words == ["message", kind]).expect("defined");
         let fields = words[at..].iter().skip_while(|word| *word != "oneof").take_while(|word| *word != "}");
         for name in fields.skip(3).step_by(4) {
@@ -239,7 +265,17 @@ async fn every_operation_follows_the_rule_of_its_identity() {
 
         let file = secure.set(&path, 0o600, 0).await;
         let create = op!(mutation Create { parent: dir, name: "symlink".into(), kind: v1::Kind::Symlink.into(), target: "x".into() });
-        let symlink = secure.attach(&secure.admin, hello()).await.attr(create).await.ino;
+        let mut admin = secure.attach(&secure.admin, hello()).await;
+        let symlink = admin.attr(create).await.ino;
+
+        let kind = v1::Kind::Dir.into();
+        let create = op!(mutation Create { parent: dir, name: "empty".into(), kind: kind, mode: 0o755 });
+        let empty = admin.attr(create).await.ino;
+        let take = Change::CreateSnapshot(message!(CreateSnapshot { name: "mirror-admin".into() }));
+        let taken = history::tree(&mut admin, change(dir, take)).await;
+        let snapshot = taken.snapshots[0].attr.expect("attributes").ino;
+        drop(admin);
+
         let rule = match column {
             2 => message!(IdentityRow { root: dir }),
             3 => message!(IdentityRow { read_only: true }),
@@ -256,7 +292,9 @@ async fn every_operation_follows_the_rule_of_its_identity() {
         };
 
         let mut session = secure.attach(&env, v1::Hello { takes_leases: true, ..hello() }).await;
-        for (op, results) in operations(dir, file, symlink) {
+        for (op, results) in
+            [operations(dir, file, symlink), mirror_operations(dir, empty, snapshot)].concat()
+        {
             let expected = match results.as_bytes()[column] {
                 b'r' => Some(ErrorCode::ErrorReadOnly),
                 b'a' => Some(ErrorCode::ErrorAccess),

@@ -14,7 +14,7 @@ fn same<M: Message + Default + PartialEq>(bytes: &[u8]) -> Option<M> {
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((which, bytes)) = bytes.split_first() else { return };
-    match which % 14 {
+    match which % 16 {
         0 => drop(same::<v1::AppendRequest>(bytes)),
         1 => {
             if let Some(failure) = same::<v1::AppendReply>(bytes).and_then(|reply| reply.failure) {
@@ -32,6 +32,8 @@ fuzz_target!(|bytes: &[u8]| {
         10 => drop(same::<v1::RaftMessage>(bytes)),
         11 => drop(same::<v1::SnapshotPart>(bytes)),
         12 => drop(same::<v1::StatusRequest>(bytes)),
-        _ => drop(same::<v1::StatusReply>(bytes)),
+        13 => drop(same::<v1::StatusReply>(bytes)),
+        14 => drop(same::<v1::MirrorReport>(bytes)),
+        _ => drop(v1::ChangePage::from_compressed(bytes)),
     }
 });
