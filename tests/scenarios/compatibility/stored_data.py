@@ -15,7 +15,7 @@ from harness.calls import sync
 from harness.garage import URL, Garage
 from harness.loopback import Cluster
 
-from . import stored_buckets
+from . import stored_buckets, stored_mirrors
 
 MASTERS = 3
 CHUNKDS = 3
@@ -190,6 +190,8 @@ def verify(cluster, tree):
         assert len(cluster.json("trash", "ls", "--trees", "/removal")) == 1
     if "./locked" in tree:
         stored_buckets.verify(cluster)
+    if "./mirrors" in tree:
+        stored_mirrors.verify(cluster)
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:
@@ -277,6 +279,8 @@ def open_directories(fixture):
         }
         manifest.compare(without_numbers, manifest.describe(f"{cluster.mount('reader')}/.snapshots/upgraded"))
         assert "/data/clone" in cluster.dfs("trash", "ls").stdout
+    if "./mirrors" in tree:
+        stored_mirrors.promote(cluster)
 
 
 def restore_backup(fixture):
@@ -291,6 +295,8 @@ def restore_backup(fixture):
     if secure_settings(cluster.home):
         verify_access(cluster)
     verify(cluster, modify(cluster))
+    if "./mirrors" in tree:
+        stored_mirrors.promote(cluster)
 
 
 def restore_automatic_backup(fixture):

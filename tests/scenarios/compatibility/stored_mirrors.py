@@ -1,0 +1,94 @@
+"""The mirrors of a fixture: a target in mid-pass, a partial one, a promoted one, and a source.
+
+The other cluster is not stored. A fixture's chunk daemons have no TLS, so its source has no file data.
+"""
+
+import os
+from types import SimpleNamespace
+
+from harness.loopback import Cluster
+
+TARGETS = ["interrupted", "partial", "promoted"]
+# Lagging from the start, so that the fixture behaves alike at any age.
+LAG = ["--max-lag", "1s"]
+
+
+def start_peer(sandbox, programs):
+    home = sandbox.work / "peer"
+    home.mkdir()
+    place = SimpleNamespace(work=home, logs=home, cleanup=sandbox.cleanup)
+    peer = Cluster(place, 1, 1, {"authentication": "required", "replicas": 1}, programs=programs)
+    peer.address = {"master-1": "127.0.0.1:7151", "chunkd-1": "127.0.0.1:7251"}
+    peer.metrics_ports = {"master-1": 9151, "chunkd-1": 9251, "mount": 9351}
+    peer.configure("master-1")
+    config = peer.config("master-1")
+    for role in ("admin", "chunkd"):
+        peer.run("dfs-master", "--config", config, "credential", role, "--role", role, "--out", home / role)
+
+    peer.configure("chunkd-1", {"cluster_key_file": None, "credential": home / "chunkd"})
+    peer.environment |= {"DFS_MASTERS": peer.address["master-1"], "DFS_CREDENTIAL": str(home / "admin")}
+    return peer.up()
+
+
+def targets(cluster):
+    return {os.path.basename(one["path"]): one for one in cluster.json("mirror", "status")["targets"]}
+
+
+def write(cluster, sandbox):
+    peer = start_peer(sandbox, cluster.programs)
+    credential = peer.home / "reader"
+    cluster.dfs("mkdir", "-p", "/mirrors/source")
+    cluster.as_admin("access", "create", "mirror", "--read-only", "--out", credential)
+    peer.dfs("mirror", "run", "/mirrors/source", "/copy", "--from", credential, *LAG)
+
+    def mirror(name):
+        return ["mirror", "run", f"/{name}", f"/mirrors/{name}", "--from", peer.home / "admin", *LAG]
+
+    for name in TARGETS:
+        peer.dfs("mkdir", f"/{name}")
+        peer.dfs("put", "-", f"/{name}/file", input="first pass")
+        cluster.dfs(*mirror(name))
+    cluster.dfs("mirror", "promote", "/mirrors/promoted")
+
+    # Many short ranges fill several pages with little data.
+    top = peer.mount()
+    os.rename(f"{top}/interrupted/file", f"{top}/interrupted/renamed")
+    with open(f"{top}/interrupted/sparse", "wb") as file:
+        for number in range(4000):
+            os.pwrite(file.fileno(), os.urandom(100), 200 * number)
+    peer.stop("mount")
+
+    cluster.spawn("mirror", [f"{cluster.programs}/dfs", *mirror("interrupted"), "--bwlimit", "64KiB"])
+    cluster.wait_for("the pass has a cursor", lambda: targets(cluster)["interrupted"]["copied_bytes"])
+    cluster.kill("mirror")
+
+    peer.dfs("put", "-", "/partial/unreadable", input="lost")
+    peer.kill("chunkd-1")
+    assert cluster.dfs(*mirror("partial"), check=False, timeout=180).returncode == 1
+    peer.close()
+    verify(cluster)
+
+
+def verify(cluster):
+    found = targets(cluster)
+    assert found["interrupted"]["pass_in_progress"] and found["interrupted"]["copied_bytes"]
+    assert [found["partial"][key]["missing_files"] for key in ("last", "last_complete")] == [1, 0]
+    assert "ead-only" in cluster.dfs("mkdir", "/mirrors/interrupted/new", check=False).stderr
+
+    def status(name):
+        return cluster.json("mirror", "status", f"/mirrors/{name}")
+
+    assert [file["path"] for file in status("partial")["missing"]] == ["unreadable"]
+    assert [target["state"] for target in status("promoted")["targets"]] == ["promoted"]
+    assert len(status("source")["source_snapshots"]) == 1
+
+
+def promote(cluster):
+    for name in ("interrupted", "partial"):
+        cluster.dfs("mirror", "promote", f"/mirrors/{name}", "--complete")
+
+    top = cluster.mount("promoted")
+    for name in TARGETS:
+        assert os.listdir(f"{top}/mirrors/{name}") == ["file"]
+        assert cluster.dfs("cat", f"/mirrors/{name}/file").stdout == "first pass"
+        os.mkdir(f"{top}/mirrors/{name}/new")
