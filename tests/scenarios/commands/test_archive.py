@@ -303,3 +303,12 @@ def test_dangerous_and_meaningless_commands_are_refused(transfer):
     words = transfer.words([*MIRROR, "--exclude=cache/"], ["cache"])
     transfer.cluster.refused(1, "excluded directory", *words)
     assert names_in(transfer.target) == ["cache", "cache/kept"]
+
+
+def test_a_bucket_keeps_its_settings_and_versions(transfer):
+    write(transfer.target, ".dfs-upload-settings", ".dfs-uploaded/version")
+    own = names_in(transfer.target)
+    write(transfer.target, "extraneous")
+
+    transfer(*MIRROR)
+    assert names_in(transfer.target) == (own if transfer.command == "put" else [])

@@ -18,7 +18,8 @@ impl<S: Tree, T: Tree> Engine<S, T> {
                 let original = self.source.lookup(&item.inode.handle, name, Detail::Basic).await;
                 return Ok(original.about(&item.origin)?.is_none());
             }
-            Ok(self.options.delete && self.source_entry(item, name, Detail::Basic).await?.is_none())
+            let may_go = self.options.delete && !T::is_reserved(name);
+            Ok(may_go && self.source_entry(item, name, Detail::Basic).await?.is_none())
         };
         self.remove_entries(dir, is_extraneous).await.map(drop)
     }

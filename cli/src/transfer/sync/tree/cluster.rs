@@ -12,6 +12,7 @@ use dfs_client::{
     DirectoryTurns, ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal,
 };
 use dfs_proto::attr::POLICY_PREFIX;
+use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use dfs_proto::{acl, limits};
 use std::ops::Range;
 use std::sync::Arc;
@@ -102,6 +103,10 @@ impl Tree for Cluster {
     fn stores_xattr(name: &[u8]) -> bool {
         let spaces = [b"user.", &b"trusted."[..], b"security.", acl::ACCESS, acl::DEFAULT];
         spaces.iter().any(|space| name.starts_with(space)) && !name.starts_with(POLICY_PREFIX)
+    }
+
+    fn is_reserved(name: &[u8]) -> bool {
+        [S3_SETTINGS, S3_ARCHIVE].contains(&name)
     }
 
     async fn resolve(&self, path: &[u8], follow: bool) -> Result<Option<InodeNo>> {

@@ -130,6 +130,11 @@ pub trait Tree: 'static {
     fn user(&self) -> &Cred;
     fn stores_xattr(name: &[u8]) -> bool;
 
+    /// Whether a name holds the state of its directory, which stays although no source has it.
+    fn is_reserved(_name: &[u8]) -> bool {
+        false
+    }
+
     async fn resolve(&self, path: &[u8], follow: bool) -> Result<Option<Self::Handle>>;
     async fn lookup(
         &self,

@@ -109,7 +109,7 @@ impl Tree for Local {
                 (_, file_type) => fs::mknodat(dir, name, *file_type, mode, shape.rdev)?,
             }
 
-            // Whoever can write to the directory could have put another inode there to receive the owner.
+            // A writer of the directory could have put another inode there to receive the owner.
             let handle = hold(dir, name, OFlags::NOFOLLOW)?.ok_or(Errno::NOENT)?;
             let found = describe(&handle, Detail::Basic)?;
             if found.shape != shape || found.has_other_names() {
