@@ -1,5 +1,5 @@
 //! The snapshots that mirrors keep at their source. They are the one change that a read-only identity may
-//! make, so their number is bounded, and an identity can delete only its own.
+//! make, so their number is bounded, and no other active identity's can be deleted.
 
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::keys::{self, tag};
@@ -8,7 +8,7 @@ use crate::state::ops::history::snapshots;
 use crate::state::rows::{Inode, OpResult, decode, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::mirror::SNAPSHOT_PREFIX;
-use dfs_proto::v1::{CreateSnapshot, ErrorCode, MirrorHold, TreeReport};
+use dfs_proto::v1::{CreateSnapshot, ErrorCode, IdentityRow, MirrorHold, TreeReport};
 use std::io;
 
 /// The most of a cluster, and of one identity. A mirror needs up to three. Confined identities leave half
@@ -73,12 +73,26 @@ pub fn release(
     identity: &str,
 ) -> OpResult<()> {
     let key = key(dir.ino(), name);
-    let Some(hold) = s.tx.row::<MirrorHold>(&key)?.filter(|hold| hold.identity == identity) else {
-        return refused(ErrorCode::ErrorNotPermitted, "no mirror of this identity took the snapshot");
+    let Some(hold) = s.tx.row::<MirrorHold>(&key)? else {
+        return refused(ErrorCode::ErrorNotPermitted, "no mirror took this snapshot");
     };
+    // This is no denial for the audit log: a mirror with a new credential asks until the old one has ended.
+    if hold.identity != identity && !has_ended(s, &hold.identity)? {
+        return refused(ErrorCode::ErrorBusy, "the mirror of another identity keeps this snapshot");
+    }
 
     s.tx.delete(key);
     if hold.is_deleted { Ok(()) } else { snapshots::delete(s, by, dir, name) }
+}
+
+/// Whether the identities of a name are all revoked or expired.
+fn has_ended(s: &ApplyContext<'_>, name: &str) -> io::Result<bool> {
+    let is_active = |key: &[u8], value: &[u8]| {
+        let row: IdentityRow = decode(key, value)?;
+        Ok((row.name == name).then(|| row.is_active(s.now.millis())))
+    };
+    let namesakes = s.tx.collect(&keys::table(tag::IDENTITY), usize::MAX, is_active)?;
+    Ok(namesakes.contains(&Some(false)) && !namesakes.contains(&Some(true)))
 }
 
 /// Records that a snapshot was deleted, if a mirror held it.
