@@ -27,7 +27,7 @@ pub enum Refusal {
     SourceIsTarget,
     #[error("the target is not empty: are source and target swapped? --resync would replace its files")]
     NotEmpty,
-    #[error("the target is the mirror of another directory, {path} in cluster {cluster}")]
+    #[error("the target is the mirror of another directory, which had the path {path} in cluster {cluster}")]
     OtherSource { path: String, cluster: String },
     #[error("the target was promoted; --resync would keep its files in a snapshot, and mirror to it again")]
     Promoted,
@@ -56,6 +56,11 @@ pub enum Refusal {
     NoCompletePass,
     #[error("the last pass is partial")]
     NeedsChoice,
+    #[error(
+        "no pass back has ended, so it lacks all changes since the failover: run the mirror again, or \
+         choose the state before the failover with --complete"
+    )]
+    NotMirroredBack,
     #[error("the snapshot of the last pass, {0}, is gone: run another pass first")]
     NoCommonSnapshot(String),
 }

@@ -20,10 +20,16 @@ pub enum Choice {
     AsIs,
 }
 
+/// Until then, its last pass is that of the mirror that it reverses.
+fn has_own_pass(row: &MirrorRow) -> bool {
+    row.last.as_ref().and_then(|last| Name::parse(&last.snapshot)).is_some_and(|name| name.id == row.id)
+}
+
 fn choose(row: &MirrorRow, choice: Choice) -> Result<Option<MirrorPass>, Refusal> {
     match (choice, &row.last) {
         (Choice::AsIs, _) => Ok(None),
         (_, None) => Err(Refusal::NoPass),
+        (Choice::Last, _) if !has_own_pass(row) => Err(Refusal::NotMirroredBack),
         (Choice::Last, Some(last)) if last.missing_files > 0 => Err(Refusal::NeedsChoice),
         (Choice::LastComplete, _) => row.last_complete.clone().map(Some).ok_or(Refusal::NoCompletePass),
         (_, last) => Ok(last.clone()),
@@ -57,6 +63,12 @@ pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<M
         if Name::parse(name).is_some_and(|name| name.role == Role::Scratch) {
             claim.target.delete_snapshot(name).await?;
         }
+    }
+
+    // Without its source's files, it must not overwrite them by mirroring back.
+    let chosen_id = chosen.as_ref().and_then(|pass| Name::parse(&pass.snapshot)).map(|name| name.id);
+    if chosen_id != Some(claim.row.id) {
+        claim.row.generation = claim.row.generation.saturating_sub(1);
     }
 
     claim.row = MirrorRow { state: State::Promoted.into(), error: String::new(), ..claim.row };

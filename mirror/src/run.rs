@@ -10,6 +10,7 @@ use crate::plan::{admission, retention};
 use crate::site::{Site, Survey, unless};
 use bytes::Bytes;
 use dfs_env::Env;
+use dfs_proto::FsResult;
 use dfs_proto::v1::mirror_progress::Stage;
 use dfs_proto::v1::mirror_row::State;
 use dfs_proto::v1::{ErrorCode, MirrorClaim, MirrorPass, MirrorProgress, MirrorRetention, MirrorRow};
@@ -116,11 +117,6 @@ impl<'m> Mirror<'m> {
         self.kept.as_deref()
     }
 
-    #[must_use]
-    pub fn has_source(&self, site: &Site) -> bool {
-        self.source.dir == site.dir
-    }
-
     /// Finishes the pass that was interrupted, or else copies the source as it is now.
     pub async fn pass(&mut self) -> Result<PassReport> {
         let received = self.link.received();
@@ -133,10 +129,31 @@ impl<'m> Mirror<'m> {
         if !is_resumed {
             self.begin(&found).await?;
         }
-        let report = pass::run(&self.source, &mut self.claim, self.link, received).await?;
+        let result = pass::run(&self.source, &mut self.claim, self.link, received).await;
+        if let Err(Error::Target(error)) = &result
+            && matches!(error.code, ErrorCode::ErrorQuota | ErrorCode::ErrorNoSpace)
+        {
+            self.abandon_if_source_has_shrunk().await.map_err(Error::Source)?;
+        }
+        let report = result?;
 
         self.prune(&self.source.survey().await.map_err(Error::Source)?).await?;
         Ok(PassReport { is_resumed, received_bytes: self.link.received() - received, ..report })
+    }
+
+    /// A pass that does not fit would otherwise be repeated long after its large files are gone.
+    async fn abandon_if_source_has_shrunk(&self) -> FsResult<()> {
+        let Some(MirrorProgress { pass: Some(pass), source_bytes, source_inodes, .. }) =
+            &self.claim.row.progress
+        else {
+            return Ok(());
+        };
+        let has_shrunk = self
+            .source
+            .usage()
+            .await?
+            .is_some_and(|(bytes, inodes)| bytes < *source_bytes || inodes < *source_inodes);
+        if has_shrunk { self.source.release(&pass.source_snapshot).await } else { Ok(()) }
     }
 
     async fn begin(&mut self, found: &Survey) -> Result {
@@ -157,7 +174,9 @@ impl<'m> Mirror<'m> {
         let source_snapshot = name.to_string();
         let began_ms = claim.target.now_ms();
         self.source.hold(&source_snapshot, claim.row.lag_max_s).await.map_err(Error::Source)?;
-        let taken = self.source.snapshot(&source_snapshot).await.map_err(Error::Source)?;
+        let (taken, usage) = futures::try_join!(self.source.snapshot(&source_snapshot), self.source.usage())
+            .map_err(Error::Source)?;
+        let (source_bytes, source_inodes) = usage.unwrap_or_default();
 
         let pass = MirrorPass {
             source_snapshot,
@@ -168,8 +187,13 @@ impl<'m> Mirror<'m> {
             ..MirrorPass::default()
         };
         let stage = if claim.row.base.is_some() { Stage::Changes } else { Stage::Clearing };
-        claim.row.progress =
-            Some(MirrorProgress { pass: Some(pass), stage: stage.into(), ..Default::default() });
+        claim.row.progress = Some(MirrorProgress {
+            pass: Some(pass),
+            stage: stage.into(),
+            source_bytes,
+            source_inodes,
+            ..Default::default()
+        });
         claim.save().await
     }
 
@@ -181,7 +205,7 @@ impl<'m> Mirror<'m> {
         let Claim { target, row } = &self.claim;
         let now_ms = self.source.now_ms();
         for name in retention::at_target(row, &target.survey().await?, found, now_ms) {
-            // It may be locked.
+            // A skip of the time may have postponed its lock.
             unless(ErrorCode::ErrorNotPermitted, target.delete_snapshot(&name).await)?;
         }
 

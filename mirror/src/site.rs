@@ -26,6 +26,7 @@ pub struct Site {
 pub(crate) struct Snapshot {
     pub root: Attr,
     pub created_ms: u64,
+    pub is_locked: bool,
 }
 
 /// What a mirror's decisions need to know about a directory.
@@ -41,6 +42,10 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    pub fn is_locked(&self, name: &str) -> bool {
+        self.snapshots.get(name).is_some_and(|snapshot| snapshot.is_locked)
+    }
+
     /// Whether it has the very snapshot that a pass was copied from.
     pub fn has_source_of(&self, pass: &MirrorPass) -> bool {
         let found = self.snapshots.get(&pass.source_snapshot);
@@ -90,6 +95,11 @@ impl Site {
         Self { client, dir }
     }
 
+    #[must_use]
+    pub const fn dir(&self) -> InodeNo {
+        self.dir
+    }
+
     pub(crate) fn now_ms(&self) -> u64 {
         self.client.master().now().millis()
     }
@@ -118,7 +128,8 @@ impl Site {
     pub(crate) async fn snapshots(&self) -> FsResult<BTreeMap<String, Snapshot>> {
         let listed = self.client.query_tree(&ROOT, self.dir, Topic::Snapshots, &[]).await?.snapshots;
         let entry = |found: v1::Snapshot| {
-            let snapshot = Snapshot { root: found.attr?, created_ms: found.created?.millis() };
+            let is_locked = found.locked_until.is_some_and(|until| until.millis() > self.now_ms());
+            let snapshot = Snapshot { root: found.attr?, created_ms: found.created?.millis(), is_locked };
             Some((String::from_utf8(found.name.into()).ok()?, snapshot))
         };
         Ok(listed.into_iter().filter_map(entry).collect())
@@ -127,6 +138,14 @@ impl Site {
     pub(crate) async fn snapshot(&self, name: &str) -> FsResult<Snapshot> {
         let gone = || FsError::new(ErrorCode::ErrorStale, format!("the snapshot {name} was deleted"));
         self.snapshots().await?.remove(name).ok_or_else(gone)
+    }
+
+    /// Its bytes and inodes. None: the masters are still counting.
+    pub(crate) async fn usage(&self) -> FsResult<Option<(u64, u64)>> {
+        let report =
+            unless(ErrorCode::ErrorBusy, self.client.query_tree(&ROOT, self.dir, Topic::Usage, &[]).await)?;
+        let usage = report.and_then(|report| report.usages.first()?.usage);
+        Ok(usage.map(|usage| (usage.bytes, usage.files + usage.directories)))
     }
 
     pub(crate) async fn take_snapshot(&self, name: &str) -> FsResult<()> {
@@ -149,7 +168,7 @@ impl Site {
     pub(crate) async fn release(&self, name: &str) -> FsResult<()> {
         let hold = mirror_change::Op::Hold(v1::MirrorHold::default());
         let released = self.client.change_mirror(&ROOT, self.dir, hold, Some(deletion(name))).await;
-        unless(ErrorCode::ErrorNotPermitted, released).map(drop)
+        unless(ErrorCode::ErrorBusy, unless(ErrorCode::ErrorNotPermitted, released)).map(drop)
     }
 
     pub(crate) async fn find(&self, from: Attr, path: &[u8]) -> FsResult<Option<Attr>> {

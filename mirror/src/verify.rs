@@ -65,7 +65,10 @@ pub async fn verify(
         };
         source.release(&mark).await.map_err(Error::Source)?;
 
-        let is_gone = matches!(&result, Err(Error::Source(error) | Error::Target(error)) if error.code == ErrorCode::ErrorStale);
+        let is_gone = match &result {
+            Err(Error::Source(error) | Error::Target(error)) => error.code == ErrorCode::ErrorStale,
+            _ => false,
+        };
         if !is_gone {
             return result;
         }

@@ -49,7 +49,7 @@ pub enum Command {
         /// Default: the directory as it is now
         #[arg(value_name = "B", value_parser = name())]
         new: Option<Bytes>,
-        /// List a rename as one line (R), and with --json the changed bytes of each file
+        /// List a rename as one line (R), and with --json the changed bytes of each file; needs B
         #[arg(long, requires = "new")]
         renames: bool,
     },

@@ -19,6 +19,7 @@ pub fn at_source(row: &MirrorRow, source: &Survey, source_now_ms: u64) -> Vec<St
     let is_unused = |text: &&String| {
         Name::parse(text)
             .is_some_and(|name| name.id == row.id && !is_being_verified(name, source, source_now_ms))
+            && !source.is_locked(text)
             && row.passes().all(|pass| pass.source_snapshot != **text)
     };
     source.holds.keys().filter(is_unused).cloned().collect()
@@ -46,7 +47,11 @@ pub fn at_target(row: &MirrorRow, target: &Survey, source: &Survey, source_now_m
     unused.extend((0..passes.len()).filter(|index| !kept.contains(index)).map(|index| passes[index].2));
 
     unused.retain(|name| !is_being_verified(*name, source, source_now_ms));
-    unused.iter().map(Name::to_string).filter(|name| !row.needs_snapshot(name.as_bytes())).collect()
+    unused
+        .iter()
+        .map(Name::to_string)
+        .filter(|name| !row.needs_snapshot(name.as_bytes()) && !target.is_locked(name))
+        .collect()
 }
 
 /// The indexes of the newest passes, and of the first pass in each of the newest hours and days that have

@@ -2,7 +2,7 @@
 
 use super::sites;
 use crate::context::Context;
-use crate::error::{About, CliError};
+use crate::error::{About, CliError, print_error};
 use crate::file_access::Remote;
 use crate::{Result, format, json};
 use dfs_client::v1::{MirrorPass, MirrorRow};
@@ -50,7 +50,10 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         _ => Choice::Last,
     };
 
+    let spinner = context.output.activity("ending the mirror, and undoing its unfinished pass");
     let promoted = dfs_mirror::promote(&context.env, target.clone(), choice).await;
+    drop(spinner);
+
     let now_ms = remote.client.master().now().millis();
     let pass = match promoted {
         Ok(pass) => pass,
@@ -68,6 +71,14 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
             return Err(CliError::failed(shown, cause));
         }
     };
+
+    if let Some(partial) = pass.as_ref().filter(|pass| pass.missing_files > 0) {
+        print_error(&format!(
+            "warning: {} file(s) are missing, which `dfs mirror status {shown}` lists. Earlier passes may \
+             have them. Mirroring back will leave them only in a snapshot of the former source",
+            partial.missing_files
+        ));
+    }
 
     if context.output.json {
         return context.output.value(&json::MirrorPromoted::new(args.dir.as_bytes(), pass.as_ref(), now_ms));

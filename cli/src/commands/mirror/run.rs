@@ -192,9 +192,11 @@ impl Runner<'_> {
         let source = pair.find_source(source).await?.ok_or_else(|| Failure::Final(pair.no_source()))?;
         dfs_mirror::check_source(&source).await.map_err(|error| self.classify(&error))?;
 
-        let target = self.target_directory(&target).await?;
+        let site = self.target_directory(&target).await?;
+        let source_dir = source.dir();
+        let target_dir = site.dir();
         let opened =
-            Mirror::open(self.context.env.clone(), source, target, &self.link, &self.args.options()).await;
+            Mirror::open(self.context.env.clone(), source, site, &self.link, &self.args.options()).await;
         let mut mirror = opened.map_err(|error| self.classify(&error))?;
         self.has_claimed = true;
         if let Some(kept) = mirror.kept_snapshot() {
@@ -218,9 +220,12 @@ impl Runner<'_> {
 
             // The path may lead to another directory by now, whose files would go unprotected.
             if let Some(remote) = &self.source
-                && !pair.find_source(remote).await?.is_some_and(|found| mirror.has_source(&found))
+                && !pair.find_source(remote).await?.is_some_and(|found| found.dir() == source_dir)
             {
                 return Err(Failure::Final(pair.failure("the source directory was renamed or replaced")));
+            }
+            if self.target_directory(&target).await?.dir() != target_dir {
+                return Err(Failure::Final(pair.failure("the target directory was renamed")));
             }
         }
     }
@@ -259,7 +264,7 @@ impl Runner<'_> {
             return Ok(());
         }
         output.text(&format!(
-            "{}: {} change(s), {} of data, {} received, {:.1} s\n",
+            "{}: {} change(s), {} bytes of data, {} received, {:.1} s\n",
             report.snapshot,
             report.changes,
             format::size(report.data_bytes),

@@ -36,7 +36,10 @@ pub async fn run(context: &Context, remote: &Remote, pair: &Pair) -> Result {
             count => format!("differs from its source in {count} path(s)"),
         };
         let size = format::size(found.bytes);
-        context.output.text(&format!("{} {verdict} ({} inodes, {size})\n", found.snapshot, found.inodes))?;
+        context.output.text(&format!(
+            "the snapshot {} {verdict} ({} inodes, {size} bytes)\n",
+            found.snapshot, found.inodes
+        ))?;
     }
 
     if found.differences.is_empty() { Ok(()) } else { Err(CliError::Reported) }

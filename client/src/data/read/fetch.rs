@@ -45,8 +45,8 @@ pub(crate) struct Fetcher {
     next_id: AtomicU64,
     /// Sequential readers fetch whole blocks, so a short read is a random one.
     short_is_random: bool,
-    /// Set for a reader at another site (`wide_area.rs`): the chunks that get only one round, because a read of
-    /// them has timed out. A lost chunk may have thousands of files.
+    /// Set for a reader at another site (`wide_area.rs`): the chunks that get only one round, because a
+    /// read of them has timed out. A lost chunk may have thousands of files.
     given_up: OnceLock<Mutex<LruCache<ChunkId, ()>>>,
 }
 
