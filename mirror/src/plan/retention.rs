@@ -32,7 +32,7 @@ pub fn at_target(row: &MirrorRow, target: &Survey, source: &Survey, source_now_m
         let Some(name) = Name::parse(text) else { continue };
         match name.role {
             _ if target.holds.contains_key(text) => {
-                unused.extend((row.reverses == Some(name.id)).then_some(name))
+                unused.extend((row.reverses == Some(name.id)).then_some(name));
             }
             Role::Complete | Role::Partial => passes.push((snapshot.root.ino, snapshot.created_ms, name)),
             Role::Scratch | Role::Twin if row.progress.is_none() => unused.push(name),

@@ -220,7 +220,7 @@ impl Runner<'_> {
 
             // The path may lead to another directory by now, whose files would go unprotected.
             if let Some(remote) = &self.source
-                && !pair.find_source(remote).await?.is_some_and(|found| found.dir() == source_dir)
+                && pair.find_source(remote).await?.is_none_or(|found| found.dir() != source_dir)
             {
                 return Err(Failure::Final(pair.failure("the source directory was renamed or replaced")));
             }

@@ -144,7 +144,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
                     self.report.record(self.sync_entry(root, &top).await);
                 }
             };
-            stream::iter(group).for_each_concurrent(ENTRIES_AT_ONCE, |root| sync(root)).await;
+            stream::iter(group).for_each_concurrent(ENTRIES_AT_ONCE, &sync).await;
         }
     }
 

@@ -107,7 +107,7 @@ impl<'t> Side<'t> {
             match self.links.get(&link.dir) {
                 Some(Some(_)) => drop(self.links.insert(link.ino, Some(link))),
                 Some(None) => {
-                    trail.extend(self.link_from(link.ino, keys::parents_after(link.ino, link.dir).0)?)
+                    trail.extend(self.link_from(link.ino, keys::parents_after(link.ino, link.dir).0)?);
                 }
                 None => {
                     let dir = link.dir;
