@@ -299,11 +299,15 @@ fn made_up_cursors_and_inodes_show_no_name_from_outside_the_tree() {
     let (top, roots @ [old, new]) = beside_secrets(&w);
     let listed = Cell::new(0);
 
-    proptest!(ProptestConfig::with_cases(100 * history::cases()), |(
-        (old, new) in prop::sample::select(vec![(old, new), (new, old), (0, old), (0, new)]),
-        inodes in prop::collection::vec(made_up_number(roots), 0..8),
-        cursor in made_up_cursor(roots),
-    )| {
+    let inputs = (
+        prop::sample::select(vec![(old, new), (new, old), (0, old), (0, new)]),
+        prop::collection::vec(made_up_number(roots), 0..8),
+        made_up_cursor(roots),
+    );
+
+    // `proptest!` would let PROPTEST_CASES replace this number, and few of the cursors are valid.
+    let mut runner = prop::test_runner::TestRunner::new(ProptestConfig::with_cases(100 * history::cases()));
+    let result = runner.run(&inputs, |((old, new), inodes, cursor)| {
         let query = ChangesQuery { inodes, ..between(old, new) };
         let changes = follow(cursor.into(), |cursor| {
             let page = page_of(&w.kv, &root(), top, &query, cursor)?;
@@ -314,6 +318,8 @@ fn made_up_cursors_and_inodes_show_no_name_from_outside_the_tree() {
             Ok(changes) => listed.set(listed.get() + changes.len()),
             Err(error) => assert_eq!(error.code, ErrorCode::ErrorInvalid),
         }
+        Ok(())
     });
+    result.unwrap();
     assert!(listed.get() > 1000, "most cursors are refused: {listed:?}");
 }
