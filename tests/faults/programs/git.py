@@ -20,6 +20,9 @@ SETTINGS = {
     "user.email": "test@example.net",
 }
 LOST_RACE = re.compile(r"\[rejected\]|but expected|reference already exists|incorrect old value")
+# If a step takes longer than the rest after it, the fastest worker wins every race. So one that has lost this
+# many in a row goes on with the next branch.
+LOST_RACES_MAX = 2
 
 
 def git(directory, *arguments):
@@ -38,6 +41,7 @@ class Git(Program):
     rest_seconds = 5
     checkout = None
     branch = 0
+    lost_races = 0
 
     @property
     def origin(self):
@@ -64,6 +68,8 @@ class Git(Program):
             raise CommandError("git could read no branch")
         branch, parent = listed.split()
         self.branch = max(self.branch, int(branch))
+        if self.lost_races >= LOST_RACES_MAX:
+            self.branch += 1
 
         git(checkout, "reset", "--hard", parent)
         (checkout / f"file-{self.random.randrange(8)}").write_bytes(self.random.randbytes(3000))
@@ -80,10 +86,13 @@ class Git(Program):
         except CommandError as error:
             if ".lock': File exists" in str(error):
                 self.branch += 1
-            elif not LOST_RACE.search(str(error)):
+            elif LOST_RACE.search(str(error)):
+                self.lost_races += 1
+            else:
                 raise
             return
 
+        self.lost_races = 0
         self.record.acknowledged(commit)
         self.record.add("won", f"the place after {parent} on branch {self.branch}")
         # git does not sync the rename that updates the branch.
