@@ -2,7 +2,7 @@
 //! `dfs_cluster_`.
 
 use super::session_stream::RECALLS;
-use super::status::overview;
+use super::status::{Warnings, overview};
 use crate::leader::store_failed;
 use crate::leader::supervisor::Supervisor;
 use crate::state::audit::read;
@@ -60,7 +60,7 @@ impl Source for Supervisor<Subsystems> {
 
         scrape.certificate(&master.env);
         let Some(term) = term else { return };
-        if let Ok(status) = overview(&term) {
+        if let Ok(status) = overview(&term, &mut Warnings::default()) {
             members(scrape, &status, raft.last_log);
             super::servers::report::scrape(scrape, &term.chunks, &status);
             storage(scrape, &status);

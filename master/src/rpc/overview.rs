@@ -1,11 +1,12 @@
 //! The Overview service: the cluster's status, with what its released messages have no field for.
 
 use super::admin::AdminService;
+use super::status::Warnings;
 use super::{gate, status};
 use crate::history::mirror_status::MirrorStatus;
 use crate::leader::redirect_to_leader;
 use crate::subsystems::Subsystems;
-use dfs_proto::v1::{self, OverviewReply, OverviewRequest};
+use dfs_proto::v1::{self, Concern, OverviewReply, OverviewRequest};
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
@@ -23,19 +24,23 @@ impl v1::overview_server::Overview for AdminService {
 
 pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<OverviewReply, Status> {
     let mut overview = OverviewReply::default();
-    let mut status = status::overview(term)?;
-    super::servers::report::add_to(term, &mut status, &mut overview)?;
-    status::add_levels_and_clocks(term, &mut status)?;
+    let mut warnings = Warnings::default();
+    let mut status = status::overview(term, &mut warnings)?;
+    super::servers::report::add_to(term, &mut status, &mut overview, &mut warnings)?;
+    status::add_levels_and_clocks(term, &mut status, &mut warnings)?;
 
     let backups = crate::backup::automatic::status::collect(&term.chunks)?;
-    status.warnings.extend((!backups.warning.is_empty()).then(|| backups.warning.clone()));
+    warnings.extend(Concern::Backups, (!backups.warning.is_empty()).then(|| backups.warning.clone()));
     overview.backups = Some(backups);
 
-    status.warnings.extend(crate::space::report::warnings(&term.chunks));
+    warnings.extend(Concern::Space, crate::space::report::nearly_full(&term.chunks));
+    warnings.extend(Concern::Allowances, crate::space::report::allowance_warning(&term.chunks));
     overview.space = crate::space::report::collect(&term.chunks);
-    status
-        .warnings
-        .extend(mirrors(term).map_or_else(|error| vec![error.to_string()], |found| found.warnings()));
+    warnings.extend(
+        Concern::Mirrors,
+        mirrors(term).map_or_else(|error| vec![error.to_string()], |found| found.warnings()),
+    );
+    warnings.report(&mut status, &mut overview);
 
     if request.sessions {
         status.sessions = status::sessions(term, |_| true);

@@ -70,15 +70,14 @@ pub fn collect(chunks: &ChunkManager) -> Option<SpaceReport> {
     Some(report)
 }
 
-pub fn warnings(chunks: &ChunkManager) -> Vec<String> {
+pub fn allowance_warning(chunks: &ChunkManager) -> Option<String> {
     let used_up = used_up_allowances(chunks);
-    let of_allowances = (used_up > 0).then(|| {
+    (used_up > 0).then(|| {
         format!(
             "snapshots, alerts or S3 versions use up the history allowance of {used_up} quotas, which keep no \
              further trash, versions or snapshots: see `dfs quota ls`"
         )
-    });
-    nearly_full(chunks).into_iter().chain(of_allowances).collect()
+    })
 }
 
 fn used_up_allowances(chunks: &ChunkManager) -> usize {
@@ -110,7 +109,7 @@ fn count_used_up(chunks: &ChunkManager) -> io::Result<usize> {
 }
 
 /// The warning of a nearly full cluster. Like statfs, it divides the space by the replication factor.
-fn nearly_full(chunks: &ChunkManager) -> Option<String> {
+pub fn nearly_full(chunks: &ChunkManager) -> Option<String> {
     let replicas = u64::from(chunks.leader.replicas.max(1));
     let total = rooms::read(chunks).iter().map(|room| room.total / replicas).fold(0, u64::saturating_add);
     let free = rooms::writable_bytes(chunks, |_| 0);

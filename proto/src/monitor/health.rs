@@ -1,7 +1,7 @@
 //! The verdict on a cluster's status, for `dfs health` and the console.
 
 use crate::limits::LEARNER_LAG_ENTRIES;
-use crate::v1::{MasterStatus, OverviewReply, StatusReply, TierStatus};
+use crate::v1::{Concern, MasterStatus, OverviewReply, StatusReply, TierStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -10,23 +10,58 @@ pub enum Health {
     Unavailable,
 }
 
+/// One reason why a cluster is not healthy.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Problem {
+    pub health: Health,
+    pub concern: Concern,
+    pub text: String,
+}
+
 /// What is wrong, the worst first.
 #[must_use]
 pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
+    diagnose(overview).into_iter().map(|problem| (problem.health, problem.text)).collect()
+}
+
+/// [`overview_problems`], with the kind of each.
+#[must_use]
+pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
     let counts = [
-        (Health::Degraded, overview.faulty_key_files, "lost or changed key files of masters"),
-        (Health::Degraded, overview.host_dependent_chunks, "chunks that depend on one host"),
-        (Health::Degraded, overview.full_masters.len() as u64, "masters with a full disk"),
+        (
+            Health::Degraded,
+            overview.faulty_key_files,
+            "lost or changed key files of masters",
+            Concern::KeyFiles,
+        ),
+        (
+            Health::Degraded,
+            overview.host_dependent_chunks,
+            "chunks that depend on one host",
+            Concern::HostDependence,
+        ),
+        (
+            Health::Degraded,
+            overview.full_masters.len() as u64,
+            "masters with a full disk",
+            Concern::MasterDisk,
+        ),
     ];
 
-    let mut found: Vec<_> = overview.status.iter().flat_map(problems).chain(describe(counts)).collect();
-    found.sort_by_key(|(health, _)| *health != Health::Unavailable);
+    let mut found: Vec<_> =
+        overview.status.iter().flat_map(diagnose_status).chain(describe(counts)).collect();
+    found.sort_by_key(|problem| problem.health != Health::Unavailable);
     found
 }
 
 /// Those of [`overview_problems`] that the status alone shows.
 #[must_use]
 pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
+    diagnose_status(status).into_iter().map(|problem| (problem.health, problem.text)).collect()
+}
+
+fn diagnose_status(status: &StatusReply) -> Vec<Problem> {
     let up = status.nodes.iter().filter(|node| node.state == "up").count() as u64;
     let lagging = status.masters.iter().filter(|master| master.voter && is_behind(master, &status.masters));
     let lagging = lagging.count() as u64;
@@ -42,37 +77,52 @@ pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
         storage.tiers.iter().filter(|tier| is_meant(tier)).count() as u64
     };
     let counts = [
-        (Health::Unavailable, status.lost_chunks, "lost chunks"),
-        (Health::Unavailable, status.unavailable_chunks, "unavailable chunks"),
+        (Health::Unavailable, status.lost_chunks, "lost chunks", Concern::LostChunks),
+        (Health::Unavailable, status.unavailable_chunks, "unavailable chunks", Concern::LostChunks),
         (
             Health::Unavailable,
             tiers(&|tier| !tier.error.is_empty() && is_sole_copy(&tier.name)),
             "unreachable tiers with the only copy of data",
+            Concern::Tiers,
         ),
         (
             Health::Degraded,
             tiers(&|tier| !(tier.error.is_empty() && tier.upkeep_error.is_empty())),
             "failing tiers",
+            Concern::Tiers,
         ),
         (
             Health::Degraded,
             status.masters.iter().filter(|master| master.silent).count() as u64,
             "masters down",
+            Concern::MasterDown,
         ),
-        (Health::Degraded, lagging, "masters far behind"),
-        (Health::Degraded, status.nodes.len() as u64 - up, "chunk daemons down"),
+        (Health::Degraded, lagging, "masters far behind", Concern::MasterBehind),
+        (Health::Degraded, status.nodes.len() as u64 - up, "chunk daemons down", Concern::DaemonDown),
         (
             Health::Degraded,
             u64::from(status.min_replicas.max(1)).saturating_sub(up),
             "further chunk daemons needed for writes",
+            Concern::FewDaemons,
         ),
-        (Health::Degraded, status.nodes.iter().map(|node| node.failed_directories).sum(), "failed disks"),
-        (Health::Degraded, status.under_replicated, "under-replicated chunks"),
-        (Health::Degraded, status.repair.unwrap_or_default().flawed, "damaged replicas"),
+        (
+            Health::Degraded,
+            status.nodes.iter().map(|node| node.failed_directories).sum(),
+            "failed disks",
+            Concern::FailedDisk,
+        ),
+        (Health::Degraded, status.under_replicated, "under-replicated chunks", Concern::UnderReplicated),
+        (
+            Health::Degraded,
+            status.repair.unwrap_or_default().flawed,
+            "damaged replicas",
+            Concern::DamagedReplicas,
+        ),
     ];
 
     let is_full = status.total_bytes > 0 && status.free_bytes == 0;
-    describe(counts).chain(is_full.then(|| (Health::Degraded, "no free space".to_owned()))).collect()
+    let full = || Problem { health: Health::Degraded, concern: Concern::Space, text: "no free space".into() };
+    describe(counts).chain(is_full.then(full)).collect()
 }
 
 /// Whether a master answers, but lacks so much of the log that commits would stall without the others.
@@ -83,10 +133,10 @@ pub fn is_behind(master: &MasterStatus, all: &[MasterStatus]) -> bool {
 }
 
 fn describe(
-    counts: impl IntoIterator<Item = (Health, u64, &'static str)>,
-) -> impl Iterator<Item = (Health, String)> {
-    let found = counts.into_iter().filter(|(_, count, _)| *count > 0);
-    found.map(|(health, count, what)| (health, format!("{what}: {count}")))
+    counts: impl IntoIterator<Item = (Health, u64, &'static str, Concern)>,
+) -> impl Iterator<Item = Problem> {
+    let found = counts.into_iter().filter(|(_, count, ..)| *count > 0);
+    found.map(|(health, count, what, concern)| Problem { health, concern, text: format!("{what}: {count}") })
 }
 
 #[cfg(test)]

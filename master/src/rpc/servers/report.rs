@@ -5,8 +5,9 @@ use crate::chunks::placement::{Candidate, min_free_space};
 use crate::chunks::repair::drain::{self, Drain};
 use crate::chunks::write_quorum;
 use crate::leader::store_failed;
+use crate::rpc::status::Warnings;
 use crate::subsystems::Subsystems;
-use dfs_proto::v1::{MaintenanceStatus, OverviewReply, StatusReply};
+use dfs_proto::v1::{Concern, MaintenanceStatus, OverviewReply, StatusReply};
 use dfs_proto::{ByteLen, NodeId};
 use dfs_telemetry::Scrape;
 use std::io;
@@ -17,10 +18,11 @@ pub fn add_to(
     term: &Subsystems,
     status: &mut StatusReply,
     overview: &mut OverviewReply,
+    warnings: &mut Warnings,
 ) -> Result<(), Status> {
     let own_key_files = term.leader.master.key_warnings.borrow().len();
     overview.faulty_key_files = (own_key_files + term.leader.upgrades.key_warnings().len()) as u64;
-    status.warnings.extend(term.leader.upgrades.settings_warnings());
+    warnings.extend(Concern::MasterSettings, term.leader.upgrades.settings_warnings());
     overview.master_hosts =
         status.masters.iter().map(|master| term.leader.upgrades.host_of(master.id)).collect();
     overview.master_engines =
@@ -28,15 +30,15 @@ pub fn add_to(
 
     overview.full_masters = term.leader.master.node.full_voters();
     let warning = |id| format!("the disk of master {id} is full: free space on it");
-    status.warnings.extend(overview.full_masters.iter().map(warning));
+    warnings.extend(Concern::MasterDisk, overview.full_masters.iter().map(warning));
 
     let dependence = term.chunks.scanner.summary().dependence.clone();
     overview.host_dependent_chunks = dependence.chunks();
-    status.warnings.extend(dependence.warnings());
+    warnings.extend(Concern::HostDependence, dependence.warnings());
 
-    add_lack_of_space(&term.chunks, status);
-    add_maintenance(&term.chunks, status, overview);
-    add_drains(&term.chunks, status, overview)
+    add_lack_of_space(&term.chunks, status, warnings);
+    add_maintenance(&term.chunks, overview, warnings);
+    add_drains(&term.chunks, status, overview, warnings)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
 }
 
@@ -44,20 +46,21 @@ fn add_drains(
     manager: &ChunkManager,
     status: &mut StatusReply,
     overview: &mut OverviewReply,
+    warnings: &mut Warnings,
 ) -> io::Result<()> {
     for node in status.nodes.iter_mut().filter(|node| node.draining) {
         let drain = Drain::of(manager, node)?;
         node.chunks = drain.chunks_left;
-        status.warnings.extend(drain.warning());
+        warnings.extend(Concern::Drain, drain.warning());
         overview.drains.push(drain.progress());
     }
 
-    status.warnings.extend(drain::quorum_warning(manager, status.nodes.len()));
+    warnings.extend(Concern::Drain, drain::quorum_warning(manager, status.nodes.len()));
     Ok(())
 }
 
 /// Space that no write can use, in remainders or on too few daemons, does not count as free.
-fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply) {
+fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply, warnings: &mut Warnings) {
     let least = min_free_space(ByteLen(manager.leader.chunk_size));
     let needed = write_quorum::required(manager, 0, manager.leader.replicas);
     let mut open = manager.nodes.candidates_for(least);
@@ -66,24 +69,27 @@ fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply) {
     let with_space = open.iter().filter(|daemon| daemon.free >= least).count();
     if with_space < needed && open.len() >= needed {
         status.free_bytes = 0;
-        status.warnings.push(format!(
+        warnings.push(Concern::Space, format!(
             "a write needs {needed} chunk daemons with free space, and {with_space} have any: remove data, \
              or add space, which compaction needs too"
         ));
     }
 }
 
-fn add_maintenance(manager: &ChunkManager, status: &mut StatusReply, overview: &mut OverviewReply) {
+fn add_maintenance(manager: &ChunkManager, overview: &mut OverviewReply, warnings: &mut Warnings) {
     for (node, left) in manager.nodes.windows() {
         let mut window = MaintenanceStatus::default();
         window.node = node.get();
         window.seconds_left = left.as_secs().max(1);
 
-        status.warnings.push(format!(
-            "chunk daemon {:016x} is under maintenance for another {}: its repair is deferred",
-            window.node,
-            humantime::format_duration(Duration::from_secs(window.seconds_left))
-        ));
+        warnings.push(
+            Concern::Maintenance,
+            format!(
+                "chunk daemon {:016x} is under maintenance for another {}: its repair is deferred",
+                window.node,
+                humantime::format_duration(Duration::from_secs(window.seconds_left))
+            ),
+        );
         overview.maintenance.push(window);
     }
 }

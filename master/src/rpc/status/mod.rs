@@ -1,5 +1,10 @@
 //! Cluster status: collects the figures and warnings that `dfs status` shows.
 
+pub mod trends;
+mod warnings;
+
+pub use warnings::Warnings;
+
 use crate::chunks::nodes::{admission, millis};
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
@@ -11,7 +16,8 @@ use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{
-    CompactionStatus, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus, StatusReply,
+    CompactionStatus, Concern, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus,
+    StatusReply,
 };
 use dfs_proto::{FeatureLevel, InodeNo, NodeId};
 use std::collections::BTreeSet;
@@ -22,7 +28,7 @@ const ORPHANS_MAX: usize = 100_000;
 /// The limit for counting files with a pending replication change.
 const PENDING_CHANGES_MAX: usize = 100_000;
 
-pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
+pub(super) fn overview(term: &Subsystems, warnings: &mut Warnings) -> Result<StatusReply, Status> {
     let master = &term.leader.master;
     let kv = master.node.kv();
     let failed =
@@ -74,29 +80,23 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         })
         .collect();
 
-    let key_warnings = master.key_warnings.borrow().clone();
+    warn_of_masters(term, &masters, warnings);
+    warn_of_chunks(term, &nodes, &scan_summary, parked, min_replicas, warnings);
+    warnings.extend(Concern::IncompleteScan, scan_summary.caveat(cluster.chunks));
+    warnings.extend(Concern::Tiers, super::storage::warnings(&storage));
+    let claims = super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?;
+    warnings.extend(Concern::TierClaims, claims);
+    if open_alerts > 0 {
+        warnings
+            .push(Concern::Intrusion, format!("{open_alerts} intrusion alerts are open: see `dfs alerts`"));
+    }
+
     Ok(StatusReply {
         leader: String::new(),
         cluster_id: master.cluster_id.clone(),
         term: raft.term,
         applied: raft.applied,
         snapshot: raft.snapshot,
-        warnings: [
-            key_warnings,
-            term.leader.upgrades.key_warnings(),
-            membership::warnings(&masters, |id| master.node.is_silent(id)),
-            master.node.conflicts(),
-            master.node.transfers(),
-            warnings(term, &nodes, &scan_summary, parked, min_replicas),
-            Vec::from_iter(scan_summary.caveat(cluster.chunks)),
-            super::storage::warnings(&storage),
-            super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?,
-            Vec::from_iter(
-                (open_alerts > 0)
-                    .then(|| format!("{open_alerts} intrusion alerts are open: see `dfs alerts`")),
-            ),
-        ]
-        .concat(),
         masters,
         nodes: nodes.into_iter().map(|(status, ..)| status).collect(),
         sessions: Vec::new(),
@@ -129,7 +129,11 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
 }
 
 /// Adds what the leader knows of feature levels, refused chunk daemons and clocks.
-pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) -> Result<(), Status> {
+pub(super) fn add_levels_and_clocks(
+    term: &Subsystems,
+    reply: &mut StatusReply,
+    warnings: &mut Warnings,
+) -> Result<(), Status> {
     let level = term.leader.master.level().map_err(|error| Status::internal(error.to_string()))?;
     reply.level = level.get();
     reply.max_level = FeatureLevel::NEWEST.get();
@@ -138,11 +142,11 @@ pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) 
     }
     reply.history.clone_from(&term.leader.history);
     reply.masters.iter_mut().for_each(|master| term.leader.upgrades.annotate(master));
-    reply.warnings.extend(term.chunks.refusals.warnings(term.leader.now()));
-    reply.warnings.extend(admission::shared_addresses(&reply.nodes));
+    warnings.extend(Concern::DaemonRefused, term.chunks.refusals.warnings(term.leader.now()));
+    warnings.extend(Concern::FailedDisk, admission::shared_addresses(&reply.nodes));
     let skewed = sessions(term, |session| clock_skew::is_skewed(session.clock_offset_ms));
-    reply.warnings.extend(clock_skew::own_warnings(&term.leader.master));
-    reply.warnings.extend(clock_skew::warnings(&reply.masters, &reply.nodes, &skewed));
+    warnings.extend(Concern::Clocks, clock_skew::own_warnings(&term.leader.master));
+    warnings.extend(Concern::Clocks, clock_skew::warnings(&reply.masters, &reply.nodes, &skewed));
     reply.now_ms = term.leader.master.env.clock.system_ms();
     Ok(())
 }
@@ -172,91 +176,125 @@ fn compaction(term: &Subsystems) -> CompactionStatus {
     }
 }
 
-fn warnings(
+fn warn_of_masters(term: &Subsystems, masters: &[MasterStatus], warnings: &mut Warnings) {
+    let master = &term.leader.master;
+    warnings.extend(Concern::KeyFiles, master.key_warnings.borrow().clone());
+    warnings.extend(Concern::KeyFiles, term.leader.upgrades.key_warnings());
+    warnings.extend(Concern::MasterGroup, membership::warnings(masters, |id| master.node.is_silent(id)));
+    warnings.extend(Concern::MasterConflict, master.node.conflicts());
+    warnings.extend(Concern::MasterBehind, master.node.transfers());
+}
+
+fn warn_of_chunks(
     term: &Subsystems,
     nodes: &[(NodeStatus, u64, Vec<String>)],
     scan_summary: &ScanSummary,
     parked: usize,
     min_replicas: usize,
-) -> Vec<String> {
-    let mut warnings = Vec::new();
+    warnings: &mut Warnings,
+) {
     let wanted = usize::try_from(term.leader.replicas).unwrap_or(1);
     let up: Vec<&NodeStatus> =
         nodes.iter().map(|(node, ..)| node).filter(|node| node.state == "up").collect();
     let hosts: BTreeSet<&str> = up.iter().map(|node| node.host.as_str()).collect();
 
     if up.is_empty() {
-        warnings.push("no chunk daemon is up: nothing can be written, and files cannot be read".to_owned());
+        warnings.push(
+            Concern::FewDaemons,
+            "no chunk daemon is up: nothing can be written, and files cannot be read".to_owned(),
+        );
     } else if up.len() < min_replicas {
-        warnings.push(format!(
+        warnings.push(Concern::FewDaemons, format!(
             "a write needs {min_replicas} replicas (min_replicas), but only {} of {} chunk daemons are up: \
              writes wait, then fail",
             up.len(),
             nodes.len()
         ));
     } else if up.len() < wanted {
-        warnings.push(format!(
-            "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer \
+        warnings.push(
+            Concern::FewDaemons,
+            format!(
+                "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer \
              replicas",
-            up.len()
-        ));
+                up.len()
+            ),
+        );
     } else if hosts.len() < wanted {
-        warnings.push(format!(
-            "the chunk daemons are on {} host{}: some of {wanted} replicas share a host",
-            hosts.len(),
-            if hosts.len() == 1 { "" } else { "s" }
-        ));
+        warnings.push(
+            Concern::FewHosts,
+            format!(
+                "the chunk daemons are on {} host{}: some of {wanted} replicas share a host",
+                hosts.len(),
+                if hosts.len() == 1 { "" } else { "s" }
+            ),
+        );
     }
 
     for (node, unknown, failed) in nodes {
         if node.state != "up" {
-            warnings.push(format!(
-                "chunk daemon {:016x} at {} is {}, last seen {} s ago",
-                node.node,
-                node.address,
-                node.state,
-                node.last_seen_ms / 1000
-            ));
+            warnings.push(
+                Concern::DaemonDown,
+                format!(
+                    "chunk daemon {:016x} at {} is {}, last seen {} s ago",
+                    node.node,
+                    node.address,
+                    node.state,
+                    node.last_seen_ms / 1000
+                ),
+            );
         }
 
         if node.flawed > 0 {
-            warnings.push(format!(
-                "chunk daemon {:016x} has {} damaged or missing replicas",
-                node.node, node.flawed
-            ));
+            warnings.push(
+                Concern::DamagedReplicas,
+                format!("chunk daemon {:016x} has {} damaged or missing replicas", node.node, node.flawed),
+            );
         }
 
         if *unknown > 0 {
-            warnings.push(format!(
-                "chunk daemon {:016x} has {} chunks that this cluster does not know; they are ignored",
-                node.node, unknown
-            ));
+            warnings.push(
+                Concern::UnknownChunks,
+                format!(
+                    "chunk daemon {:016x} has {} chunks that this cluster does not know; they are ignored",
+                    node.node, unknown
+                ),
+            );
         }
 
         for path in failed {
-            warnings.push(format!(
-                "chunk daemon {:016x}: the directory {path} has failed, or its disk is not mounted",
-                node.node
-            ));
+            warnings.push(
+                Concern::FailedDisk,
+                format!(
+                    "chunk daemon {:016x}: the directory {path} has failed, or its disk is not mounted",
+                    node.node
+                ),
+            );
         }
     }
 
     if scan_summary.unavailable > 0 {
-        warnings.push(format!("{} chunks have no replica on a live daemon", scan_summary.unavailable));
+        warnings.push(
+            Concern::LostChunks,
+            format!("{} chunks have no replica on a live daemon", scan_summary.unavailable),
+        );
     }
     if scan_summary.lost > 0 {
-        warnings.push(format!(
-            "{} chunks cannot be repaired: their data is lost unless a chunk daemon with a replica \
+        warnings.push(
+            Concern::LostChunks,
+            format!(
+                "{} chunks cannot be repaired: their data is lost unless a chunk daemon with a replica \
              returns; `dfs fsck` names the files",
-            scan_summary.lost
-        ));
+                scan_summary.lost
+            ),
+        );
     }
 
     if parked > 0 {
-        warnings
-            .push(format!("{parked} chunks wait for a daemon that has all their bytes, or for free space"));
+        warnings.push(
+            Concern::UnsealedChunks,
+            format!("{parked} chunks wait for a daemon that has all their bytes, or for free space"),
+        );
     }
-    warnings
 }
 
 pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> Vec<SessionStatus> {
