@@ -1,5 +1,5 @@
 //! Monitoring on the leader: audit records of what changes nothing, the log's retention, intrusion alerts,
-//! and `dfs top`.
+//! `dfs top` and trends.
 
 mod alerts;
 mod detector;
@@ -7,6 +7,7 @@ mod recorder;
 pub mod requests;
 mod retention;
 mod top;
+pub mod trends;
 
 use crate::leader::LeaderResult;
 use crate::leader::context::MasterContext;
@@ -33,6 +34,7 @@ pub struct Monitor {
     changing_snapshots: Mutex<()>,
     queue: recorder::Queue,
     watchers: top::Watchers,
+    requests: trends::RequestMeter,
 }
 
 impl Monitor {
@@ -46,6 +48,7 @@ impl Monitor {
             changing_snapshots: Mutex::default(),
             queue: recorder::Queue::new(),
             watchers: top::Watchers::default(),
+            requests: trends::RequestMeter::default(),
         };
         monitor.refresh().map(|()| Arc::new(monitor))
     }

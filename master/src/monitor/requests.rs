@@ -65,8 +65,9 @@ struct Pending {
     op: &'static str,
     uid: u32,
     target: Target,
-    /// None: `dfs top` was not running.
-    began: Option<Instant>,
+    began: Instant,
+    /// `dfs top` was running.
+    is_watched: bool,
 }
 
 pub struct RequestObserver {
@@ -145,10 +146,10 @@ impl RequestObserver {
         }
 
         let span = operation.span().clone();
-        let began = self.monitor.directives.borrow().report_activity.then(Instant::now);
+        let is_watched = self.monitor.directives.borrow().report_activity;
+        let pending = Pending { operation, op: op.name(), uid, target, began: Instant::now(), is_watched };
         self.arrivals += 1;
-        self.pending
-            .insert((request.seq, self.arrivals), Pending { operation, op: op.name(), uid, target, began });
+        self.pending.insert((request.seq, self.arrivals), pending);
         Some(span)
     }
 
@@ -170,13 +171,10 @@ impl RequestObserver {
     pub fn end(&mut self, reply: &v1::Reply) -> Option<AuditRecord> {
         let key = *self.pending.range((reply.seq, 0)..=(reply.seq, u64::MAX)).next()?.0;
         let request = self.pending.remove(&key)?;
-        if let Some(began) = request.began {
-            self.monitor.watchers.add(
-                &self.client,
-                request.uid,
-                InodeNo(request.target.ino),
-                Activity::of_one(began.elapsed()),
-            );
+        let activity = Activity::of_one(request.began.elapsed());
+        self.monitor.requests.count(request.op, activity);
+        if request.is_watched {
+            self.monitor.watchers.add(&self.client, request.uid, InodeNo(request.target.ino), activity);
         }
 
         let mode = request.target.opens;

@@ -6,6 +6,7 @@ pub mod chain;
 pub mod health;
 mod names;
 mod overview;
+pub mod trends;
 
 use crate::v1::{Activity, ClusterRow, alert};
 
@@ -13,6 +14,10 @@ use crate::v1::{Activity, ClusterRow, alert};
 pub const REPORTED_FILES_MAX: usize = 4096;
 /// The longest interval of `dfs top`.
 pub const TOP_INTERVAL_MAX_MS: u64 = 10_000;
+/// In an audit record: an unknown part of a path, such as the name of a file that has none.
+pub const UNKNOWN_NAME: &[u8] = b"?";
+/// From level 7, the detail of a `create` whose file is really called [`UNKNOWN_NAME`].
+pub const NAMED_DETAIL: &str = "named";
 
 impl Activity {
     /// Adds another sum. Clients report these numbers, so it saturates.
