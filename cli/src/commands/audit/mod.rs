@@ -10,6 +10,7 @@ use crate::format::{actor_cells, field};
 use crate::output::json_line;
 use crate::typed_path::{self, Needs};
 use crate::{Result, arguments, format, json};
+use dfs_client::audit_events::{Event, Events};
 use dfs_client::v1::{AuditRecord, ReadAuditRequest, Timestamp};
 use dfs_env::duration;
 use dfs_proto::monitor::chain;
@@ -39,6 +40,9 @@ pub struct Args {
     /// Print new records as they are written; no earlier ones without --since or --from
     #[arg(short, long)]
     follow: bool,
+    /// Print each step of an upload, as --json and --follow always do
+    #[arg(long)]
+    raw: bool,
     #[command(flatten)]
     key: KeyFile,
     #[command(subcommand)]
@@ -114,7 +118,16 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
     let request =
         ReadAuditRequest { from: args.from, since_ms, follow: args.follow, ..ReadAuditRequest::default() };
-    let mut pages = Pages::new(context, key, request);
+    let mut events = Events::new(!(args.raw || args.follow || context.output.json));
+    let result = read(context, &args, Pages::new(context, key, request), &mut events).await;
+
+    // What was read before a failure is printed too.
+    events.end();
+    let printed = print(context, &args, &mut events);
+    result.and(printed)
+}
+
+async fn read(context: &Context, args: &Args, mut pages: Pages<'_>, events: &mut Events) -> Result {
     let mut was_recording = true;
 
     while let Some((page, from)) = pages.next().await? {
@@ -129,39 +142,47 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             print_error(&format!("warning: records {from} to {} have expired", first - 1));
         }
 
-        let mut text = String::new();
         for stored in &page.blocks {
             let block = chain::decode(stored).map_err(CliError::Failed)?;
-            let selected = (block.first..)
-                .zip(&block.records)
-                .filter(|(number, record)| Some(*number) >= from && args.selects(record));
-            let time = Timestamp::from_millis(block.time_ms);
-            for (number, record) in selected {
-                text += &if context.output.json {
-                    json_line(&json::AuditRecord::new(number, time, record))?
-                } else {
-                    to_text(number, time, record)
-                };
+            let numbered = (block.first..).zip(block.records);
+            for (number, record) in numbered.filter(|(number, _)| Some(*number) >= from) {
+                events.push(number, block.time_ms, record);
             }
         }
-        context.output.text(&text)?;
+        print(context, args, events)?;
     }
 
     Ok(())
 }
 
-fn to_text(number: u64, time: Timestamp, record: &AuditRecord) -> String {
+fn print(context: &Context, args: &Args, events: &mut Events) -> Result {
+    let mut text = String::new();
+    for event in std::iter::from_fn(|| events.pop()).filter(|event| args.selects(&event.record)) {
+        let time = Timestamp::from_millis(event.time_ms);
+        text += &if context.output.json {
+            json_line(&json::AuditRecord::new(event.number, time, &event.record))?
+        } else {
+            to_text(&event, time)
+        };
+    }
+    context.output.text(&text)
+}
+
+fn to_text(event: &Event, time: Timestamp) -> String {
+    let Event { number, record, .. } = event;
     let [identity, uid, address] = actor_cells(record.actor.as_ref());
     let time = format::log_time(time);
     let op = field(record.op.as_bytes());
     let path = field(&record.path);
     let repeats = if record.repeats > 0 { record.repeats.to_string() } else { String::new() };
+    let records = if event.records > 1 { event.records.to_string() } else { String::new() };
 
     let optional = [
         ("to", &record.new_path[..]),
         ("detail", record.detail.as_bytes()),
         ("error", record.error.as_bytes()),
         ("repeats", repeats.as_bytes()),
+        ("records", records.as_bytes()),
     ];
 
     let rest: String = optional

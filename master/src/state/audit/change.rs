@@ -3,11 +3,12 @@
 
 use super::paths::Paths;
 use crate::state::context::ApplyContext;
-use dfs_proto::InodeNo;
+use dfs_proto::monitor::{NAMED_DETAIL, UNKNOWN_NAME};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::loss::Cause;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Actor, Attr, AuditRecord, Kind, Loss, tree_change};
+use dfs_proto::{FeatureLevel, InodeNo};
 use std::fmt::Display;
 use std::io;
 
@@ -107,7 +108,7 @@ impl<'c> Change<'c> {
         let actor = Some(self.actor.clone());
 
         let op = self.op.name().to_owned();
-        let detail = detail(self.op);
+        let detail = detail(self.op, s.level());
         let detail = if self.is_partial { "partial".to_owned() } else { detail };
         s.audit_records.push(AuditRecord {
             actor,
@@ -165,11 +166,17 @@ fn lock_change(change: &v1::ChangeLock) -> Vec<Option<String>> {
 }
 
 /// The arguments that an investigation needs. Values of xattrs may be secret, and are left out.
-fn detail(op: &Op) -> String {
+fn detail(op: &Op, level: FeatureLevel) -> String {
     use tree_change::Op as Tree;
 
     let text = |name: &[u8]| vec![Some(String::from_utf8_lossy(name).into_owned())];
     let parts = match op {
+        // Readers would take it for a file without a name, which leaves nothing behind.
+        Op::Create(create)
+            if create.name == UNKNOWN_NAME && !create.anonymous && level >= FeatureLevel::V7 =>
+        {
+            text(NAMED_DETAIL.as_bytes())
+        }
         Op::SetAttr(set) | Op::Commit(v1::Commit { set: Some(set), .. }) => attributes(set),
         Op::SetXattr(v1::SetXattr { lock: Some(change), .. }) => lock_change(change),
         Op::SetXattr(v1::SetXattr { name, .. }) | Op::RemoveXattr(v1::RemoveXattr { name, .. }) => text(name),

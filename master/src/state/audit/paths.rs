@@ -9,11 +9,10 @@ use crate::state::usage::Directories;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{NAME_MAX, PATH_MAX};
+use dfs_proto::monitor::UNKNOWN_NAME;
 use dfs_proto::tree::InodeClass;
 use std::io;
 
-/// Stands for an unknown part of a path, such as the name of a removed file.
-const UNKNOWN: &[u8] = b"?";
 /// A file with this many names counts as audited, wherever they are.
 const NAMES_MAX: usize = 64;
 
@@ -59,10 +58,10 @@ impl Paths<'_, '_> {
 
         for dir in last_ancestors(self.tx, ino)? {
             if self.is_directory(dir)? {
-                return Ok(vec![(dir, UNKNOWN.into())]);
+                return Ok(vec![(dir, UNKNOWN_NAME.into())]);
             }
         }
-        Ok(vec![(NO_PARENT, UNKNOWN.into())])
+        Ok(vec![(NO_PARENT, UNKNOWN_NAME.into())])
     }
 
     /// The path of a name in a directory. One that is too long loses its middle.
@@ -72,7 +71,7 @@ impl Paths<'_, '_> {
         for (dir, row) in chain.iter().rev() {
             let is_full = path.len() > PATH_MAX;
             path.extend_from_slice(if is_full || (row.parent == 0 && *dir != InodeNo::ROOT) {
-                UNKNOWN
+                UNKNOWN_NAME
             } else {
                 &row.name
             });
