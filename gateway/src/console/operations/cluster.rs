@@ -1,22 +1,28 @@
-//! The cluster's state and activity, draining and alerts, for admins.
+//! The cluster's state, activity and alerts.
 
-use super::messages::{Form, Json, Reply, text};
-use super::user::User;
-use crate::http::{Failure, Field, Parameters};
-use dfs_client::v1;
-use dfs_client::v1::change_node_request::Change;
-use dfs_proto::monitor::health::{Health, overview_problems};
+use super::daemons::Daemon;
+use super::remedies::Finding;
+use crate::console::messages::{Form, Json, Reply, text};
+use crate::console::request::request;
+use crate::console::user::User;
+use crate::http::{Failure, Field};
+use dfs_client::{FsResult, v1};
+use dfs_proto::monitor::health::{Health, diagnose};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 const CLIENTS_SHOWN: usize = 200;
 
 /// Sizes are in bytes.
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct Cluster {
+    /// `Healthy`, `Degraded` or `Unavailable`.
     health: &'static str,
     /// The worst comes first.
     problems: Vec<String>,
     warnings: Vec<String>,
+    /// The problems and then the warnings, each with its remedy.
+    findings: Vec<Finding>,
     files: u64,
     chunks: u64,
     data: u64,
@@ -29,18 +35,24 @@ pub struct Cluster {
     masters: Vec<Master>,
     nodes: Vec<Daemon>,
     forms: Vec<StorageForm>,
-    conversions: [Conversion; 2],
+    conversions: Vec<Conversion>,
     /// Also counts those that `clients` leaves out.
     client_count: usize,
     clients: Vec<Client>,
+    /// The open ones.
     alerts: Vec<Alert>,
+    /// Why the alerts are unknown. `alerts` is then empty.
+    alerts_error: Option<String>,
 }
 
 impl Cluster {
-    fn new(mut overview: v1::OverviewReply, alerts: Vec<v1::Alert>) -> Self {
-        let (verdicts, problems): (Vec<_>, Vec<_>) = overview_problems(&overview).into_iter().unzip();
+    fn new(mut overview: v1::OverviewReply, alerts: FsResult<Vec<v1::Alert>>) -> Self {
+        let problems = diagnose(&overview);
+        let findings = problems.iter().map(Finding::from).chain(Finding::warnings(&overview)).collect();
+        let alerts_error = alerts.as_ref().err().map(|error| Failure::from(error.clone()).to_string());
+
         let status = overview.status.take().unwrap_or_default();
-        let health = match verdicts.first() {
+        let health = match problems.first().map(|problem| problem.health) {
             None | Some(Health::Healthy) => "Healthy",
             Some(Health::Degraded) => "Degraded",
             Some(Health::Unavailable) => "Unavailable",
@@ -50,7 +62,8 @@ impl Cluster {
 
         Self {
             health,
-            problems,
+            problems: problems.into_iter().map(|problem| problem.text).collect(),
+            findings,
             warnings: status.warnings,
             files: status.files,
             chunks: status.chunks,
@@ -62,9 +75,9 @@ impl Cluster {
             copying: repair.copying,
             repair_rate: repair.bytes_per_second,
             masters: status.masters.into_iter().map(Master::from).collect(),
-            nodes: status.nodes.into_iter().map(Daemon::from).collect(),
+            nodes: status.nodes.into_iter().map(|node| Daemon::new(node, &overview)).collect(),
             forms: storage.forms.into_iter().map(StorageForm::from).collect(),
-            conversions: [
+            conversions: vec![
                 Conversion::new("Erasure coding", storage.coding),
                 Conversion::new("Tiering", storage.tiering),
             ],
@@ -75,12 +88,13 @@ impl Cluster {
                 .take(CLIENTS_SHOWN)
                 .map(|session| Client::new(session, &overview))
                 .collect(),
-            alerts: alerts.into_iter().filter(|alert| alert.open).map(Alert::from).collect(),
+            alerts_error,
+            alerts: alerts.into_iter().flatten().filter(|alert| alert.open).map(Alert::from).collect(),
         }
     }
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Master {
     id: u64,
     address: String,
@@ -95,35 +109,7 @@ impl From<v1::MasterStatus> for Master {
     }
 }
 
-#[derive(Default, Serialize)]
-struct Daemon {
-    /// In hexadecimal. A JavaScript number would lose some of its 64 bits.
-    id: String,
-    address: String,
-    host: String,
-    state: String,
-    draining: bool,
-    chunks: u64,
-    used: u64,
-    free: u64,
-}
-
-impl From<v1::NodeStatus> for Daemon {
-    fn from(node: v1::NodeStatus) -> Self {
-        Self {
-            id: format!("{:016x}", node.node),
-            address: node.address,
-            host: node.host,
-            state: node.state,
-            draining: node.draining,
-            chunks: node.chunks,
-            used: node.used_bytes,
-            free: node.free_bytes,
-        }
-    }
-}
-
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct StorageForm {
     name: String,
     data: u64,
@@ -142,7 +128,7 @@ impl From<v1::FormUsage> for StorageForm {
     }
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Conversion {
     name: &'static str,
     waiting: u64,
@@ -157,7 +143,7 @@ impl Conversion {
     }
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Client {
     name: String,
     host: String,
@@ -175,7 +161,7 @@ impl Client {
     }
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Alert {
     id: u64,
     rule: &'static str,
@@ -196,12 +182,12 @@ impl From<v1::Alert> for Alert {
 pub async fn describe(user: User) -> Reply<Cluster> {
     let admin = user.admin()?;
     let overview = admin.overview().await?;
-    let alerts = admin.alerts().await.unwrap_or_default();
+    let alerts = admin.alerts().await;
     Ok(Json(Cluster::new(overview, alerts)))
 }
 
 /// Rates per second, and the mean latency in microseconds.
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct Activity {
     read: u64,
     written: u64,
@@ -222,42 +208,14 @@ impl From<v1::TopReply> for Activity {
     }
 }
 
-/// Answers when the leader has measured for two seconds, which paces the page's charts.
 pub async fn measure_activity(user: User) -> Reply<Activity> {
     Ok(Json(user.admin()?.activity().await?.into()))
 }
 
-pub struct DaemonRequest {
-    id: Option<u64>,
-}
-
-impl From<&Parameters> for DaemonRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { id: u64::from_str_radix(form.text("id"), 16).ok() }
-    }
-}
-
-pub async fn drain(user: User, Form(request): Form<DaemonRequest>) -> Reply {
-    change_daemon(&user, &request, Change::Drain).await
-}
-
-pub async fn undrain(user: User, Form(request): Form<DaemonRequest>) -> Reply {
-    change_daemon(&user, &request, Change::Undrain).await
-}
-
-async fn change_daemon(user: &User, request: &DaemonRequest, change: Change) -> Reply {
-    let id = request.id.ok_or_else(|| Failure::bad_request("id: expected a chunk daemon's number"))?;
-    user.admin()?.change_node(id, change).await?;
-    Ok(Json(()))
-}
-
-pub struct AlertRequest {
-    id: Field<u64>,
-}
-
-impl From<&Parameters> for AlertRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { id: form.number("id") }
+request! {
+    pub struct AlertRequest {
+        /// The alert's id.
+        id: Field<u64>,
     }
 }
 
@@ -269,18 +227,12 @@ pub async fn clear_alert(user: User, Form(request): Form<AlertRequest>) -> Reply
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::console::messages::assert_matches_typedef;
 
     #[test]
-    fn responses_have_the_keys_that_the_page_expects() {
-        assert_matches_typedef::<Cluster>();
-        assert_matches_typedef::<Master>();
-        assert_matches_typedef::<Daemon>();
-        assert_matches_typedef::<StorageForm>();
-        assert_matches_typedef::<Conversion>();
-        assert_matches_typedef::<Client>();
-        assert_matches_typedef::<Alert>();
-        assert_matches_typedef::<Activity>();
+    fn a_failed_query_for_alerts_is_reported() {
+        let error = dfs_client::FsError::new(v1::ErrorCode::ErrorIo, "the store has failed");
+        let cluster = Cluster::new(v1::StatusReply::default().into(), Err(error));
+        assert!(cluster.alerts_error.unwrap().contains("store has failed"));
     }
 
     #[test]
@@ -288,19 +240,11 @@ mod tests {
         let sessions = vec![v1::SessionStatus::default(); CLIENTS_SHOWN + 1];
         let alerts = [(1, false), (2, true)].map(|(id, open)| v1::Alert { id, open, ..Default::default() });
 
-        let cluster = Cluster::new(v1::StatusReply { sessions, ..Default::default() }.into(), alerts.into());
+        let cluster =
+            Cluster::new(v1::StatusReply { sessions, ..Default::default() }.into(), Ok(alerts.into()));
         assert_eq!(cluster.client_count, CLIENTS_SHOWN + 1);
         assert_eq!(cluster.clients.len(), CLIENTS_SHOWN);
         assert!(matches!(cluster.alerts[..], [Alert { id: 2, .. }]));
-    }
-
-    #[test]
-    fn a_daemon_is_found_by_the_id_that_was_sent() {
-        let sent = Daemon::from(v1::NodeStatus { node: u64::MAX - 1, ..Default::default() });
-        assert_eq!(
-            DaemonRequest::from(&Parameters::parse(&format!("id={}", sent.id))).id,
-            Some(u64::MAX - 1)
-        );
     }
 
     #[test]
