@@ -30,6 +30,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "object_lock",
         "changes",
         "mirror",
+        "sharing",
+        "trends",
     ]
     .map(|f| format!("proto/{f}.proto"));
 
@@ -42,6 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .boxed(".dfs.v1.TreeChange.mirror")
         .boxed(".dfs.v1.TreeQuery.changes")
+        .boxed(".dfs.v1.System.op.change_sharing")
         .skip_debug([".dfs.v1.DataKey", ".dfs.v1.BucketKeys"])
         .type_attribute(".dfs.v1.AccountUsage", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.BackupKey", "#[derive(PartialOrd, Ord)]")
@@ -51,6 +54,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dfs.v1.DrainProgress", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.MaintenanceStatus", "#[non_exhaustive]")
         .type_attribute(".dfs.v1.OverviewReply", "#[non_exhaustive]")
+        .type_attribute(".dfs.v1.Concern", "#[non_exhaustive]")
+        .type_attribute(".dfs.v1.TrendSample", "#[non_exhaustive]")
+        .type_attribute(".dfs.v1.TrendsReply", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())
 }

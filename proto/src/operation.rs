@@ -364,8 +364,8 @@ impl<'a> Description<'a> {
 }
 
 impl system::Op {
-    /// The description of a command that the leader issues. A full disk refuses only audit records: the
-    /// others free space or keep the cluster running.
+    /// The description of a command that the leader issues. A full disk refuses only audit records and new
+    /// share links: the others free space or keep the cluster running.
     #[must_use]
     pub fn describe(&self) -> Execution {
         let feature = |level, name| Some(Feature { level, name });
@@ -373,6 +373,13 @@ impl system::Op {
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),
             Self::SetMaintenance(_) => (Cost::Bounded, feature(FeatureLevel::V7, "stored maintenance")),
             Self::SetLockGrant(_) => (Cost::Bounded, Some(OBJECT_LOCK)),
+            Self::ChangeSharing(op) => {
+                let feature = feature(FeatureLevel::V7, "a stored link or key");
+                if !op.links.is_empty() {
+                    return Execution { feature, ..SMALL };
+                }
+                (Cost::Bounded, feature)
+            }
             Self::IndexParents(_) => (Cost::ManyRows, feature(FeatureLevel::V3, "access control")),
             Self::Init(v1::Init { level, .. }) | Self::RaiseLevel(v1::RaiseLevel { level }) => {
                 (Cost::Bounded, feature(FeatureLevel::of(*level), "this command"))

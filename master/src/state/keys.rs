@@ -71,6 +71,8 @@
 //! 52   identity, seconds since 1970            LockCharge: the sum of those that end then
 //! 53   0 or, once promoted, 1; directory       MirrorRow, of a mirror's target
 //! 54   directory, snapshot name                MirrorHold, at a mirror's source
+//! 55   identity                                IdentityKeysRow
+//! 56   identity, inverted number               ShareLinkRow
 //! 47   subject, number / 64, retention         8 bytes: a bitmap of the trash entries of a path or directory
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
@@ -121,6 +123,8 @@ pub mod tag {
     pub const LOCK_CHARGE: u8 = 0x52;
     pub const MIRROR: u8 = 0x53;
     pub const MIRROR_HOLD: u8 = 0x54;
+    pub const IDENTITY_KEYS: u8 = 0x55;
+    pub const SHARE_LINK: u8 = 0x56;
     pub const SNAPSHOT: u8 = 0x23;
     pub const SNAPSHOT_ROOT: u8 = 0x24;
     pub const SNAPSHOT_NAME: u8 = 0x25;

@@ -314,6 +314,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         // level.
         Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
         Some(system::Op::ChangeAccess(op)) => access::change(s, op),
+        Some(system::Op::ChangeSharing(op)) => access::sharing::change(s, op),
         Some(system::Op::SetLockGrant(op)) => Ok(object_lock::set_grant(s, op)),
         Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),

@@ -6,14 +6,23 @@ use crate::v1::AccessKey;
 const PREFIX: &str = "DFS1";
 /// How long a sign-in link is valid.
 pub const SIGN_IN_LIFETIME_MS: u64 = 900_000;
+/// How long a share link can be valid.
+pub const LINK_LIFETIME_MS_MAX: u64 = 30 * 86_400_000;
 
 impl AccessKey {
     /// `seed`: that of the oldest certificate authority, so that retiring it also locks out a former holder
     /// of the cluster key.
     #[must_use]
     pub fn derive(key: &ClusterKey, seed: &[u8], identity: u64) -> Self {
+        Self::derive_salted(key, seed, identity, 0)
+    }
+
+    /// The same access key, with the secret key that a replacement has chosen. Salt 0 gives the first one.
+    #[must_use]
+    pub fn derive_salted(key: &ClusterKey, seed: &[u8], identity: u64, salt: u64) -> Self {
         let access_key = format!("{PREFIX}{identity:016X}");
-        let secret = key.secret(&format!("access key {access_key} {}", hex::encode(seed)));
+        let suffix = if salt == 0 { String::new() } else { format!(" {salt:016x}") };
+        let secret = key.secret(&format!("access key {access_key} {}{suffix}", hex::encode(seed)));
         Self { access_key, secret_key: hex::encode(&secret[..20]) }
     }
 
@@ -119,6 +128,19 @@ mod tests {
             let unsigned = Ticket { mac: Vec::new(), ..ticket };
             let extended = Ticket { expires_ms: expires_ms + 1, ..ticket };
             assert!(![unsigned, extended].iter().any(|ticket| ticket.grants(Grant::Share(&path), &key, 0)));
+        }
+    }
+
+    #[test]
+    fn a_salt_changes_only_the_secret_key() {
+        let cluster = ClusterKey::new(b"0123456789abcdef").unwrap();
+        for (salt, purpose) in [
+            (0, "access key DFS10000000000000007 73"),
+            (10, "access key DFS10000000000000007 73 000000000000000a"),
+        ] {
+            let key = AccessKey::derive_salted(&cluster, b"s", 7, salt);
+            assert_eq!(key.access_key, "DFS10000000000000007");
+            assert_eq!(key.secret_key, hex::encode(&cluster.secret(purpose)[..20]));
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod hard_links;
 pub(super) mod parent_index;
 pub(super) mod removed_paths;
 pub mod scope;
+pub mod sharing;
 pub mod trash_viewer;
 pub(super) mod version_scope;
 pub(super) mod view_scope;

@@ -1,6 +1,7 @@
 //! What a check keeps of the rows: temporary tables, each in the order in which the rules read it.
 
 use super::records::{InodeFacts, Link, Reference, Slice, XattrPart};
+use crate::state::access::sharing;
 use crate::state::dedup::ended_sessions::second_of;
 use crate::state::history::keys::{handover_by_age, history_by_id, snapshot, split_history, trash};
 use crate::state::history::trash::{index, read_row};
@@ -463,6 +464,7 @@ impl Found {
                 self.tables.mirrors.push(&(dir, state != v1::mirror_row::State::Promoted));
             }
             Some(tag::MIRROR_HOLD) => decode::<v1::MirrorHold>(key, value).map(drop)?,
+            Some(tag::IDENTITY_KEYS | tag::SHARE_LINK) => sharing::check_row(key, value)?,
             Some(tag::LOCK_GRANT) => decode::<v1::LockGrant>(key, value).map(drop)?,
             Some(tag::LOCK_CHARGE) => {
                 let bytes = decode::<v1::LockCharge>(key, value)?.bytes;

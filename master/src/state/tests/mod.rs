@@ -13,6 +13,7 @@ mod replication_factor;
 mod rules;
 mod s3;
 mod safety;
+mod sharing;
 mod work;
 
 use super::*;
