@@ -5,27 +5,43 @@ use super::{AccessControl, identity_rules, internal};
 use crate::state::object_lock;
 use dfs_env::tls::Subject;
 use dfs_proto::FeatureLevel;
-use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest};
+use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityKeysRow, IdentityRow};
 use tonic::Status;
 
 const CERTIFICATE_LIFETIME_MS: u64 = 3_600_000;
 
 impl AccessControl {
-    fn key_of(&self, identity: u64) -> Result<AccessKey, Status> {
+    pub(super) fn key_of(&self, keys: &IdentityKeysRow) -> Result<AccessKey, Status> {
         // Older chunk daemons refuse a delegated certificate.
         if !self.master.level().is_ok_and(|level| level >= FeatureLevel::V5) {
             return Err(Status::failed_precondition(
                 "access keys need feature level 5: run `dfs cluster upgrade`",
             ));
         }
-        Ok(AccessKey::derive(&self.master.key, &self.authorities()?.row.seeds[0], identity))
+        let seed = &self.authorities()?.row.seeds[0];
+        Ok(AccessKey::derive_salted(&self.master.key, seed, keys.identity, keys.salt))
+    }
+
+    /// The identity whose access key a name stands for.
+    pub fn key_owner(&self, name: &str) -> Result<IdentityRow, Status> {
+        identity_rules::access_key_owner(self.identities()?, name, self.now_ms())
+            .ok_or_else(|| Status::not_found(format!("there is no active client identity {name}")))
     }
 
     pub fn access_key(&self, name: &str) -> Result<AccessKey, Status> {
-        let oldest = identity_rules::access_key_owner(self.identities()?, name, self.now_ms());
-        self.key_of(
-            oldest.ok_or_else(|| Status::not_found(format!("there is no active client identity {name}")))?.id,
-        )
+        self.key_of(&self.keys_row(self.key_owner(name)?.id)?)
+    }
+
+    /// Records that a gateway depends on an identity, so that a console can warn before its revocation.
+    pub async fn note_gateway(&self, identity: u64) -> Result<(), Status> {
+        if self.require_sharing().is_err() || self.keys_row(identity)?.runs_gateway {
+            return Ok(());
+        }
+        self.change_sharing(|_, _, sharing| {
+            sharing.keys.push(IdentityKeysRow { runs_gateway: true, ..self.keys_row(identity)? });
+            Ok(())
+        })
+        .await
     }
 
     pub fn delegate(&self, request: &DelegateRequest) -> Result<DelegateReply, Status> {
@@ -47,6 +63,7 @@ impl AccessControl {
             delegated: true,
         };
 
+        let keys = self.keys_row(subject.id)?;
         let time = self.master.clock.reading();
         let mut reply = DelegateReply {
             identity: Some(identity),
@@ -55,11 +72,12 @@ impl AccessControl {
             is_encrypted: self.master.cluster().is_ok_and(|cluster| cluster.data_key != 0),
             now_ms: time.now_ms,
             skips: time.steps.skips,
+            key_salt: keys.salt,
             ..DelegateReply::default()
         };
 
         if !request.public_key.is_empty() {
-            reply.key = Some(self.key_of(subject.id)?);
+            reply.key = Some(self.key_of(&keys)?);
             let issued = authorities.issue(&subject, &request.public_key, self.master.node.voters());
             reply.certificates = Some(issued.map_err(|error| Status::invalid_argument(error.to_string()))?);
         }

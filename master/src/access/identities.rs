@@ -139,12 +139,16 @@ impl AccessControl {
     }
 
     /// Revokes the identities of a name, and returns how many were not revoked before. Those that were
-    /// created offline may share one.
+    /// created offline may share one. Their mount credentials end with them.
     pub async fn revoke(&self, name: &str) -> Result<u32, Status> {
         check_name(name).map_err(Status::invalid_argument)?;
         let revoke = |access: &mut v1::AccessRow, changed: &mut Vec<IdentityRow>| {
-            changed.extend(identity_rules::revoke(self.identities()?, access, name, self.now_ms())?);
-            Ok(u32::try_from(changed.len()).unwrap_or(u32::MAX))
+            let revoked = identity_rules::revoke(self.identities()?, access, name, self.now_ms())?;
+            for row in &revoked {
+                changed.extend(self.revoke_mounts(&self.keys_row(row.id)?)?);
+            }
+            changed.extend_from_slice(&revoked);
+            Ok(u32::try_from(revoked.len()).unwrap_or(u32::MAX))
         };
 
         let count = self.change(revoke).await?;

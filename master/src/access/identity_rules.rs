@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 /// The most identities, revoked ones included, and the most supplementary groups of a user.
-const IDENTITIES_MAX: usize = 65_536;
+pub(super) const IDENTITIES_MAX: usize = 65_536;
 const GROUPS_MAX: usize = 256;
 
 /// The row of an identity that registers itself.

@@ -9,7 +9,11 @@ pub(crate) mod identities;
 pub(crate) mod identity_rules;
 pub(crate) mod join;
 pub(crate) mod known_masters;
+mod link_rules;
+mod links;
+mod mount_rules;
 pub mod offline;
+mod own_keys;
 mod parent_indexer;
 mod revocation;
 mod token_rules;
@@ -59,6 +63,7 @@ impl AccessControl {
             jobs.spawn(revocation::Revoker(Arc::clone(self)));
             jobs.spawn(join::MasterAdder(Arc::clone(self)));
             jobs.spawn(parent_indexer::ParentIndexer(Arc::clone(self)));
+            jobs.spawn(links::LinkExpiry(Arc::clone(self)));
         }
     }
 
@@ -89,15 +94,32 @@ impl AccessControl {
         &self,
         decide: impl FnOnce(&mut AccessRow, &mut Vec<IdentityRow>) -> Result<T, Status>,
     ) -> Result<T, Status> {
+        self.change_sharing(|access, identities, _| decide(access, identities)).await
+    }
+
+    /// The same, where `decide` may also change links and keys. That needs level 7.
+    async fn change_sharing<T>(
+        &self,
+        decide: impl FnOnce(&mut AccessRow, &mut Vec<IdentityRow>, &mut v1::ChangeSharing) -> Result<T, Status>,
+    ) -> Result<T, Status> {
         let _changing = self.changing.lock().await;
         let mut row = state::access::row(&*self.namespace.kv()).map_err(internal)?;
         self.master.adopt_authorities().await.map_err(internal)?;
         // After a restore, this master's authorities may be newer than the row's.
         row.authorities = Some(self.authorities()?.row.clone());
         row.version += 1;
+
         let mut identities = Vec::new();
-        let result = decide(&mut row, &mut identities)?;
-        self.propose(system::Op::ChangeAccess(v1::ChangeAccess { access: Some(row), identities })).await?;
+        let mut sharing = v1::ChangeSharing::default();
+        let result = decide(&mut row, &mut identities, &mut sharing)?;
+
+        let access = v1::ChangeAccess { access: Some(row), identities };
+        let op = if sharing == v1::ChangeSharing::default() {
+            system::Op::ChangeAccess(access)
+        } else {
+            system::Op::ChangeSharing(v1::ChangeSharing { access: Some(access), ..sharing }.into())
+        };
+        self.propose(op).await?;
         self.master.adopt_authorities().await.map_err(internal)?;
         Ok(result)
     }

@@ -56,7 +56,7 @@ pub(super) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
     })
 }
 
-/// Counts the revoked identities, S3 keys among them, and the changes of the authorities. Neither decreases.
+/// Counts revoked identities, replaced secret keys and changes of the authorities. None of them decreases.
 #[derive(Default)]
 pub(super) struct Revocations {
     /// The version of the access row that was counted.
@@ -69,7 +69,10 @@ impl Revocations {
         let row = state::access::row(kv)?;
         if row.version != self.version {
             let revoked = state::access::identities(kv)?.iter().filter(|one| one.revoked_ms != 0).count();
-            self.count = revoked as u64 + row.authorities.map_or(0, |authorities| authorities.version);
+            let replaced: u64 =
+                state::access::sharing::all_keys(kv)?.iter().map(|keys| keys.replacements).sum();
+            self.count =
+                revoked as u64 + replaced + row.authorities.map_or(0, |authorities| authorities.version);
             self.version = row.version;
         }
         Ok(self.count)
