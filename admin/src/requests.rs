@@ -13,6 +13,8 @@ use dfs_proto::v1::jobs_client::JobsClient;
 use dfs_proto::v1::maintenance_client::MaintenanceClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::overview_client::OverviewClient;
+use dfs_proto::v1::trends_client::TrendsClient;
+use dfs_proto::v1::sharing_client::SharingClient;
 use futures::future::BoxFuture;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
@@ -68,12 +70,20 @@ fn monitor(channel: Channel) -> MonitorClient<Channel> {
     MonitorClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
+fn trends(channel: Channel) -> TrendsClient<Channel> {
+    TrendsClient::new(channel)
+}
+
 fn jobs(channel: Channel) -> JobsClient<Channel> {
     JobsClient::new(channel)
 }
 
 fn identities(channel: Channel) -> IdentitiesClient<Channel> {
     IdentitiesClient::new(channel).max_decoding_message_size(IDENTITIES_REPLY_MAX)
+}
+
+fn sharing(channel: Channel) -> SharingClient<Channel> {
+    SharingClient::new(channel).max_decoding_message_size(IDENTITIES_REPLY_MAX)
 }
 
 /// Implements [`Request`]. `signed` gives the arguments of [`Signer::sign`], which are part of the protocol.
@@ -190,6 +200,7 @@ request!(ReadAuditRequest => Streaming<v1::AuditPage>, monitor.read_audit, signe
 request!(ListJobsRequest => v1::ListJobsReply, jobs.list,
     signed |_| ("list jobs", 0),
     too_old "the leader is too old to list its jobs: upgrade dfs-master to 0.3.0 or later");
+request!(TrendsRequest => v1::TrendsReply, trends.get, too_old BEFORE_0_3);
 request!(ListAlertsRequest => v1::AlertsRow, monitor.list_alerts, signed |_| ("list alerts", 0));
 request!(ClearAlertRequest => v1::AlertsRow, monitor.clear_alert,
     signed |request| (alert_purpose(request), request.id));
@@ -210,3 +221,15 @@ request!(CreateJoinTokenRequest => v1::CreateJoinTokenReply, identities.create_j
     too_old NO_IDENTITIES);
 request!(ChangeAuthorityRequest => v1::ChangeAuthorityReply, identities.change_authority,
     too_old NO_IDENTITIES);
+
+// An identity's own links and keys. Without the admin role, only `Policy::Service` finds the leader.
+
+request!(CreateLinkRequest => v1::ShareLinkRow, sharing.create_link);
+request!(GetLinkRequest => v1::ShareLinkRow, sharing.get_link);
+request!(ListLinksRequest => v1::LinkPage, sharing.list_links);
+request!(WithdrawLinkRequest => v1::SharingDone, sharing.withdraw_link);
+request!(OwnKeysRequest => v1::OwnKeys, sharing.get_keys);
+request!(ReplaceSecretRequest => v1::AccessKey, sharing.replace_secret);
+request!(CreateMountCredentialRequest => v1::Certificates, sharing.create_mount_credential);
+request!(RevokeMountCredentialRequest => v1::SharingDone, sharing.revoke_mount_credential);
+request!(ListIdentityKeysRequest => v1::IdentityKeysList, sharing.list_keys);

@@ -76,6 +76,7 @@ pub struct Master {
     metrics: Arc<dyn dfs_telemetry::Source>,
     address: String,
     leader: JoinHandle<()>,
+    trends: JoinHandle<()>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
     stop: Option<oneshot::Sender<()>>,
 }
@@ -157,6 +158,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     tokio::spawn(key_files::watch(Arc::clone(&master), config.key_file));
 
     let supervisor = Supervisor::new(Arc::clone(&master));
+    let trends = rpc::status::trends::TrendKeeper::load(&supervisor);
     let (stop, stopped) = oneshot::channel();
     let router = grpc_server(Tuning::default())
         .layer(rpc::gate::GateLayer(Arc::clone(&supervisor)))
@@ -164,11 +166,13 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         .add_service(rpc::session_service(&supervisor))
         .add_service(rpc::control_service(&supervisor))
         .add_service(rpc::identities_service(&supervisor))
+        .add_service(rpc::sharing_service(&supervisor))
         .add_service(rpc::backups_service(&supervisor))
         .add_service(rpc::monitor_service(&supervisor))
         .add_service(rpc::servers::maintenance_service(&supervisor))
         .add_service(rpc::jobs_service(&supervisor))
         .add_service(rpc::overview_service(&supervisor))
+        .add_service(trends.service())
         .add_service(dfs_telemetry::log_service::service(Arc::clone(&master) as _))
         .add_service(rpc::admin_service(&supervisor));
 
@@ -180,7 +184,8 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
 
     tokio::spawn(rpc::monitor::forward_refusals(Arc::clone(&supervisor)));
     let leader = tokio::spawn(supervisor::run(Arc::clone(&supervisor)));
-    Ok(Master { master, metrics: supervisor, address, leader, server, stop: Some(stop) })
+    let trends = tokio::spawn(trends.run());
+    Ok(Master { master, metrics: supervisor, address, leader, trends, server, stop: Some(stop) })
 }
 
 async fn listen(env: &Env, address: &str) -> Result<Box<dyn Listener>, StartError> {
@@ -269,6 +274,9 @@ impl Master {
             if let Err(error) = (&mut self.leader).await {
                 tracing::error!(%error, "the leader's task ended");
             }
+            if let Err(error) = (&mut self.trends).await {
+                tracing::error!(%error, "the task of the trends ended");
+            }
             drop(self.stop.take());
             if tokio::time::timeout(STREAMS_END, &mut self.server).await.is_err() {
                 // Streams of peers that do not read, and the other masters' streams.
@@ -280,6 +288,7 @@ impl Master {
         if tokio::time::timeout(STOP, stop).await.is_err() {
             tracing::warn!("stopped before all tasks had ended");
             self.leader.abort();
+            self.trends.abort();
             self.server.abort();
         }
     }

@@ -6,6 +6,7 @@ use crate::file_access::Last;
 use crate::output::table;
 use crate::typed_path::Needs;
 use crate::{Result, arguments, format, json};
+use dfs_admin::{Client, Policy};
 use dfs_client::v1::change_authority_request::Change;
 use dfs_client::v1::{self, Cred, IdentityRow, Role};
 use dfs_env::tls::Credential;
@@ -22,6 +23,7 @@ use std::time::Duration;
 /// How long another command waits for the renewal of its credential.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETENTION_MAX_S: u64 = 200 * 366 * 86_400;
+const NO_CREDENTIAL: &str = "the credential is missing: give --credential FILE";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -32,9 +34,13 @@ pub enum Command {
     Ls,
     /// Print an identity's access key and secret key, for S3, WebDAV and the console
     Key {
-        /// The identity's name
+        /// The identity's name (default: that of the credential). Another identity's keys need the admin role
         #[arg(value_parser = check_name)]
-        name: String,
+        name: Option<String>,
+        /// Replace the secret key first. This ends the identity's console sessions, share links and mount
+        /// credentials
+        #[arg(long)]
+        replace: bool,
     },
     /// Show or set what an identity may protect with S3 Object Lock
     Lock(Lock),
@@ -118,9 +124,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Create(args) => create(context, args).await,
         Command::Ls => list(context).await,
-        Command::Key { name } => {
-            let request = v1::AccessKeyRequest { name };
-            let v1::AccessKey { access_key, secret_key } = context.admin()?.call(request).await?;
+        Command::Key { name, replace } => {
+            let v1::AccessKey { access_key, secret_key } = fetch_key(context, name, replace).await?;
             if context.output.json {
                 return context.output.value(&json::AccessKey { access_key, secret_key });
             }
@@ -140,6 +145,36 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Command::RotateCa => change_authority(context, Change::Rotate, false).await,
         Command::RetireCa { force } => change_authority(context, Change::Retire, force).await,
+    }
+}
+
+async fn fetch_key(context: &Context, name: Option<String>, replace: bool) -> Result<v1::AccessKey> {
+    let network = context.network()?;
+    let own = network.net.mutual_tls().map(|tls| tls.credential().subject);
+    let is_own = |name: &String| own.as_ref().is_some_and(|own| own.name == *name && own.role != Role::Admin);
+    let name = name.filter(|name| !is_own(name));
+
+    let client = match (&name, &own) {
+        (Some(_), _) => context.admin()?,
+        // The usual search for the leader needs the admin role.
+        (None, Some(_)) => {
+            let config = context.config()?;
+            Client::new(network, config.masters, Policy::Service { leader_timeout: config.connect_timeout })
+        }
+        (None, None) => return Err(CliError::Usage(NO_CREDENTIAL.to_owned())),
+    };
+
+    if replace {
+        let name = name.unwrap_or_default();
+        let salt = rand::random::<u64>().max(1);
+        return Ok(client.call(v1::ReplaceSecretRequest { name, salt, ..Default::default() }).await?);
+    }
+    match name {
+        Some(name) => Ok(client.call(v1::AccessKeyRequest { name }).await?),
+        None => {
+            let keys = client.call(v1::OwnKeysRequest {}).await?;
+            keys.key.ok_or_else(|| CliError::failed("the leader's answer", "it has no key"))
+        }
     }
 }
 
@@ -285,7 +320,7 @@ async fn list(context: &Context) -> Result {
 fn renewers(context: &Context) -> Result<Vec<Renewer>> {
     let masters = context.config()?.masters;
     let renewers: Option<_> = context.networks()?.iter().map(|env| Renewer::new(env, &masters)).collect();
-    renewers.ok_or_else(|| CliError::Usage("the credential is missing: give --credential FILE".to_owned()))
+    renewers.ok_or_else(|| CliError::Usage(NO_CREDENTIAL.to_owned()))
 }
 
 /// Returns whether any credential was renewed. A revoked client credential must not stop the admin, so only

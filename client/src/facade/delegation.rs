@@ -19,7 +19,8 @@ pub struct Delegation {
     pub admin: Admin,
     delegator: Admin,
     tls: MutualTls,
-    access_key: watch::Sender<AccessKey>,
+    /// With the salt of its secret key.
+    access_key: watch::Sender<(AccessKey, u64)>,
     terms: watch::Sender<Terms>,
 }
 
@@ -29,6 +30,7 @@ struct Terms {
     is_encrypted: bool,
     now_ms: u64,
     skips: Vec<TimeSkip>,
+    key_salt: u64,
 }
 
 impl Terms {
@@ -38,6 +40,7 @@ impl Terms {
             is_encrypted: reply.is_encrypted,
             now_ms: reply.now_ms,
             skips: reply.skips.clone(),
+            key_salt: reply.key_salt,
         }
     }
 }
@@ -60,7 +63,7 @@ impl Admin {
             admin,
             delegator: self.clone(),
             tls,
-            access_key: watch::Sender::new(access_key),
+            access_key: watch::Sender::new((access_key, terms.key_salt)),
             terms: watch::Sender::new(terms),
         })
     }
@@ -92,7 +95,7 @@ impl Delegation {
     /// The identity's current access key for the gateway.
     #[must_use]
     pub fn access_key(&self) -> AccessKey {
-        self.access_key.borrow().clone()
+        self.access_key.borrow().0.clone()
     }
 
     /// What the identity may protect with Object Lock, as of the last refresh.
@@ -124,10 +127,12 @@ impl Delegation {
         self.terms.send_replace(Terms::of(&current));
 
         let Credential { subject, key, .. } = self.tls.credential();
-        if current.authorities != subject.authorities || subject.is_due(self.admin.env.clock.system_ms()) {
-            let (_, access_key, credential, _) = self.delegator.certify(self.identity.id, key).await?;
+        let has_new_secret =
+            current.authorities != subject.authorities || current.key_salt != self.access_key.borrow().1;
+        if has_new_secret || subject.is_due(self.admin.env.clock.system_ms()) {
+            let (_, access_key, credential, terms) = self.delegator.certify(self.identity.id, key).await?;
             self.tls.replace(credential)?;
-            self.access_key.send_replace(access_key);
+            self.access_key.send_replace((access_key, terms.key_salt));
         }
         Ok(())
     }
@@ -137,7 +142,18 @@ impl Delegation {
     /// # Errors
     /// As [`FileSystem::connect`].
     pub async fn connect(&self, user: &Cred) -> FsResult<FileSystem> {
-        let client = Client::connect(self.admin.env.clone(), self.admin.config.clone()).await?;
+        self.connect_with_cache(user, u64::MAX).await
+    }
+
+    /// As [`Delegation::connect`], with a read cache of at most this many bytes.
+    ///
+    /// # Errors
+    /// As [`FileSystem::connect`].
+    pub async fn connect_with_cache(&self, user: &Cred, read_cache: u64) -> FsResult<FileSystem> {
+        let mut config = self.admin.config.clone();
+        config.read_cache = config.read_cache.min(read_cache);
+
+        let client = Client::connect(self.admin.env.clone(), config).await?;
         let user = client.taken_for(user);
         Ok(FileSystem::from_client(client, user))
     }

@@ -31,6 +31,9 @@ fn roles(service: &str, method: &str) -> &'static [Role] {
         ("Raft", _) | ("Admin", "CheckWrappingKey") | ("Monitor", "ReportRefusals") => &[Role::Master],
         ("Control", _) => &[Role::Chunkd],
         ("Session", _) => &[Role::Machine, Role::User, Role::Admin],
+        ("Sharing", _) if !matches!(method, "GetLink" | "ListKeys") => {
+            &[Role::User, Role::Machine, Role::Admin]
+        }
         ("Identities", "Renew" | "RenewExpired" | "Join") => &Role::ALL,
         _ => &[Role::Admin, Role::Master],
     }
@@ -41,8 +44,9 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
     let (service, method) =
         path.strip_prefix("/dfs.v1.").and_then(|call| call.split_once('/')).unwrap_or_default();
     let required = match service {
-        "Identities" if master.authority.is_none() => return Err(authentication_is_off()),
+        "Identities" | "Sharing" if master.authority.is_none() => return Err(authentication_is_off()),
         "Identities" => !matches!(method, "Join" | "RenewExpired"),
+        "Sharing" => true,
         "Monitor" if method == "ReportRefusals" => true,
         _ => master.requires_authentication(),
     };

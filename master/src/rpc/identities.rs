@@ -126,7 +126,18 @@ impl v1::identities_server::Identities for IdentitiesService {
     }
 
     async fn delegate(&self, request: Request<v1::DelegateRequest>) -> Reply<v1::DelegateReply> {
-        let reply = self.access().await?.delegate(request.get_ref())?;
+        let access = self.access().await?;
+
+        // A gateway of any release asks for identity 0 to learn whether it reaches the leader.
+        let is_probe = request.get_ref().identity == 0;
+        if is_probe
+            && let Some(gateway) = gate::caller(&self.0.master)?
+            && let Err(status) = access.note_gateway(gateway.id).await
+        {
+            tracing::debug!(error = status.message(), "a gateway is not recorded yet");
+        }
+
+        let reply = access.delegate(request.get_ref())?;
         if let (Some(identity), Some(_)) = (&reply.identity, &reply.key) {
             self.audited(format!("act as identity {}", identity.name)).await?;
         }

@@ -14,7 +14,8 @@ mod overview;
 pub mod servers;
 mod session;
 mod session_stream;
-mod status;
+mod sharing;
+pub mod status;
 mod storage;
 
 use crate::leader::context::MasterContext;
@@ -65,6 +66,13 @@ pub fn identities_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
 ) -> v1::identities_server::IdentitiesServer<identities::IdentitiesService> {
     v1::identities_server::IdentitiesServer::new(identities::IdentitiesService(Arc::clone(supervisor)))
+}
+
+/// The service for an identity's own links and keys.
+pub fn sharing_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::sharing_server::SharingServer<sharing::SharingService> {
+    v1::sharing_server::SharingServer::new(sharing::SharingService(Arc::clone(supervisor)))
 }
 
 /// The service for `dfs backup now` and `dfs backup verify`.

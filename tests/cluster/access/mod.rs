@@ -4,6 +4,7 @@ mod audit;
 mod confinement;
 mod history;
 mod lifetime;
+mod sharing;
 mod table;
 
 use crate::{BOUND, KEY, hello};
