@@ -9,7 +9,7 @@
 //!
 //! A delegation is the leader's answer to an access key: the identity's secret key, and a short-lived
 //! certificate with which the gateway acts as that identity. A request asks the leader again if the answer is
-//! older than [`CONFIRMATION_TTL`], so a revocation takes effect within that time.
+//! older than [`CONFIRMATION_TTL`], so a revocation or a new secret key takes effect by then.
 
 use crate::Gateway;
 use crate::attributes::Attributes;
@@ -177,6 +177,16 @@ impl Tenants {
         Ok(Arc::clone(all.entry(identity).or_insert(tenant)))
     }
 
+    /// Lets a change that was made here apply from the next request on.
+    pub fn expire_confirmations(&self, name: &str) {
+        let outdated = Instant::now().checked_sub(CONFIRMATION_TTL).unwrap_or_else(Instant::now);
+        for tenant in
+            self.by_identity.lock().values().filter(|tenant| tenant.delegation.identity.name == name)
+        {
+            *tenant.confirmed_at.lock() = outdated;
+        }
+    }
+
     /// Drops the tenant if the leader refuses it, but not if the leader is unreachable.
     async fn refresh(&self, tenant: &Arc<Tenant>) -> FsResult<()> {
         tenant.delegation.refresh().await.inspect_err(|error| {
@@ -229,16 +239,23 @@ pub struct Caller {
     address: IpAddr,
     /// Keeps the session open during a long download.
     tenant: OnceLock<Arc<Tenant>>,
+    proved_key: OnceLock<AccessKey>,
 }
 
 impl Caller {
     pub fn new(gateway: Arc<Gateway>, address: IpAddr, uses_tls: bool) -> Self {
-        Self { gateway, uses_tls, address, tenant: OnceLock::new() }
+        Self { gateway, uses_tls, address, tenant: OnceLock::new(), proved_key: OnceLock::new() }
     }
 
     /// The tenant whose key the request has named.
     pub fn tenant(&self) -> Option<&Arc<Tenant>> {
         self.tenant.get()
+    }
+
+    /// The key that authenticated the request. The tenant's may be newer already, and the holder of a
+    /// replaced key must get neither that one nor anything that it signs.
+    pub fn proved_key(&self) -> Result<&AccessKey, Refusal> {
+        self.proved_key.get().ok_or(Refusal::Denied)
     }
 
     /// The tenant that serves unsigned S3 requests.
@@ -264,14 +281,26 @@ impl Caller {
     pub async fn authenticate(
         &self,
         access_key: &str,
-        proves: impl FnOnce(&AccessKey) -> bool,
+        proves: impl Fn(&AccessKey) -> bool,
     ) -> Result<Arc<Tenant>, Refusal> {
         let tenants = &self.gateway.tenants;
         let identity = AccessKey::identity(access_key).ok_or_else(|| self.record_failure())?;
 
         let is_throttled = tenants.throttle.is_exhausted(self.address, Instant::now());
-        match tenants.get_for(identity, is_throttled).await {
-            Ok(tenant) if proves(&tenant.delegation.access_key()) => {
+        let check = async {
+            let tenant = tenants.get_for(identity, is_throttled).await?;
+            let mut key = Some(tenant.delegation.access_key()).filter(&proves);
+            if key.is_none() && !is_throttled {
+                // The secret key may just have been replaced at another gateway.
+                tenants.refresh(&tenant).await?;
+                key = Some(tenant.delegation.access_key()).filter(&proves);
+            }
+            FsResult::Ok((tenant, key))
+        };
+
+        match check.await {
+            Ok((tenant, Some(key))) => {
+                self.proved_key.get_or_init(|| key);
                 self.tenant.get_or_init(|| Arc::clone(&tenant));
                 Ok(tenant)
             }

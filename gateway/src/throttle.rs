@@ -3,6 +3,7 @@
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
@@ -10,24 +11,37 @@ use std::time::{Duration, Instant};
 /// A token bucket: this many failures at once, and then one in each interval.
 const BURST: u32 = 20;
 const INTERVAL: Duration = Duration::from_secs(1);
-const ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+const KEYS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
-/// For each address, the time at which its bucket is full again.
-pub struct Throttle(Mutex<LruCache<IpAddr, Instant>>);
+pub struct Throttle<K = IpAddr> {
+    /// For each key, the time at which its bucket is full again.
+    full_at: Mutex<LruCache<K, Instant>>,
+    burst: u32,
+    interval: Duration,
+}
 
 impl Throttle {
     pub fn new() -> Self {
-        Self(Mutex::new(LruCache::new(ADDRESSES_MAX)))
+        Self::with_rate(BURST, INTERVAL)
+    }
+}
+
+impl<K: Copy + Eq + Hash> Throttle<K> {
+    pub fn with_rate(burst: u32, interval: Duration) -> Self {
+        Self { full_at: Mutex::new(LruCache::new(KEYS_MAX)), burst, interval }
     }
 
-    pub fn is_exhausted(&self, address: IpAddr, now: Instant) -> bool {
-        self.0.lock().peek(&address).is_some_and(|full_at| *full_at > now + INTERVAL * (BURST - 1))
+    pub fn is_exhausted(&self, key: K, now: Instant) -> bool {
+        self.full_at
+            .lock()
+            .peek(&key)
+            .is_some_and(|full_at| *full_at > now + self.interval * (self.burst - 1))
     }
 
-    pub fn record_failure(&self, address: IpAddr, now: Instant) {
-        let mut buckets = self.0.lock();
-        let full_at = buckets.get_or_insert_mut(address, || now);
-        *full_at = now.max(*full_at) + INTERVAL;
+    pub fn record_failure(&self, key: K, now: Instant) {
+        let mut buckets = self.full_at.lock();
+        let full_at = buckets.get_or_insert_mut(key, || now);
+        *full_at = now.max(*full_at) + self.interval;
     }
 }
 

@@ -7,14 +7,20 @@
 //! A MAC cannot say that a ticket has been used up, so each gateway remembers that in [`SignIns`]. A sign-in
 //! link works only once because it is bound to one console address, and a restart makes it void.
 
+use super::api::Output;
 use super::messages::{Form, Json};
-use crate::http::{self, Failure, Parameters, Refusal, Response};
+use super::request::request;
+use crate::http::{self, Failure, Refusal, Response};
 use crate::now_ms;
 use crate::tenants::{Caller, Tenant};
 use axum::Extension;
+use axum::response::IntoResponse;
+use dfs_client::v1::AccessKey;
 use dfs_proto::access::access_key::{Grant, SIGN_IN_LIFETIME_MS, Ticket};
 use hyper::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::Serialize;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -79,7 +85,7 @@ pub async fn authenticate<'h>(
 }
 
 /// Cookies do not distinguish ports, and one host may have several clusters.
-fn cookie_name(cluster: &str) -> String {
+pub fn cookie_name(cluster: &str) -> String {
     format!("dfs-{cluster}")
 }
 
@@ -97,18 +103,41 @@ fn format_cookie(cluster: &str, ticket: Option<&str>, uses_tls: bool) -> String 
     format!("{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(cluster))
 }
 
-fn send_cookie(caller: &Caller, ticket: Option<&str>) -> Response {
-    let config = &caller.gateway.config;
-    let cookie = format_cookie(&config.cluster, ticket, caller.uses_tls);
-
-    let mut response = Response::from(Json(()));
-    http::set(response.headers_mut(), header::SET_COOKIE, &cookie);
-    response
+/// A response that also sets or deletes the session cookie.
+pub struct WithCookie<T = ()> {
+    cookie: String,
+    body: T,
 }
 
-fn begin_session(caller: &Caller, tenant: &Tenant) -> Response {
-    let ticket = tenant.delegation.access_key().ticket(Grant::Session, now_ms() + SESSION_LIFETIME_MS);
-    send_cookie(caller, Some(&ticket))
+impl<T> WithCookie<T> {
+    fn new(caller: &Caller, ticket: Option<&str>, body: T) -> Self {
+        Self { cookie: format_cookie(&caller.gateway.config.cluster, ticket, caller.uses_tls), body }
+    }
+}
+
+impl<T: Serialize> From<WithCookie<T>> for Response {
+    fn from(WithCookie { cookie, body }: WithCookie<T>) -> Self {
+        let mut response = Self::from(Json(body));
+        http::set(response.headers_mut(), header::SET_COOKIE, &cookie);
+        response
+    }
+}
+
+impl<T: Serialize> IntoResponse for WithCookie<T> {
+    fn into_response(self) -> axum::response::Response {
+        Response::from(self).into_response()
+    }
+}
+
+impl<T: JsonSchema> Output for WithCookie<T> {
+    fn content(schemas: &mut SchemaGenerator) -> serde_json::Value {
+        Json::<T>::content(schemas)
+    }
+}
+
+pub fn begin_session<T>(caller: &Caller, key: &AccessKey, body: T) -> WithCookie<T> {
+    let ticket = key.ticket(Grant::Session, now_ms() + SESSION_LIFETIME_MS);
+    WithCookie::new(caller, Some(&ticket), body)
 }
 
 fn redirect(mut response: Response, page: &str) -> Response {
@@ -117,32 +146,27 @@ fn redirect(mut response: Response, page: &str) -> Response {
     response
 }
 
-pub struct SignInRequest {
-    access_key: String,
-    secret_key: String,
-}
-
-impl From<&Parameters> for SignInRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { access_key: form.text("access_key").into(), secret_key: form.text("secret_key").into() }
+request! {
+    pub struct SignInRequest {
+        /// The identity's access key.
+        access_key: String,
+        /// Its secret key.
+        secret_key: String,
     }
 }
 
 pub async fn sign_in(
     Extension(caller): Extension<Arc<Caller>>,
     Form(request): Form<SignInRequest>,
-) -> Result<Response, Failure> {
-    let tenant = caller.authenticate(&request.access_key, |key| key.has_secret(&request.secret_key)).await?;
-    Ok(begin_session(&caller, &tenant))
+) -> Result<WithCookie, Failure> {
+    caller.authenticate(&request.access_key, |key| key.has_secret(&request.secret_key)).await?;
+    Ok(begin_session(&caller, caller.proved_key()?, ()))
 }
 
-pub struct LinkRequest {
-    ticket: String,
-}
-
-impl From<&Parameters> for LinkRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { ticket: form.text("ticket").into() }
+request! {
+    pub struct LinkRequest {
+        /// From the link that `dfs local up` prints.
+        ticket: String,
     }
 }
 
@@ -153,19 +177,19 @@ pub async fn sign_in_by_link(
 ) -> Result<Response, Failure> {
     let gateway = &caller.gateway;
     match verify_ticket(&caller, &request.ticket, Grant::SignIn(&gateway.config.console)).await {
-        Ok((tenant, ticket)) if gateway.sign_ins.spend_link(&ticket, now_ms()) => {
-            Ok(redirect(begin_session(&caller, &tenant), "/"))
+        Ok((_, ticket)) if gateway.sign_ins.spend_link(&ticket, now_ms()) => {
+            Ok(redirect(begin_session(&caller, caller.proved_key()?, ()).into(), "/"))
         }
         Ok(_) | Err(Refusal::Denied) => Ok(redirect(Json(()).into(), "/#link-expired")),
         Err(refusal) => Err(refusal.into()),
     }
 }
 
-pub async fn sign_out(Extension(caller): Extension<Arc<Caller>>, headers: HeaderMap) -> Response {
+pub async fn sign_out(Extension(caller): Extension<Arc<Caller>>, headers: HeaderMap) -> WithCookie {
     if let Ok((_, ticket)) = authenticate(&caller, &headers).await {
         caller.gateway.sign_ins.spend(&ticket, now_ms());
     }
-    send_cookie(&caller, None)
+    WithCookie::new(&caller, None, ())
 }
 
 #[cfg(test)]
