@@ -1,0 +1,15 @@
+//! Share links: whoever has one reads one file with the rights of the identity that created it.
+//!
+//! A request passes these checks, and learns nothing about the file before the last:
+//!
+//! 1. The ticket is signed with the current secret key of an active identity.
+//! 2. The leader has the link's row. No gateway caches that, so a withdrawal applies at once.
+//! 3. The password is right.
+//! 4. In the identity's session, the path leads to the inode that was shared, and that can be opened.
+
+mod address;
+pub mod manage;
+mod page;
+pub mod passwords;
+pub mod recipient;
+mod target;
