@@ -52,6 +52,8 @@ pub enum ConfigError {
     Domain(String),
     #[error("trusted_proxies: {0:?} is neither an IP address nor a network such as 10.0.0.0/8")]
     Proxy(String),
+    #[error("{setting}: {text:?} is not an address such as https://files.example.net")]
+    Url { setting: &'static str, text: String },
 }
 
 impl From<Unusable> for ConfigError {
@@ -73,6 +75,8 @@ pub struct Config {
     pub(crate) console: String,
     pub(crate) s3: String,
     pub(crate) webdav: String,
+    pub(crate) s3_url: Option<String>,
+    pub(crate) webdav_url: Option<String>,
     tls_certificate: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     uid: u32,
@@ -91,6 +95,9 @@ pub struct Config {
     pub telemetry: dfs_telemetry::Settings,
     #[serde(skip)]
     pub(crate) cluster: String,
+    /// The name in the gateway's credential.
+    #[serde(skip)]
+    pub(crate) identity: String,
     #[serde(skip)]
     pub(crate) tls: Option<Arc<Certificate>>,
     #[serde(skip)]
@@ -106,6 +113,8 @@ impl Default for Config {
             console: loopback(),
             s3: loopback(),
             webdav: loopback(),
+            s3_url: None,
+            webdav_url: None,
             tls_certificate: None,
             tls_key: None,
             uid: 0,
@@ -121,6 +130,7 @@ impl Default for Config {
             read_cache: ByteSize(96 << 20),
             telemetry: dfs_telemetry::Settings::default(),
             cluster: String::new(),
+            identity: String::new(),
             tls: None,
             proxies: TrustedProxies::default(),
         }
@@ -146,12 +156,14 @@ impl Config {
             return Err(ConfigError::NotAdmin);
         }
         config.cluster = credential.issued.cluster_id;
+        config.identity = credential.subject.name;
         if config.masters.is_empty() {
             config.masters = credential.issued.masters;
         }
 
         config.complete_addresses()?;
         config.check_limits()?;
+        config.check_urls()?;
         config.read_names()?;
         config.tls = config.load_tls()?;
         Ok(config)
@@ -171,6 +183,22 @@ impl Config {
             *text = address::with_default_port(text, port);
             if address::port(text).is_none() {
                 return Err(ConfigError::Address { setting, text: text.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    fn check_urls(&mut self) -> Result<(), ConfigError> {
+        for (setting, url) in [("s3_url", &mut self.s3_url), ("webdav_url", &mut self.webdav_url)] {
+            let Some(text) = url.take().filter(|text| !text.is_empty()) else { continue };
+            let parsed: hyper::Uri = text.trim().parse().unwrap_or_default();
+            let is_origin = parsed.path() == "/" && parsed.query().is_none();
+
+            match (parsed.scheme_str(), parsed.authority()) {
+                (Some(scheme @ ("http" | "https")), Some(host)) if is_origin => {
+                    *url = Some(format!("{scheme}://{host}"))
+                }
+                _ => return Err(ConfigError::Url { setting, text }),
             }
         }
         Ok(())
@@ -297,5 +325,15 @@ mod tests {
         assert!(matches!(parse("s3_domains = 'https://a.b'").read_names(), Err(ConfigError::Domain(_))));
         assert!(matches!(parse("trusted_proxies = 'nginx'").read_names(), Err(ConfigError::Proxy(_))));
         assert!(matches!(parse("lifecycle_day_s = 0").check_limits(), Err(ConfigError::LifecycleDay)));
+    }
+
+    #[test]
+    fn a_public_address_is_a_scheme_and_a_host() {
+        let mut config = parse("s3_url = 'https://s3.test/'\nwebdav_url = ''");
+        config.check_urls().unwrap();
+        assert_eq!([config.s3_url, config.webdav_url], [Some("https://s3.test".into()), None]);
+        for text in ["s3.test", "ftp://s3.test", "http://s3.test/below", "http://a b"] {
+            assert!(parse(&format!("s3_url = '{text}'")).check_urls().is_err(), "{text}");
+        }
     }
 }
