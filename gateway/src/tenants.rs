@@ -177,7 +177,7 @@ impl Tenants {
         Ok(Arc::clone(all.entry(identity).or_insert(tenant)))
     }
 
-    /// Lets a change that was made here apply from the next request on.
+    /// Makes the next request ask the leader, because this identity may have changed.
     pub fn expire_confirmations(&self, name: &str) {
         let outdated = Instant::now().checked_sub(CONFIRMATION_TTL).unwrap_or_else(Instant::now);
         for tenant in

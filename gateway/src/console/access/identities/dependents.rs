@@ -3,6 +3,10 @@
 use dfs_client::v1::{IdentityRow, Role};
 use std::collections::BTreeSet;
 
+/// Only the page asks for more then. Scripts for release 0.2.0 must still revoke ordinary admins.
+pub const POSSIBLE_GATEWAY: &str =
+    "A gateway may run with this identity. Below feature level 7 the cluster cannot tell.";
+
 /// What the console knows when it decides.
 pub struct Dependents<'d> {
     pub identities: &'d [IdentityRow],
@@ -49,7 +53,7 @@ impl Dependents<'_> {
         } else if self.anonymous == Some(&row.name) {
             Some("This gateway serves public buckets with this identity. They would stop being public.")
         } else if is_admin && self.gateways.is_none() {
-            Some("A gateway may run with this identity. Below feature level 7 the cluster cannot tell.")
+            Some(POSSIBLE_GATEWAY)
         } else {
             None
         }

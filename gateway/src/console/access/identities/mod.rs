@@ -122,7 +122,7 @@ request! {
     pub struct RevokeRequest {
         /// The identity.
         name: String,
-        /// The name again. Without it, an identity that has a `warning` is refused with 409.
+        /// The name again. Without it, an identity that others are known to depend on is refused with 409.
         confirm: String,
     }
 }
@@ -136,7 +136,8 @@ pub async fn revoke(
     if confirm != name {
         // Identities can share a name, and are then revoked together.
         let all = describe_all(&user, &caller.gateway.config).await?;
-        if let Some(warning) = all.iter().filter(|row| row.name == name).find_map(|row| row.warning) {
+        let mut warnings = all.iter().filter(|row| row.name == name).filter_map(|row| row.warning);
+        if let Some(warning) = warnings.find(|warning| *warning != dependents::POSSIBLE_GATEWAY) {
             let line =
                 format!("{name} was not revoked. {warning} To revoke it anyway, confirm with its name.");
             return Err(Failure::new(StatusCode::CONFLICT, line));

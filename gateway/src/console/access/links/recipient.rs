@@ -69,7 +69,12 @@ async fn serve(
         Binding::Stored(number) => {
             // The gateway asks, because a call as a revoked owner would raise an intrusion alert.
             let id = LinkId { identity: owner.delegation.identity.id, number };
-            let row = found(caller.gateway.tenants.admin.link(id).await)?.ok_or(Refusal::Denied)?;
+            let tenants = &caller.gateway.tenants;
+            let Some(row) = found(tenants.admin.link(id).await)? else {
+                // If its identity has ended, the keys must not outlast the link.
+                tenants.expire_confirmations(&owner.delegation.identity.name);
+                return Err(Refusal::Denied.into());
+            };
             check_password(caller, &row, password).await?;
             (row.path.into(), Some(row.ino))
         }
