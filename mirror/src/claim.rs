@@ -2,6 +2,7 @@
 
 use crate::apply::{Applier, Content, Piece, Update};
 use crate::error::{Error, Refusal, Result};
+use crate::fetch::data_ranges;
 use crate::plan::names::{Name, Role, closest_snapshot};
 use crate::site::{ROOT, Site};
 use bytes::Bytes;
@@ -93,9 +94,6 @@ impl Claim {
 
 fn by_reference(change: SnapshotChange) -> Update {
     let from = InodeNo(change.attr.unwrap_or_default().ino);
-    let ranges = change.contents.iter().flat_map(|contents| &contents.ranges).filter(|range| !range.is_hole);
-    let pieces = ranges
-        .map(|range| Piece { range: range.start..range.end, content: Content::CloneOf(from) })
-        .collect();
+    let pieces = data_ranges(&change).map(|range| Piece { range, content: Content::CloneOf(from) }).collect();
     Update { change, pieces }
 }

@@ -11,25 +11,30 @@ use dfs_client::OpenFile;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, SnapshotChange};
 use dfs_proto::{FsError, FsResult};
 use futures::future::try_join_all;
-use futures::{StreamExt, TryStreamExt};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
-/// The files of one page that are open at a time.
-pub const FILES_AT_ONCE: usize = 256;
+/// The files of the source that are open at a time.
+pub const OPEN_FILES_MAX: usize = 1024;
 /// A shorter changed range is not worth a comparison.
 const COMPARED_MIN: u64 = 32 << 10;
 /// The target's own data only saves a transfer, so it is not waited for.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The changed ranges that are no holes.
+pub fn data_ranges(change: &SnapshotChange) -> impl Iterator<Item = Range<u64>> {
+    let ranges = change.contents.iter().flat_map(|contents| &contents.ranges);
+    ranges.filter(|range| !range.is_hole).map(|range| range.start..range.end)
+}
+
 /// The data ranges of a change, cut into requests.
 pub fn requests(change: &SnapshotChange) -> Vec<Range<u64>> {
-    let ranges = change.contents.iter().flat_map(|contents| &contents.ranges).filter(|range| !range.is_hole);
-    let cut = ranges.flat_map(|range| {
+    let cut = data_ranges(change).flat_map(|range| {
         let blocks = range.start / PIECE..range.end.div_ceil(PIECE);
-        blocks.map(|block| range.start.max(block * PIECE)..range.end.min((block + 1) * PIECE))
+        blocks.map(move |block| range.start.max(block * PIECE)..range.end.min((block + 1) * PIECE))
     });
     cut.collect()
 }
@@ -71,12 +76,14 @@ pub struct Fetcher<'f> {
     pub is_encrypted: Cell<bool>,
     /// The files whose further data is not fetched.
     pub failed: RefCell<BTreeSet<u64>>,
+    /// One queue for all pages, so that no file of the oldest page waits behind later pages.
+    pub open_files: Semaphore,
 }
 
 impl Fetcher<'_> {
     pub async fn page(&self, changes: Vec<SnapshotChange>) -> Result<(Vec<Update>, Vec<MissingFile>)> {
-        let fetches = futures::stream::iter(changes).map(|change| self.change(change));
-        let (updates, missing): (_, Vec<_>) = fetches.buffered(FILES_AT_ONCE).try_collect().await?;
+        let fetched = try_join_all(changes.into_iter().map(|change| self.change(change))).await?;
+        let (updates, missing): (_, Vec<_>) = fetched.into_iter().unzip();
         Ok((updates, missing.into_iter().flatten().collect()))
     }
 
@@ -86,6 +93,7 @@ impl Fetcher<'_> {
             return Ok((Update { change, pieces: Vec::new() }, None));
         }
 
+        let _open = self.open_files.acquire().await;
         let missing = match Box::pin(self.pieces(&change, requests)).await? {
             Ok(pieces) => return Ok((Update { change, pieces }, None)),
             Err(missing) => missing,

@@ -10,7 +10,7 @@
 use crate::apply::{Applier, clear};
 use crate::claim::Claim;
 use crate::error::{Error, Refusal, Result};
-use crate::fetch::{FILES_AT_ONCE, Fetcher};
+use crate::fetch::{Fetcher, OPEN_FILES_MAX};
 use crate::link::Link;
 use crate::missing::{MissingFile, MissingList};
 use crate::plan::names::{self, Name, Role, closest_snapshot};
@@ -25,10 +25,12 @@ use futures::{Stream, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-const PAGES_AT_ONCE: usize = 4;
+/// The pages that are being fetched, or wait to be applied.
+const PAGES_AT_ONCE: usize = 8;
+const INODES_PER_QUERY: usize = 256;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -84,6 +86,7 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         earlier: earlier.iter().filter_map(|name| Some(snapshots.get(name)?.root)).collect(),
         compares_all: base.is_none(),
         is_encrypted: false.into(),
+        open_files: Semaphore::new(OPEN_FILES_MAX),
         failed: missing.files.keys().copied().collect::<BTreeSet<_>>().into(),
     };
 
@@ -144,12 +147,16 @@ impl<'p> Pass<'p> {
         let pages = fetcher
             .source
             .pages(query, self.progress.cursor.clone(), async || fetcher.link.page_bytes().await);
+
+        // A page waits for room before its fetch. Waiting afterwards would suspend the other pages' fetches.
+        let room = &Semaphore::new(PAGES_AT_ONCE);
         let fetches = pages.map_err(Error::Source).map_ok(async |mut page: ChangePage| {
+            let place = room.acquire().await;
             page.changes.retain(|change| !skipped.contains_key(&change.ino));
-            Ok((fetcher.page(page.changes).await?, page.next))
+            Ok((fetcher.page(page.changes).await?, page.next, place))
         });
 
-        let (sender, mut fetched) = mpsc::channel(1);
+        let (sender, mut fetched) = mpsc::channel(PAGES_AT_ONCE);
         let fetch = async move {
             let mut fetches = pin!(fetches.try_buffered(PAGES_AT_ONCE));
             while let Some(page) = fetches.try_next().await?
@@ -159,7 +166,7 @@ impl<'p> Pass<'p> {
         };
 
         let apply = async {
-            while let Some(((updates, missing), next)) = fetched.recv().await {
+            while let Some(((updates, missing), next, _place)) = fetched.recv().await {
                 for update in &updates {
                     self.changes += u64::from(update.is_counted());
                     self.progress.data_bytes += update.data_bytes();
@@ -193,7 +200,7 @@ impl<'p> Pass<'p> {
         }
 
         let mut untried: BTreeMap<_, _> =
-            lacking.range(self.progress.retried_below..).take(FILES_AT_ONCE).collect();
+            lacking.range(self.progress.retried_below..).take(INODES_PER_QUERY).collect();
         let mut inodes: Vec<u64> = untried.keys().map(|ino| **ino).collect();
         let Some(last) = inodes.last() else { return Ok(Stage::Finishing) };
         self.progress.retried_below = last + 1;
@@ -214,7 +221,7 @@ impl<'p> Pass<'p> {
     async fn finish(self, own: MirrorPass, name: Name) -> Result<PassReport> {
         let target = self.fetcher.target;
         let missing: Vec<u64> = self.missing.files.keys().copied().collect();
-        for inodes in missing.chunks(FILES_AT_ONCE) {
+        for inodes in missing.chunks(INODES_PER_QUERY) {
             let mut pages = pin!(self.names_of(inodes.to_vec()));
             while let Some(page) = pages.try_next().await? {
                 for change in &page.changes {
