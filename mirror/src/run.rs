@@ -86,6 +86,9 @@ impl<'m> Mirror<'m> {
         options: &Options,
     ) -> Result<Self> {
         source.client.use_wide_area_reads();
+        source.client.use_small_caches();
+        target.client.use_small_caches();
+
         let found = source.survey().await.map_err(Error::Source)?;
         let mut first =
             admission::admit(&found, &target.survey().await?, options.resyncs, env.random() as u32)?;

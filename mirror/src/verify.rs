@@ -2,7 +2,7 @@
 //! snapshot whole, so it does not depend on the history rows that the passes used.
 
 use crate::error::{Error, Refusal, Result};
-use crate::fetch::{self, FILES_AT_ONCE, ReadError};
+use crate::fetch::{self, ReadError};
 use crate::link::{Link, PIECE};
 use crate::plan::admission;
 use crate::plan::names::{Name, Role};
@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
 
+const FILES_AT_ONCE: usize = 256;
 /// How long the mirror spares the snapshots of a verification that was killed.
 const MARK_S: u64 = 7 * 86_400;
 /// How often it starts again because the mirror has just replaced the pass.
@@ -48,6 +49,9 @@ pub async fn verify(
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Verified>> {
     source.client.use_wide_area_reads();
+    source.client.use_small_caches();
+    target.client.use_small_caches();
+
     let mut stop = pin!(stop);
     let mut retries = 1..ATTEMPTS;
     loop {

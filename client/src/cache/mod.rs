@@ -214,6 +214,15 @@ impl Cache {
         }
     }
 
+    /// From now on it holds at most `entries` attributes and as many names.
+    pub(crate) fn resize(&self, entries: usize) {
+        let shard = NonZeroUsize::new(entries / SHARDS).unwrap_or(NonZeroUsize::MIN);
+        for (attrs, names) in self.attrs.iter().zip(&self.names) {
+            attrs.lock().resize(shard);
+            names.lock().resize(shard);
+        }
+    }
+
     /// Call this before a query is sent.
     #[must_use]
     pub fn ticket(&self) -> Ticket {

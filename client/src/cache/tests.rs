@@ -304,3 +304,14 @@ fn permissions_outlast_changes_of_entries_but_no_other_change() {
     clock.pass(Duration::from_secs(60));
     assert_eq!(cache.permissions(dir), None);
 }
+
+#[test]
+fn a_resized_cache_holds_fewer_attributes() {
+    let inos = Vec::from_iter(1..=64);
+    let (cache, ..) = cache(&inos);
+    cache.resize(16);
+    for ino in &inos {
+        cache.put_attr(&fresh(&cache), &attr(*ino, 1));
+    }
+    assert_eq!(inos.iter().filter_map(|ino| cache.attr(InodeNo(*ino))).count(), 16);
+}

@@ -69,6 +69,12 @@ impl Client {
         self.inner.data.reader.use_wide_area_reads();
     }
 
+    /// For a program that visits each file once: caches the attributes and names of far fewer files.
+    pub fn use_small_caches(&self) {
+        const ENTRIES: usize = 32_768;
+        self.inner.cache.resize(ENTRIES);
+    }
+
     /// Whether the chunk daemons confirm by SHA-256 that a file of a snapshot has these bytes at an offset.
     /// None: it is encrypted there.
     ///
