@@ -9,7 +9,7 @@ use super::tables::SessionTables;
 use super::write_barrier::Barriers;
 use crate::chunks::defragment::FragmentedFiles;
 use crate::chunks::manager::{ChunkManager, SessionView};
-use crate::cold_reads::ColdReads;
+use crate::cold_reads::{ColdReads, long_read};
 use crate::leader::job::{Total, record_error};
 use crate::leader::state::LeaderState;
 use crate::leader::{LeaderResult, NotLeading, store_failed};
@@ -26,6 +26,8 @@ pub(super) const EXPIRED: Total = Total("expired_sessions");
 
 /// The most sessions at a time.
 const SESSIONS_MAX: usize = 65_536;
+/// A thread that waits longer for the session tables hands its other tasks over, among them Raft's.
+const SHORT_WAIT: Duration = Duration::from_millis(10);
 
 /// What happens to the recorded responses of a session that ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl SessionState {
     }
 
     fn tables(&self) -> MutexGuard<'_, SessionTables> {
-        self.tables.lock()
+        self.tables.try_lock_for(SHORT_WAIT).unwrap_or_else(|| long_read(|| self.tables.lock()))
     }
 }
 
@@ -270,4 +272,32 @@ fn hints_of(leased: Vec<(SessionId, v1::LeaseKind, u32)>) -> BTreeMap<SessionId,
         }
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::InodeNo;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn neither_a_large_reclaim_nor_a_task_that_waits_for_it_blocks_the_worker() {
+        let state = Arc::new(SessionState::new(Vec::new(), Vec::new(), Default::default(), Duration::ZERO));
+        let waiter = Arc::clone(&state);
+        let midway = move || {
+            let (heartbeat, received) = std::sync::mpsc::channel();
+            tokio::spawn(async move {
+                tokio::spawn(async move { heartbeat.send(()) });
+                drop(waiter.tables());
+            });
+            received.recv_timeout(Duration::from_secs(30)).unwrap();
+            None
+        };
+
+        let reclaim = tokio::spawn(async move {
+            let opens = std::iter::once_with(midway).flatten();
+            let leases = (1..10_000).map(|ino| (InodeNo(ino), Kind::Read)).collect();
+            state.tables().assert_held(SessionId(1), opens, &[], Some(leases), Duration::ZERO)
+        });
+        assert!(reclaim.await.unwrap());
+    }
 }

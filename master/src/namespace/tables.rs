@@ -163,13 +163,16 @@ impl SessionTables {
         leases: Option<Vec<(InodeNo, Kind)>>,
         now: Duration,
     ) -> bool {
-        self.opens.assert_held(id, opens);
-        let granted = self.locks.table.assert_session(id, locks);
-        self.locks.wake(granted);
-        match leases {
-            Some(leases) => self.leases.assert_session(id, leases, now),
-            None => self.leases.end_session(id, now),
-        }
+        let count = self.leases.count(id) + leases.as_ref().map_or(0, Vec::len);
+        for_leases(count, || {
+            self.opens.assert_held(id, opens);
+            let granted = self.locks.table.assert_session(id, locks);
+            self.locks.wake(granted);
+            match leases {
+                Some(leases) => self.leases.assert_session(id, leases, now),
+                None => self.leases.end_session(id, now),
+            }
+        });
         self.dispatch();
         self.claimed(id)
     }
@@ -203,7 +206,7 @@ impl SessionTables {
             // The eviction may have come while its record was being logged.
             self.dormant.release(id);
         }
-        self.leases.end_session(id, now);
+        for_leases(self.leases.count(id), || self.leases.end_session(id, now));
         self.hints.notes.retain(|(session, ..)| *session != id);
         self.callbacks.cancel(id);
         self.dispatch();
@@ -414,6 +417,13 @@ impl SessionTables {
     pub fn take_recalls(&mut self, session: SessionId) -> Vec<Recall> {
         self.sessions.get_mut(&session).map_or_else(Vec::new, |session| std::mem::take(&mut session.recalls))
     }
+}
+
+/// Runs work on this many leases. Long work must not hold up Raft's heartbeats: the next leader would get the
+/// same leases, and lose its majority too.
+fn for_leases(count: usize, work: impl FnOnce()) {
+    const PROMPT_MAX: usize = 4096;
+    if count > PROMPT_MAX { crate::cold_reads::long_read(work) } else { work() }
 }
 
 #[cfg(test)]
