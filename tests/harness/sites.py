@@ -13,9 +13,9 @@ WITH_BOOT_ID = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 
 
 class Site(Cluster):
-    """Three masters and three chunk daemons in one network, with authentication and default settings."""
+    """Masters and three chunk daemons in one network, with authentication and default settings."""
 
-    def __init__(self, sandbox, home, network):
+    def __init__(self, sandbox, home, network, masters):
         need("unshare")
         self.network = network
         logs = home / "log"
@@ -23,7 +23,7 @@ class Site(Cluster):
         sandbox.log_directories.append(logs)
 
         place = SimpleNamespace(work=home, logs=logs, cleanup=sandbox.cleanup)
-        super().__init__(place, masters=3, settings={"authentication": "required", "reserve": None})
+        super().__init__(place, masters=masters, settings={"authentication": "required", "reserve": None})
         self.address = {name: at.replace("127.0.0.1", network.address) for name, at in self.address.items()}
         self.environment = os.environ | {"XDG_STATE_HOME": str(home / "state")}
 
@@ -81,12 +81,12 @@ class Site(Cluster):
 class Sites:
     """A sandbox can hold several pairs, under different names."""
 
-    def __init__(self, sandbox, name="sites"):
+    def __init__(self, sandbox, name="sites", masters=3):
         home = sandbox.work / name
         home.mkdir()
         self.link = Link(sandbox, home)
-        self.source = Site(sandbox, home / "source", self.link.ends[0])
-        self.target = Site(sandbox, home / "target", self.link.ends[1])
+        self.source = Site(sandbox, home / "source", self.link.ends[0], masters)
+        self.target = Site(sandbox, home / "target", self.link.ends[1], masters)
         # All that the target site has of the source.
         self.credential = self.target.home / "conf" / "source.credential"
 

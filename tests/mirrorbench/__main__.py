@@ -1,4 +1,4 @@
-"""Measures dfs mirror between two clusters of three masters, 50 ms and 100 Mbit/s apart.
+"""Measures dfs mirror between two clusters, 50 ms and 100 Mbit/s apart.
 
 Each row starts its own clusters. The row "range" needs six times the size of its file in DFS_TEST_DIR.
 """
@@ -24,9 +24,11 @@ ROWS = {
 }
 # Each has its default, its least value and its meaning.
 AMOUNTS = {
+    "masters": (3, 1, "in each cluster"),
     "rounds": (5, 1, "changes: passes for each median"),
     "few": (10_000, 1, "changes: files in the small tree"),
     "many": (1_000_000, 1, "changes: files in the large tree"),
+    "file-bytes": (100, 0, "changes: the size of the unchanged files"),
     "file-mib": (4096, 4, "range: the size of the file"),
     "large-mib": (1024, 4, "large-files: the size of all four"),
     "tree-files": (10_000, 100, "small-files, rename and compaction: files in the tree"),
@@ -58,7 +60,7 @@ def measure(row, options):
         mirrors = []
 
         def start():
-            mirrors.append(Mirror(sandbox, f"sites-{len(mirrors)}"))
+            mirrors.append(Mirror(sandbox, f"sites-{len(mirrors)}", options.masters))
             return mirrors[-1]
 
         try:

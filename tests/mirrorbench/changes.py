@@ -9,7 +9,6 @@ from .files import name_of, write_tree
 from .mirror import Mirror
 
 CHANGES = 100
-FILE_BYTES = 100
 
 
 def change(top, files, chance):
@@ -60,7 +59,7 @@ def compare(few, many):
 def measure(start, options):
     trees = {start(): files for files in (options.few, options.many)}
     for mirror, files in trees.items():
-        write_tree(mirror.top, itertools.repeat(FILE_BYTES, files))
+        write_tree(mirror.top, itertools.repeat(options.file_bytes, files))
         seconds = mirror.catch_up().seconds
         yield f"first pass of {files:,} files, without delay: {seconds:.1f} s, {mirror.peak_kib >> 10} MiB"
 

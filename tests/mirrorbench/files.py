@@ -26,7 +26,10 @@ def write_tree(top, lengths):
         path = top / name_of(number)
         if number % FILES_PER_DIRECTORY == 0:
             path.parent.mkdir(parents=True)
-        total += path.write_bytes(os.urandom(length))
+        if length:
+            total += path.write_bytes(os.urandom(length))
+        else:
+            os.mknod(path)
     return total
 
 

@@ -26,8 +26,8 @@ class Pass:
 class Mirror:
     """Mirrors `top`, a directory in a mount of the source."""
 
-    def __init__(self, sandbox, name):
-        self.sites = Sites(sandbox, name).up()
+    def __init__(self, sandbox, name, masters):
+        self.sites = Sites(sandbox, name, masters).up()
         self.link = self.sites.link
         self.source = self.sites.source
         self.target = self.sites.target
