@@ -88,7 +88,8 @@ impl Monitor {
 
         let restricting =
             read::alerts(&*kv)?.alerts.into_iter().filter(|alert| alert.open && alert.read_only);
-        self.read_only.send_replace(restricting.filter_map(|alert| Some(alert.actor?.identity)).collect());
+        let stopped = restricting.filter_map(|alert| Some(alert.actor?.identity)).collect();
+        self.read_only.send_replace(crate::state::access::sharing::with_relatives(&*kv, stopped)?);
         Ok(())
     }
 

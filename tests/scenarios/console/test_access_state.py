@@ -34,6 +34,7 @@ def test_links_from_before_level_7_keep_working(sandbox):
 
     assert not ask(user, "POST", "connect")["replaceable"]
     assert send(User(site, "admin"), "POST", "revoke", name="gateway").status == 409
+    assert send(User(site, "admin"), "POST", "revoke", name=User(site, "former", "--admin").name).status == 200
     for method, call in [("POST", "share"), ("GET", "links"), ("POST", "replace-secret")]:
         response = send(user, method, call, path="/file", expires="1h", password="p")
         assert (response.status, b"level 7" in response.data) == (501, True), call
@@ -76,6 +77,9 @@ def test_links_and_keys_survive_a_restart_and_a_restore(sandbox):
 def test_no_mount_credential_escapes_an_alert(sandbox):
     rules = {"audit.mass_change_files": 5, "audit.new_file_s": 0, "audit.make_read_only": True}
     site, user = start(sandbox, rules)
+    credential = site.work / "earlier.credential"
+    credential.touch(0o600)
+    credential.write_text(ask(user, "POST", "create-mount-credential", label="earlier")["credential"])
     site.top.chmod(0o777)
     for number in range(10):
         (site.top / str(number)).write_text("data")
@@ -84,3 +88,6 @@ def test_no_mount_credential_escapes_an_alert(sandbox):
 
     wait_for("the alert is raised", lambda: '"ann"' in json.dumps(site.json("alerts", check=False)))
     assert b"intrusion alert" in send(user, "POST", "create-mount-credential", label="pc").data
+
+    wait_for("the identity is read-only", lambda: user.dav("PUT", "/new", b"").status == 403)
+    site.refused(1, "[Rr]ead.only", "--credential", credential, "mkdir", "/made")

@@ -28,6 +28,24 @@ pub fn all_keys(kv: &dyn Kv) -> io::Result<Vec<IdentityKeysRow>> {
     Tx::new(kv).collect(&keys::table(tag::IDENTITY_KEYS), usize::MAX, decode)
 }
 
+/// Adds the identities that share a secret key with a named one: its parent, and all mount credentials.
+pub fn with_relatives(kv: &dyn Kv, mut names: Vec<String>) -> io::Result<Vec<String>> {
+    if names.is_empty() {
+        return Ok(names);
+    }
+
+    for keys in all_keys(kv)?.iter().filter(|keys| !keys.mounts.is_empty()) {
+        let mut family = Vec::new();
+        for id in keys.mounts.iter().chain([&keys.identity]) {
+            family.extend(super::identity(kv, *id)?.map(|row| row.name));
+        }
+        if family.iter().any(|name| names.contains(name)) {
+            names.extend(family);
+        }
+    }
+    Ok(names)
+}
+
 pub fn link(kv: &dyn Kv, id: LinkId) -> io::Result<Option<ShareLinkRow>> {
     Tx::new(kv).row(&link_key(id))
 }
