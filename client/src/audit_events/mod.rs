@@ -286,6 +286,9 @@ impl Events {
             let gone = self.drafts.get(&ino).filter(|draft| draft.temporary_names == 0);
             let Some(upload) = gone.and_then(|draft| draft.upload) else { continue };
             let Some(draft) = self.drafts.remove(&ino) else { continue };
+            if self.was_elsewhere(&draft, upload) {
+                continue;
+            }
             self.fold_draft(&draft, upload);
 
             for ino in draft.sources.iter().chain(&draft.dir) {
@@ -295,6 +298,16 @@ impl Events {
                 }
             }
         }
+    }
+
+    /// Whether the draft had a name in another directory than the upload. A search of that one must show it.
+    fn was_elsewhere(&self, draft: &Draft, upload: u64) -> bool {
+        let Some(Event { record, .. }) = self.held.get(&upload) else { return false };
+        let dir = names::parent(if record.new_path.is_empty() { &record.path } else { &record.new_path });
+
+        let mut paths =
+            draft.steps.iter().filter_map(|step| self.held.get(step)).map(|step| &step.record.path);
+        paths.any(|path| names::is_temporary(path) && !names::is_staged(path) && names::parent(path) != dir)
     }
 
     fn fold_draft(&mut self, draft: &Draft, upload: u64) {

@@ -53,7 +53,8 @@ fn each_way_to_upload_is_one_event() {
         "create 1 /~-part-f; link 1 /~-1; rename 1 /~-1>/a; unlink 1 /~-part-f",
         "create 1 /~-part-f; create 2 /?; copy_range 2 /? from_ino=1; link 2 /a; unlink 1 /~-part-f",
         "mkdir 1 /~s-0; set_trash 1 /~s-0 seconds=0; mkdir 2 /~s-0/u; create 3 /~s-0/u/?; link 3 /~s-0/u/1;
-         create 4 /?; copy_range 4 /? from_ino=3; link 4 /a; unlink 3 /~s-0/u/1; rmdir 2 /~s-0/u; rmdir 1 /~s-0",
+         create 4 /?; copy_range 4 /? from_ino=3; link 4 /a; unlink 3 /~s-0/u/1;
+         rmdir 2 /~s-0/u; rmdir 1 /~s-0",
     ] {
         assert_eq!(fold(log), ["upload /a"], "{log}");
     }
@@ -72,6 +73,8 @@ fn a_reserved_name_hides_nothing() {
         "create 1 /~-1; link 1 /a; write 1 /~-1; unlink 1 /~-1",
         "create 1 /~-1; rename 1 /~-1>/a exchange",
         "create 1 /?; denied:link 1 /a",
+        "create 1 /a/~-1; write 1 /a/~-1; rename 1 /a/~-1>/b/x",
+        "create 1 /a/~-1; link 1 /b/x; unlink 1 /a/~-1",
         "mkdir 1 /~s-0; rename 1 /~s-0>/a",
     ] {
         assert_eq!(fold(log), run(Events::new(false), log), "{log}");
