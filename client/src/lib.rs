@@ -41,6 +41,8 @@
 
 mod async_meta;
 #[doc(hidden)]
+pub mod audit_events;
+#[doc(hidden)]
 pub mod cache;
 #[doc(hidden)]
 mod compat;
@@ -73,6 +75,9 @@ pub use facade::{
     Admin, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage, OpenOptions, Replacing,
     TEMPORARY_PREFIX,
 };
+
+#[doc(hidden)]
+pub use facade::{AuditPages, MasterProbe};
 
 #[doc(hidden)]
 pub use async_meta::turns::DirectoryTurns;

@@ -62,6 +62,15 @@ impl Inode {
             .await
     }
 
+    /// Creates a symlink in this directory, with the target of another.
+    pub async fn copy_symlink(&self, source: &Self, name: &[u8]) -> FsResult<()> {
+        let fs = self.fs.clone();
+        let mut create =
+            Target { dir: self.ino(), name, wants_dir: false }.create(Kind::Symlink, 0o777, true);
+        create.target = fs.client.readlink(source.ino()).await?;
+        to_completion(async move { fs.client.create(&fs.cred, create).await.map(drop) }).await
+    }
+
     /// Removes an empty directory from this one.
     pub async fn remove_dir(&self, name: &[u8]) -> FsResult<()> {
         let Self { fs, .. } = self.clone();

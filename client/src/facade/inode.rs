@@ -4,6 +4,7 @@ use super::path::{READ, SEARCH, at};
 use super::{File, FileSystem, to_completion};
 use crate::OpenFlags;
 use bytes::Bytes;
+use dfs_proto::acl::{self, Acl, Verdict};
 use dfs_proto::limits::{DIR_PAGE_MAX, NAME_MAX};
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, SetAttr, TreeReport, tree_change};
@@ -127,6 +128,27 @@ impl Inode {
     /// Fails unless the user may write it.
     pub async fn check_writable(&self) -> FsResult<()> {
         self.fs.client.access(&self.fs.cred, self.ino(), super::path::WRITE).await
+    }
+
+    /// Whether its mode and its ACL give the user these permissions: 4 to read, 2 to write, 1 to search.
+    /// Unlike a refused attempt, a no is not audited and raises no alert.
+    pub async fn permits(&self, wanted: u32) -> FsResult<bool> {
+        let user = self.fs.client.taken_for(&self.fs.cred);
+        let Attr { uid, gid, mode, has_acl, .. } = self.attr;
+        let grants = |bits: u32| bits & wanted == wanted;
+        if user.is_root() || user.uid == uid {
+            return Ok(user.is_root() || grants(mode >> 6));
+        }
+
+        // As in Linux, an ACL with an empty mask is ignored.
+        if has_acl
+            && mode & 0o070 != 0
+            && let Some(stored) = self.xattr(acl::ACCESS).await?
+            && let Some(list) = Acl::parse(&stored)?
+        {
+            return Ok(matches!(list.check(&user, &self.attr, wanted), Verdict::Granted));
+        }
+        Ok(grants(if user.in_group(gid) { mode >> 3 } else { mode }))
     }
 
     /// A stored extended attribute.

@@ -11,9 +11,11 @@ mod file;
 mod inode;
 mod lock;
 mod object_lock;
+mod operations;
 mod path;
 mod publish;
 mod restore;
+mod sharing;
 
 pub use admin::Admin;
 pub use delegation::Delegation;
@@ -21,6 +23,7 @@ pub use entries::Replacing;
 pub use file::{File, OpenOptions};
 pub use inode::Inode;
 pub use lock::FileLock;
+pub use operations::{AuditPages, MasterProbe};
 pub use publish::TEMPORARY_PREFIX;
 
 use crate::{Client, ClientConfig, Removal, settings};

@@ -136,6 +136,11 @@ impl File {
         self.keep_version().await
     }
 
+    /// Says that the content is unfinished: closing the file keeps no version, unless it is written again.
+    pub fn skip_version(&self) {
+        crate::Client::skip_version(&self.open);
+    }
+
     /// Keeps the content as a version, if the file's policy asks for versions. [`File::publish`] does that.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use crate::Removal;
 use crate::history::{History, NewFiles, Restored, Selection, Target, TrashListing};
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{SetAttr, Snapshot, TrashEntry};
+use dfs_proto::v1::{SetAttr, Snapshot, TrashEntry, TrashKey};
 use dfs_proto::{FsResult, InodeNo};
 
 /// The trash records the root as an empty path.
@@ -53,6 +53,25 @@ impl FileSystem {
         let fs = self.clone();
         let path = trash_path(path.as_ref());
         to_completion(async move { fs.history().restore_trash_tree(&path, &path, number).await }).await
+    }
+
+    /// Restores the entry with this number, and the tree of a directory, under the path `to`.
+    ///
+    /// # Errors
+    /// As [`FileSystem::restore_trash`].
+    pub async fn restore_trash_as(&self, path: &[u8], number: u64, to: &[u8]) -> FsResult<Restored> {
+        let fs = self.clone();
+        let path = trash_path(path);
+        let to = trash_path(to);
+        to_completion(async move { fs.history().restore_trash_tree(&path, &to, number).await }).await
+    }
+
+    /// Deletes trash entries for good. Only an admin's call includes those that an alert protects.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn purge_trash(&self, keys: &[TrashKey]) -> FsResult<()> {
+        self.history().purge(keys).await
     }
 
     /// Restores removed files to their paths, and overwrites nothing.

@@ -73,6 +73,11 @@ impl Client {
         }
     }
 
+    /// Keeps no version of what has been written so far.
+    pub(crate) fn skip_version(file: &OpenFile) {
+        file.state.modified.store(false, Ordering::Relaxed);
+    }
+
     /// The same at the last close, where O_TRUNC without a write counts too. A shell closes a duplicate
     /// descriptor between O_TRUNC and the first write, so no earlier close can tell.
     pub(super) async fn keep_last_version(&self, file: &OpenFile) {
