@@ -31,6 +31,7 @@ mod throttle;
 mod webdav;
 
 pub use config::{Config, ConfigError};
+pub use console::describe_api;
 
 use dfs_telemetry::Program;
 use std::io;
@@ -57,6 +58,7 @@ struct Gateway {
     config: Config,
     tenants: tenants::Tenants,
     sign_ins: console::SignIns,
+    link_passwords: console::LinkPasswords,
     metrics: metrics::Metrics,
 }
 
@@ -79,6 +81,7 @@ async fn serve(config: Config) -> Result<(), StartError> {
         tenants: tenants::Tenants::new(&config)?,
         config,
         sign_ins: console::SignIns::new(now_ms()),
+        link_passwords: console::LinkPasswords::new(),
         metrics: metrics::Metrics::default(),
     });
     let server = server::Server::start(&gateway).await?;

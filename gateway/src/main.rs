@@ -4,6 +4,7 @@ use clap::Parser;
 use dfs_gateway::Config;
 use dfs_telemetry::Program;
 use dfs_telemetry::logging::{self, Destination, Filter};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -24,6 +25,9 @@ struct Options {
     /// Check the settings and the files that they name, then exit
     #[arg(long)]
     check_config: bool,
+    /// Print the OpenAPI description of the console's calls, then exit
+    #[arg(long)]
+    openapi: bool,
 }
 
 fn main() -> ExitCode {
@@ -37,6 +41,13 @@ fn main() -> ExitCode {
         }
         Err(help) => help.exit(),
     };
+
+    if options.openapi {
+        return match writeln!(std::io::stdout(), "{:#}", dfs_gateway::describe_api("CLUSTER")) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => fail(FAILED, &error.to_string()),
+        };
+    }
 
     let config = match Config::load(&options.config) {
         Ok(config) => config,

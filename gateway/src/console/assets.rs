@@ -18,24 +18,15 @@ struct Asset {
 
 macro_rules! asset {
     ($name:literal) => {
-        Asset { path: concat!("/", $name), text: include_str!(concat!("../../assets/", $name)) }
+        Asset {
+            path: concat!("/", $name),
+            text: include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/assets/", $name)),
+        }
     };
 }
 
 const INDEX: Asset = asset!("index.html");
-const ASSETS: &[Asset] = &[
-    INDEX,
-    asset!("style.css"),
-    asset!("icon.svg"),
-    asset!("app.js"),
-    asset!("api.js"),
-    asset!("ui.js"),
-    asset!("files.js"),
-    asset!("upload.js"),
-    asset!("history.js"),
-    asset!("cluster.js"),
-    asset!("admin.js"),
-];
+const ASSETS: &[Asset] = &include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
 pub fn routes() -> Router {
     let handler = |asset| get(move || send(asset));

@@ -1,6 +1,7 @@
 //! Properties of the console's parsers.
 
-use super::{CSRF_HEADER, check_origin, content, identities, session};
+use super::access::identities;
+use super::{CSRF_HEADER, check_origin, content, session};
 use crate::http::{Parameters, testing};
 
 const FILE_SIZE: u64 = 10;

@@ -1,10 +1,8 @@
 //! Typed requests and responses, and how the router reads and sends them.
 //!
-//! A request is a struct that is built from [`Parameters`]. An invalid value stays in its [`http::Field`]
-//! until the handler uses it, so the handler decides whether a missing file or role is reported first.
-//!
-//! A response is a `Serialize` struct. `gateway/assets/responses.js` has the same types for the page.
+//! A response derives `Serialize` and `JsonSchema`. The page's types are generated from its schema.
 
+use super::request::request;
 use crate::http::{self, Failure, Parameters, Response};
 use axum::extract::FromRequestParts;
 use axum::response::IntoResponse;
@@ -28,14 +26,10 @@ impl<T: for<'p> From<&'p Parameters>> FromRequestParts<()> for Form<T> {
     }
 }
 
-/// A request that only names a file or a folder.
-pub struct PathRequest {
-    pub path: Vec<u8>,
-}
-
-impl From<&Parameters> for PathRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into() }
+request! {
+    pub struct PathRequest {
+        /// A file or a folder.
+        pub path: Vec<u8>,
     }
 }
 
@@ -67,17 +61,4 @@ pub fn text(bytes: &[u8]) -> String {
 /// A time as JavaScript counts it, rounded down to a second.
 pub fn millis(time: Option<Timestamp>) -> Option<i64> {
     time.map(|time| time.seconds.saturating_mul(1000))
-}
-
-/// Asserts that a response has exactly the keys of the page's type with the same name.
-#[cfg(test)]
-pub fn assert_matches_typedef<T: Serialize + Default>() {
-    let name = std::any::type_name::<T>().rsplit("::").next().unwrap();
-    let typedefs = include_str!("../../assets/responses.js");
-    let (_, typedef) = typedefs.split_once(&format!("@typedef {{object}} {name}\n")).expect(name);
-    let properties = typedef.lines().map_while(|line| line.strip_prefix(" * @property ")?.rsplit(' ').next());
-    let required: std::collections::BTreeSet<_> = properties.filter(|key| !key.starts_with('[')).collect();
-
-    let sent = serde_json::to_value(T::default()).unwrap();
-    assert_eq!(required, sent.as_object().unwrap().keys().map(String::as_str).collect(), "{name}");
 }

@@ -1,38 +1,41 @@
-//! The web console: the static page in `gateway/assets`, and the JSON calls that it makes. Those calls are
-//! not a stable interface.
+//! The web console: the static page in `gateway/assets`, and the HTTP API that it calls.
 //!
 //! A request passes these steps, and the first that refuses it answers:
 //!
 //! 1. Unless it is a GET or a HEAD, it must come from the console's own page ([`check_origin`]).
 //! 2. Its parameters are read: from the body of a POST, and otherwise from the query.
-//! 3. [`routes`] selects a handler. One that takes a [`User`] runs only with a valid session.
+//! 3. [`api()`] selects a handler. One that takes a [`User`] runs only with a valid session.
 //! 4. The handler acts as that user, so the masters decide what it may do.
 //!
 //! No user's text is ever put into HTML here. The page's scripts insert it only as text nodes.
 
+mod access;
+mod api;
 mod assets;
-mod audit;
-mod browse;
-mod cluster;
 mod content;
+mod files;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod history;
-mod identities;
 mod messages;
+mod operations;
+mod request;
 mod session;
 mod storage;
 mod user;
 
+pub use access::LinkPasswords;
 pub use session::SignIns;
 
 use crate::http::{self, Failure, Parameters, Request, Response, text_header};
 use crate::tenants::Caller;
+use api::Api;
+use axum::Extension;
 use axum::Router;
 use axum::extract::FromRequestParts;
-use axum::routing::{get, post};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
+use messages::Json;
 use std::sync::{Arc, LazyLock};
 use tower::Service;
 use user::User;
@@ -43,44 +46,32 @@ const CSRF_HEADER: &str = "x-dfs-console";
 static ROUTES: LazyLock<Router> = LazyLock::new(routes);
 
 /// Each GET route also answers HEAD, and changes no file.
+fn api() -> Api {
+    let api = Api::new()
+        .section("Session")
+        .get("/api/openapi.json", "Describes this API in OpenAPI 3.1.", send_description)
+        .get("/sign-in", "Begins a session with a one-time link, and redirects.", session::sign_in_by_link)
+        .post("/api/sign-in", "Begins a session, and sets its cookie.", session::sign_in)
+        .post("/api/sign-out", "Ends the session.", session::sign_out)
+        .get("/api/session", "Describes the signed-in identity.", user::describe);
+
+    let areas = [files::routes, history::routes, storage::routes, access::routes, operations::routes];
+    areas.into_iter().fold(api, |api, add_routes| add_routes(api))
+}
+
+/// The OpenAPI description of the console's calls, for the cluster with this name.
+pub fn describe_api(cluster: &str) -> serde_json::Value {
+    api().into_description(&session::cookie_name(cluster))
+}
+
+async fn send_description(Extension(caller): Extension<Arc<Caller>>) -> Json<serde_json::Value> {
+    Json(describe_api(&caller.gateway.config.cluster))
+}
+
 fn routes() -> Router {
-    Router::new()
-        // Without a session
+    api()
+        .into_router()
         .merge(assets::routes())
-        .route("/sign-in", get(session::sign_in_by_link))
-        .route("/api/sign-in", post(session::sign_in))
-        .route("/api/sign-out", post(session::sign_out))
-        .route("/share", get(content::download_shared))
-        // For every user
-        .route("/api/session", get(user::describe))
-        .route("/api/files", get(browse::list))
-        .route("/api/usage", get(browse::measure))
-        .route("/api/mkdir", post(browse::mkdir))
-        .route("/api/move", post(browse::rename))
-        .route("/api/delete", post(browse::delete))
-        .route("/api/content", get(content::download).put(content::upload))
-        .route("/api/share", post(content::share))
-        .route("/api/trash", get(history::list_trash))
-        .route("/api/restore-trash", post(history::restore_trash))
-        .route("/api/history", get(history::list))
-        .route("/api/restore", post(history::restore))
-        // For every user; an admin acts as root
-        .route("/api/create-snapshot", post(history::create_snapshot))
-        .route("/api/delete-snapshot", post(history::delete_snapshot))
-        .route("/api/storage", get(storage::describe))
-        .route("/api/quota", post(storage::set_quota))
-        .route("/api/policy", post(storage::set_policy))
-        // For admins
-        .route("/api/cluster", get(cluster::describe))
-        .route("/api/activity", get(cluster::measure_activity))
-        .route("/api/drain", post(cluster::drain))
-        .route("/api/undrain", post(cluster::undrain))
-        .route("/api/clear-alert", post(cluster::clear_alert))
-        .route("/api/audit", get(audit::search))
-        .route("/api/identities", get(identities::list))
-        .route("/api/create-identity", post(identities::create))
-        .route("/api/access-key", post(identities::show_keys))
-        .route("/api/revoke", post(identities::revoke))
         .method_not_allowed_fallback(refuse_unknown)
         .fallback(refuse_unknown)
         // Builds each handler's service now, and not for each request.
@@ -100,7 +91,10 @@ pub async fn respond(caller: &Arc<Caller>, mut request: Request) -> Response {
 }
 
 async fn serve(mut request: Request) -> Result<Response, Failure> {
-    check_origin(&request)?;
+    // The password form of a share link has no script, uses no session and changes nothing.
+    if request.uri().path() != "/share" {
+        check_origin(&request)?;
+    }
 
     let parameters = if request.method() == Method::POST {
         let form = http::read_small_body(request.body_mut()).await?;
@@ -177,7 +171,7 @@ mod tests {
             ("HEAD /app.js?x", 200),
             ("GET /app.js/", 404),
             ("GET /api", 404),
-            ("POST /share\nx-dfs-console: 1", 404),
+            ("POST /sign-in\nx-dfs-console: 1", 404),
             ("POST /api/delete", 403),
         ] {
             let response = serve(request(text).unwrap()).await.unwrap_or_else(Response::from);

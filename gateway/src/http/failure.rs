@@ -48,6 +48,14 @@ impl Failure {
         Self::new(StatusCode::BAD_REQUEST, line)
     }
 
+    /// The same failure, after a sentence that says what the request has done.
+    pub fn after(self, done: impl std::fmt::Display) -> Self {
+        let status = self.status();
+        let is_in_doubt = status == StatusCode::SERVICE_UNAVAILABLE;
+        let doubt = if is_in_doubt { " The step that failed may still have taken effect." } else { "" };
+        Self::new(status, format!("{done}{doubt} {self}"))
+    }
+
     pub fn status(&self) -> StatusCode {
         match self {
             Self::Rejected { status, .. } => *status,
@@ -72,13 +80,21 @@ impl From<Failure> for Response {
     }
 }
 
-/// An error's text for a user. The refusals that users meet most often begin with their familiar names.
+/// An error's text for a user. A refusal begins with its familiar name.
 pub fn explain(error: &FsError) -> String {
     let cause = match error.code {
         ErrorCode::ErrorAccess | ErrorCode::ErrorNotPermitted => "Permission denied",
         ErrorCode::ErrorReadOnly => "Read-only",
         ErrorCode::ErrorQuota => "Quota exceeded",
         ErrorCode::ErrorNoSpace => "No space left",
+        ErrorCode::ErrorNotFound => "Not found",
+        ErrorCode::ErrorExists => "Already exists",
+        ErrorCode::ErrorNotDir => "Not a folder",
+        ErrorCode::ErrorIsDir => "Is a folder",
+        ErrorCode::ErrorNotEmpty => "The folder is not empty",
+        ErrorCode::ErrorNameTooLong => "The name is too long",
+        ErrorCode::ErrorInvalid => "Invalid request",
+        ErrorCode::ErrorTimedOut => "The cluster did not answer in time",
         _ => return error.to_string(),
     };
     if error.message.is_empty() { format!("{cause}.") } else { format!("{cause}: {}", error.message) }
@@ -136,6 +152,7 @@ mod tests {
 
     #[test]
     fn an_explanation_keeps_the_whole_message() {
+        assert_eq!(explain(&FsError::from(ErrorCode::ErrorExists).during("/a")), "Already exists: /a");
         assert_eq!(explain(&ErrorCode::ErrorAccess.into()), "Permission denied.");
         assert_eq!(explain(&FsError::from(ErrorCode::ErrorReadOnly).during("/a")), "Read-only: /a");
         assert_eq!(explain(&FsError::new(ErrorCode::ErrorQuota, "/a (quota)")), "Quota exceeded: /a (quota)");

@@ -6,7 +6,6 @@
 use hyper::Uri;
 use percent_encoding::percent_decode;
 use s3s::StdError;
-use std::str::FromStr;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{name}: {source}")]
@@ -61,10 +60,6 @@ impl Parameters {
             text => parse(text).map(Some).map_err(|cause| InvalidParameter { name, source: cause.into() }),
         }
     }
-
-    pub fn number<T: FromStr>(&self, name: &'static str) -> Field<T> {
-        self.parsed(name, |text| text.parse().map_err(|_| "expected a whole number"))
-    }
 }
 
 #[cfg(test)]
@@ -83,10 +78,12 @@ mod tests {
     #[test]
     fn only_a_blank_field_counts_as_missing() {
         let form = Parameters::parse("padded=+7+&blank=+&binary=%FF&large=256");
-        assert_eq!(form.number::<u8>("padded").unwrap(), Some(7));
-        assert_eq!(form.number::<u8>("blank").unwrap(), None);
-        assert_eq!(form.number::<u8>("absent").unwrap(), None);
-        assert!(form.number::<u8>("binary").is_err());
-        assert_eq!(form.number::<u8>("large").unwrap_err().to_string(), "large: expected a whole number");
+        let number =
+            |name| form.parsed(name, |text| text.parse::<u8>().map_err(|_| "expected a whole number"));
+        assert_eq!(number("padded").unwrap(), Some(7));
+        assert_eq!(number("blank").unwrap(), None);
+        assert_eq!(number("absent").unwrap(), None);
+        assert!(number("binary").is_err());
+        assert_eq!(number("large").unwrap_err().to_string(), "large: expected a whole number");
     }
 }

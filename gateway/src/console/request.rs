@@ -1,0 +1,176 @@
+//! Requests. One declaration gives a request its parser and its part of the OpenAPI description.
+//!
+//! An invalid value stays in its [`Field`] until the handler uses it, so the handler decides whether a
+//! missing file or role is reported first.
+
+use crate::http::{Field, Parameters};
+use dfs_client::v1::ErasurePolicy;
+use s3s::StdError;
+use schemars::{Schema, json_schema};
+
+/// The type of a request's field.
+pub trait Parameter {
+    fn read(form: &Parameters, name: &'static str) -> Self;
+    fn schema() -> Schema;
+}
+
+/// The type in a [`Field`].
+pub trait Value: Sized {
+    const JSON_TYPE: &str = "string";
+
+    fn parse(text: &str) -> Result<Self, StdError>;
+}
+
+/// Implemented by [`request!`].
+pub trait Request: for<'p> From<&'p Parameters> {
+    /// The name, the description and the schema of each parameter.
+    fn parameters() -> Vec<(&'static str, &'static str, Schema)>;
+}
+
+/// Declares a struct whose fields are the parameters of the same names.
+macro_rules! request {
+    ($(#[$meta:meta])* $vis:vis struct $name:ident {
+        $($(#[doc = $doc:literal])* $field_vis:vis $field:ident: $type:ty),* $(,)?
+    }) => {
+        $(#[$meta])*
+        $vis struct $name {
+            $($(#[doc = $doc])* $field_vis $field: $type),*
+        }
+
+        const _: () = {
+            use $crate::console::request::{Parameter, Request};
+
+            impl From<&$crate::http::Parameters> for $name {
+                fn from(form: &$crate::http::Parameters) -> Self {
+                    Self { $($field: Parameter::read(form, stringify!($field))),* }
+                }
+            }
+
+            impl Request for $name {
+                fn parameters() -> Vec<(&'static str, &'static str, schemars::Schema)> {
+                    vec![$((stringify!($field), concat!($($doc),*), <$type as Parameter>::schema())),*]
+                }
+            }
+        };
+    };
+}
+pub(crate) use request;
+
+/// Exact bytes, as in a path.
+impl Parameter for Vec<u8> {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.bytes(name).into()
+    }
+
+    fn schema() -> Schema {
+        json_schema!({ "type": "string" })
+    }
+}
+
+/// A parameter that may be repeated.
+impl Parameter for Vec<Vec<u8>> {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.0.iter().filter(|(found, _)| found == name).map(|(_, value)| value.clone()).collect()
+    }
+
+    fn schema() -> Schema {
+        json_schema!({ "type": "array", "items": { "type": "string" } })
+    }
+}
+
+/// Trimmed text.
+impl Parameter for String {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.text(name).into()
+    }
+
+    fn schema() -> Schema {
+        json_schema!({ "type": "string" })
+    }
+}
+
+/// A flag needs no value, but generated clients send `false` for one that is off.
+impl Parameter for bool {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.has(name) && !["false", "0", "no", "off"].contains(&&*form.text(name).to_ascii_lowercase())
+    }
+
+    fn schema() -> Schema {
+        json_schema!({ "type": "boolean" })
+    }
+}
+
+impl<T: Parameter> Parameter for Option<T> {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.has(name).then(|| T::read(form, name))
+    }
+
+    fn schema() -> Schema {
+        T::schema()
+    }
+}
+
+impl<T: Value> Parameter for Field<T> {
+    fn read(form: &Parameters, name: &'static str) -> Self {
+        form.parsed(name, T::parse)
+    }
+
+    fn schema() -> Schema {
+        json_schema!({ "type": T::JSON_TYPE })
+    }
+}
+
+macro_rules! whole_numbers {
+    ($($type:ty),*) => {$(
+        impl Value for $type {
+            const JSON_TYPE: &str = "integer";
+
+            fn parse(text: &str) -> Result<Self, StdError> {
+                text.parse().map_err(|_| "expected a whole number".into())
+            }
+        }
+    )*};
+}
+whole_numbers!(u32, u64, usize);
+
+/// A time such as `90`, `15m` or `7d`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seconds(pub u64);
+
+impl Value for Seconds {
+    fn parse(text: &str) -> Result<Self, StdError> {
+        Ok(Self(dfs_env::settings::seconds(text)?))
+    }
+}
+
+/// A size such as `100GiB`.
+pub struct Size(pub u64);
+
+impl Value for Size {
+    fn parse(text: &str) -> Result<Self, StdError> {
+        Ok(Self(dfs_proto::units::parse_bytes(text)?))
+    }
+}
+
+impl Value for ErasurePolicy {
+    fn parse(text: &str) -> Result<Self, StdError> {
+        Ok(text.parse()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_that_says_false_is_off() {
+        let is_on = |form| bool::read(&Parameters::parse(form), "admin");
+        assert!(["admin", "admin=on", "admin=true", "admin=1"].into_iter().all(is_on));
+        assert!(!["", "admin=false", "admin=False", "admin=0"].into_iter().any(is_on));
+    }
+
+    #[test]
+    fn a_repeated_parameter_keeps_all_values() {
+        assert_eq!(Vec::<Vec<u8>>::read(&Parameters::parse("a=1&b=2&a=%FF"), "a"), [b"1", b"\xff"]);
+    }
+}
