@@ -232,7 +232,7 @@ impl Walk<'_> {
 
         if *key > *self.selection.after && key.starts_with(self.selection.prefix) {
             let found = match self.view {
-                View::Files => {
+                View::Files | View::Console => {
                     Object::load(dir.clone(), &tenant.attributes).await?.map(Box::new).map(Found::Directory)
                 }
                 View::Archive => names.iter().any(|name| is_version_of_dir(name)).then_some(Found::Archived),

@@ -1,7 +1,9 @@
 //! Sorted directory listings. The masters list in hash order, so a listing is read whole, sorted and cached.
 //! When a large directory has changed, the leader says which names have.
 
-use crate::files::found;
+pub mod natural;
+
+use crate::files::{PART_PREFIX, found};
 use dfs_client::v1::{Kind, NameChange};
 use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode, InodeNo, TEMPORARY_PREFIX};
 use futures::{StreamExt, TryStreamExt};
@@ -36,6 +38,8 @@ pub enum View {
     /// For an S3 version archive: only the files with reserved names, and each directory both with and without
     /// its slash, because it stands for both keys.
     Archive,
+    /// As `Files`, with the console's unfinished uploads.
+    Console,
 }
 
 impl View {
@@ -44,6 +48,7 @@ impl View {
         let is_listed_dir = kind == Kind::Dir && !is_reserved;
         let is_listed_plain = match self {
             Self::Files => kind == Kind::File && !is_reserved,
+            Self::Console => kind == Kind::File && (!is_reserved || name.starts_with(PART_PREFIX.as_bytes())),
             Self::Archive => is_listed_dir || (kind == Kind::File && is_reserved),
         };
 
@@ -162,11 +167,20 @@ impl Cache {
 }
 
 /// One tenant's listings.
-pub struct SortedDirs(Mutex<Cache>);
+pub struct SortedDirs {
+    cache: Mutex<Cache>,
+    pub natural: natural::Orders,
+}
 
 impl SortedDirs {
     pub fn new() -> Self {
-        Self(Mutex::new(Cache { listings: LruCache::unbounded(), bytes: 0 }))
+        let cache = Mutex::new(Cache { listings: LruCache::unbounded(), bytes: 0 });
+        Self { cache, natural: natural::Orders::default() }
+    }
+
+    /// Whether it has a listing of the directory, which may need an update.
+    pub fn has_listing(&self, dir: &Inode, view: View) -> bool {
+        !matches!(self.cache.lock().get(&Attr { atime: None, ..*dir.attr() }, view), Cached::Missing)
     }
 
     pub async fn names(&self, dir: &Inode) -> FsResult<Names> {
@@ -175,13 +189,14 @@ impl SortedDirs {
 
     pub async fn view(&self, dir: &Inode, view: View) -> FsResult<Names> {
         let attr = Attr { atime: None, ..*dir.attr() };
-        let cached = self.0.lock().get(&attr, view);
+        let cached = self.cache.lock().get(&attr, view);
         match cached {
             Cached::Current(names) => return Ok(names),
             Cached::Missing => {}
             Cached::Outdated(since) => {
                 let changes = dir.changes_since(since).await?;
-                let updated = changes.and_then(|changes| self.0.lock().update(&attr, view, since, &changes));
+                let updated =
+                    changes.and_then(|changes| self.cache.lock().update(&attr, view, since, &changes));
                 if let Some(names) = updated {
                     return Ok(names);
                 }
@@ -189,7 +204,7 @@ impl SortedDirs {
         }
 
         let listing = read_sorted(dir, attr, view).await?;
-        Ok(self.0.lock().insert(view, listing))
+        Ok(self.cache.lock().insert(view, listing))
     }
 }
 
@@ -248,7 +263,7 @@ mod tests {
     }
 
     fn cache_of(sizes: impl IntoIterator<Item = (u64, usize)>) -> Cache {
-        let mut cache = SortedDirs::new().0.into_inner();
+        let mut cache = SortedDirs::new().cache.into_inner();
         for (ino, bytes) in sizes {
             cache.insert(View::Files, Listing { attr: dir(ino), names: Names::default(), bytes });
         }
@@ -292,7 +307,7 @@ mod tests {
     proptest! {
         #[test]
         fn an_updated_listing_equals_a_new_one(first in any_changes(), second in any_changes()) {
-            for view in [View::Files, View::Archive] {
+            for view in [View::Files, View::Archive, View::Console] {
                 let mut listing = Listing { attr: dir(1), names: Names::default(), bytes: 0 };
                 listing.apply(view, &first);
                 listing.apply(view, &second);
