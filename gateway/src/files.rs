@@ -7,6 +7,8 @@ use crate::http::{self, Failure};
 use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::{Attr, ErrorCode, File, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
+use dfs_proto::FeatureLevel;
+use dfs_proto::monitor::alerts;
 use futures::StreamExt;
 use s3s::Body;
 use s3s::crypto::{Checksum, Md5};
@@ -16,6 +18,8 @@ use std::ops::Range;
 pub const READ_STEP: usize = 1 << 20;
 pub const FILE_MODE: u32 = 0o644;
 pub const DIR_MODE: u32 = 0o755;
+/// How the name of an unfinished upload of the console begins.
+pub const PART_PREFIX: &str = ".dfs-upload-part-";
 /// Below level 7 a file without a name counts in no quota, so an upload compares its size with the quota at
 /// each multiple of this.
 const QUOTA_STEP: u64 = 16 << 20;
@@ -64,6 +68,20 @@ pub fn is_within(path: &[u8], top: &[u8]) -> bool {
 /// Whether a path has a name that is kept for unfinished uploads. Listings hide those.
 pub fn is_reserved(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').any(|name| name.starts_with(TEMPORARY_PREFIX.as_bytes()))
+}
+
+/// Refuses a directory that its snapshots keep from being removed. Those of alerts move to its parent.
+pub async fn refuse_snapshots(fs: &FileSystem, dir: &Inode) -> FsResult<()> {
+    if !dir.attr().has_snapshots {
+        return Ok(());
+    }
+
+    let snapshots = dir.history().await?;
+    let are_of_alerts = snapshots.iter().all(|(snapshot, _)| alerts::is_reserved(&snapshot.name));
+    if are_of_alerts && !snapshots.is_empty() && fs.feature_level() >= FeatureLevel::V7 {
+        return Ok(());
+    }
+    Err(FsError::new(ErrorCode::ErrorNotEmpty, "it has snapshots, which must be deleted first"))
 }
 
 /// Whether the user has the rights of the inode's owner.

@@ -127,6 +127,7 @@ async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Opt
 pub async fn check_removable(fs: &dfs_client::FileSystem, path: &[u8]) -> std::result::Result<(), Failure> {
     let mut pending = Vec::from_iter(fs.inode(path).await.ok().map(|top| (top, 0)));
     while let Some((dir, cookie)) = pending.pop() {
+        crate::files::refuse_snapshots(fs, &dir).await?;
         // The removal reports what it cannot read.
         let Ok(page) = dir.entries(cookie).await else { continue };
         pending.extend(page.entries.last().filter(|_| !page.end).map(|last| (dir.clone(), last.cookie)));

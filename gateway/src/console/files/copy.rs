@@ -1,0 +1,171 @@
+//! Copying files and folders. A copy shares the chunks of its source, so no data passes through the gateway.
+
+use super::selection::{Destination, Selection, check_unused, progress};
+use super::walk::{Node, READ, Walk, at, require};
+use crate::console::messages::{Form, Json, Reply};
+use crate::console::user::User;
+use crate::files::{self, DIR_MODE, Draft, Permissions, found, is_reserved, join};
+use crate::http::Failure;
+use dfs_client::v1::{Kind, SetAttr};
+use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode};
+use futures::future::join_all;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+const FILES_AT_ONCE: usize = 32;
+const COPIES_MAX: u32 = 1000;
+
+#[derive(Serialize, JsonSchema)]
+pub struct Copied {
+    /// The number of devices, pipes and sockets, which are not copied.
+    skipped: u64,
+}
+
+pub async fn copy_entries(
+    User { fs, .. }: User,
+    Form(selection): Form<Selection>,
+    Form(destination): Form<Destination>,
+) -> Reply<Copied> {
+    let entries = selection.nodes(&fs).await?;
+    let dir = destination.open(&fs, &entries).await?;
+
+    let mut names = Vec::new();
+    for entry in &entries {
+        names.push(choose_name(&fs, entry, &dir).await?);
+    }
+    let skipped =
+        check(&entries, &dir).await.map_err(|error| Failure::from(error).after("Nothing was copied."))?;
+
+    for (whole, entry) in entries.iter().enumerate() {
+        let mut part = 0;
+        if let Err(error) = copy_tree(entry, &dir.inode, &names[whole], &mut part).await {
+            return Err(Failure::from(error).after(progress("copied", &entries, whole, part)));
+        }
+    }
+    Ok(Json(Copied { skipped }))
+}
+
+/// A copy beside its source gets another name.
+async fn choose_name(fs: &FileSystem, source: &Node, dir: &Node) -> FsResult<Vec<u8>> {
+    if files::parent(&source.path) == dir.path {
+        for number in 1..=COPIES_MAX {
+            let name = name_of_copy(source.name(), source.inode.is_dir(), number);
+            if found(fs.stat(join(&dir.path, &name)).await)?.is_none() {
+                return Ok(name);
+            }
+        }
+    }
+    check_unused(fs, &join(&dir.path, source.name())).await.map(|()| source.name().to_vec())
+}
+
+fn name_of_copy(name: &[u8], is_dir: bool, number: u32) -> Vec<u8> {
+    let dot = name.iter().rposition(|byte| *byte == b'.').filter(|dot| *dot > 0 && !is_dir);
+    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let mark = if number == 1 { " (copy)".to_owned() } else { format!(" (copy {number})") };
+    [stem, mark.as_bytes(), extension].concat()
+}
+
+fn is_copied(inode: &Inode) -> bool {
+    matches!(inode.attr().kind(), Kind::File | Kind::Dir | Kind::Symlink)
+}
+
+/// Checks that all is readable and fits the quota. Returns the number of special files.
+async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
+    let mut bytes = 0_u64;
+    let mut inodes = 0;
+    let mut skipped = 0;
+
+    let mut walk = Walk::default();
+    let mut nodes = entries.to_vec();
+    loop {
+        for node in &nodes {
+            walk.enter(node);
+            if node.inode.is_file() {
+                require(&node.inode, READ).await.map_err(at(&node.path))?;
+                bytes = bytes.saturating_add(node.inode.attr().size);
+            }
+            inodes += u64::from(is_copied(&node.inode));
+            skipped += u64::from(!is_copied(&node.inode));
+        }
+
+        let Some(page) = walk.next().await? else { break };
+        nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?;
+    }
+
+    let space = dir.inode.space().await?;
+    let is_too_large = space.is_quota && bytes > space.free_bytes;
+    if is_too_large || space.free_files.is_some_and(|free| inodes > free) {
+        return Err(at(&dir.path)(FsError::new(ErrorCode::ErrorQuota, "the copy does not fit")));
+    }
+    Ok(skipped)
+}
+
+/// Counts the names that it creates.
+async fn copy_tree(top: &Node, dir: &Inode, name: &[u8], created: &mut u64) -> FsResult<()> {
+    let folder = copy_inode(&top.inode, dir, name).await.map_err(at(&top.path))?;
+    let Some(top_copy) = folder else { return Ok(()) };
+    *created += 1;
+
+    let mut pending = vec![(top.clone(), top_copy)];
+    while let Some((source, copy)) = pending.pop() {
+        let mut walk = Walk::of(source);
+        while let Some(page) = walk.next().await? {
+            let mut nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?;
+            nodes.retain(|node| is_copied(&node.inode));
+
+            for some in nodes.chunks(FILES_AT_ONCE) {
+                let results =
+                    join_all(some.iter().map(|node| copy_inode(&node.inode, &copy, node.name()))).await;
+                *created += results.iter().flatten().count() as u64;
+                for (node, result) in some.iter().zip(results) {
+                    pending.extend(result.map_err(at(&node.path))?.map(|folder| (node.clone(), folder)));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the copy of a folder, which is still empty.
+async fn copy_inode(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<Option<Inode>> {
+    match source.attr().kind() {
+        Kind::Dir => {
+            let copy = dir.make_dir(name, !DIR_MODE & 0o777).await?;
+            Permissions::of(source).restrict(&copy).await?;
+            return Ok(Some(copy));
+        }
+        Kind::File => copy_file(source, dir, name).await?,
+        Kind::Symlink => dir.copy_symlink(source, name).await?,
+        _ => {}
+    }
+    Ok(None)
+}
+
+async fn copy_file(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<()> {
+    let file = source.read().await?;
+    let mut draft = Draft::new(dir.clone()).await?;
+    draft.append_range(&file, 0..file.stat().await?.size).await?;
+    draft.sync().await?;
+
+    let copy = draft.file.inode().await?;
+    let executable = source.attr().mode & (copy.attr().mode >> 2) & 0o111;
+    if executable != 0 {
+        copy.set(SetAttr { mode: Some(copy.attr().mode | executable), ..SetAttr::default() }).await?;
+    }
+    Permissions::of(source).restrict(&draft.file.inode().await?).await?;
+
+    dir.link(&copy, name).await?;
+    draft.file.keep_version().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_keeps_its_extension() {
+        assert_eq!(name_of_copy(b"a.txt", false, 1), b"a (copy).txt");
+        assert_eq!(name_of_copy(b".profile", false, 2), b".profile (copy 2)");
+        assert_eq!(name_of_copy(b"v1.2", true, 1), b"v1.2 (copy)");
+    }
+}

@@ -1,0 +1,166 @@
+//! Deleting files and whole folders.
+
+use super::check_new_path;
+use super::selection::{Selection, check_changeable, check_detachable, check_parents, find, progress};
+use super::walk::{Node, SEARCH, WRITE, Walk, at};
+use crate::console::messages::{Form, Json, PathRequest, Reply};
+use crate::console::user::User;
+use crate::files::{found, join, refuse_snapshots};
+use crate::http::{self, Failure};
+use crate::sorted_dirs::PARALLEL;
+use dfs_client::v1::Kind;
+use dfs_client::{FileSystem, FsResult, InodeNo};
+use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
+use futures::future::join_all;
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// A request without a path names the root too.
+fn is_root(path: &[u8]) -> bool {
+    path.iter().all(|byte| *byte == b'/')
+}
+
+pub async fn delete(User { fs, .. }: User, Form(request): Form<PathRequest>) -> Reply {
+    if is_root(&request.path) {
+        return Err(Failure::bad_request("The root cannot be deleted."));
+    }
+    check_new_path(&request.path)?;
+
+    delete_all(&fs, &[find(&fs, &request.path).await?]).await.map(Json)
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Deleted {
+    /// Percent-encoded.
+    path: String,
+    /// For `/api/restore-trash`. Null: the user's trash does not have it.
+    tree: Option<u64>,
+}
+
+pub async fn delete_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Vec<Deleted>> {
+    let entries = selection.nodes(&fs).await?;
+    delete_all(&fs, &entries).await?;
+
+    let mut deleted = Vec::new();
+    for some in entries.chunks(PARALLEL) {
+        for result in join_all(some.iter().map(|entry| find_in_trash(&fs, entry))).await {
+            deleted.push(result.map_err(|error| Failure::from(error).after("All entries were deleted."))?);
+        }
+    }
+    Ok(Json(deleted))
+}
+
+async fn find_in_trash(fs: &FileSystem, node: &Node) -> FsResult<Deleted> {
+    let newest = fs.list_trash(&node.path).newest_first().read(1).await?.pop();
+    // If the trash is off, that may be an earlier file of this name.
+    let own = newest.filter(|entry| {
+        entry.path == node.path && entry.attr.is_some_and(|attr| attr.btime == node.inode.attr().btime)
+    });
+    Ok(Deleted {
+        path: http::encode(&node.path),
+        tree: own.and_then(|entry| entry.key).map(|key| key.number),
+    })
+}
+
+async fn delete_all(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
+    let is_one_step = matches!(entries, [entry] if !entry.inode.is_dir());
+    if !is_one_step {
+        check(fs, entries).await.map_err(|failure| failure.after("Nothing was deleted."))?;
+    }
+
+    let fs = fs.for_tree_removal();
+    for (whole, entry) in entries.iter().enumerate() {
+        let mut part = 0;
+        if let Err(error) = remove(&fs, entry, &mut part).await {
+            return Err(Failure::from(error).after(progress("deleted", entries, whole, part)));
+        }
+    }
+    Ok(())
+}
+
+/// An empty folder can be removed even if it cannot be read.
+fn has_entries(node: &Node) -> bool {
+    node.inode.is_dir() && node.inode.attr().size > 0
+}
+
+/// Finds what the masters would refuse.
+async fn check(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
+    check_parents(fs, entries).await?;
+
+    let mut walk = Walk::default();
+    for entry in entries {
+        check_folder(fs, entry, &mut walk).await.map_err(at(&entry.path))?;
+    }
+
+    while let Some(page) = walk.next().await? {
+        for entry in page.nodes(|_| true).await? {
+            if [S3_SETTINGS, S3_ARCHIVE].contains(&entry.name()) {
+                let line = "A bucket here has S3 settings: delete it with an S3 client.";
+                return Err(Failure::new(StatusCode::CONFLICT, line));
+            }
+            check_detachable(fs, &page.dir.inode, &entry)?;
+            check_folder(fs, &entry, &mut walk).await.map_err(at(&entry.path))?;
+        }
+    }
+    Ok(())
+}
+
+async fn check_folder(fs: &FileSystem, node: &Node, walk: &mut Walk) -> FsResult<()> {
+    if !node.inode.is_dir() {
+        return Ok(());
+    }
+
+    // An empty folder may be a mirror's target.
+    if has_entries(node) || node.inode.permits(WRITE | SEARCH).await? {
+        check_changeable(&node.inode).await?;
+    }
+    if has_entries(node) {
+        walk.enter(node);
+    }
+    refuse_snapshots(fs, &node.inode).await
+}
+
+/// Counts the names that it removes below the entry.
+async fn remove(fs: &FileSystem, top: &Node, removed: &mut u64) -> FsResult<()> {
+    let mut walk = Walk::default();
+    if has_entries(top) {
+        let inode = fs.for_emptying().inode_by_number(InodeNo(top.inode.attr().ino)).await?;
+        walk.enter(&Node { inode, path: top.path.clone() });
+    }
+
+    let mut folders = Vec::new();
+    while let Some(mut page) = walk.next().await? {
+        for folder in page.nodes(|entry| entry.kind() == Kind::Dir).await? {
+            if has_entries(&folder) {
+                walk.enter(&folder);
+            }
+            folders.push((page.dir.inode.clone(), folder));
+        }
+
+        page.entries.retain(|entry| entry.kind() != Kind::Dir);
+        for files in page.entries.chunks(PARALLEL) {
+            let results = join_all(files.iter().map(|file| page.dir.inode.unlink(&file.name))).await;
+            *removed += results.iter().flatten().count() as u64;
+            for (file, result) in files.iter().zip(results) {
+                found(result).map_err(at(&join(&page.dir.path, &file.name)))?;
+            }
+        }
+    }
+
+    while let Some((parent, folder)) = folders.pop() {
+        found(parent.remove_dir(folder.name()).await).map_err(at(&folder.path))?;
+        *removed += 1;
+    }
+    fs.remove(&top.path).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_root_has_several_spellings() {
+        assert_eq!(["", "/", "//", "/a"].map(|path| is_root(path.as_bytes())), [true, true, true, false]);
+    }
+}
