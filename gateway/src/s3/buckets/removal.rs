@@ -1,7 +1,7 @@
 //! Deleting a bucket. To S3 it is empty once it has no objects and no versions, but it may still have empty
 //! directories, its settings and unfinished uploads. Those are removed only if nothing else is there.
 
-use crate::files::{found, is_reserved};
+use crate::files::{PART_PREFIX, found, is_reserved};
 use crate::s3::Store;
 use crate::s3::bucket::{ARCHIVE_NAME, Bucket, SETTINGS_NAME, Settings};
 use crate::s3::errors::{Result, refuse};
@@ -25,6 +25,7 @@ struct Leftover {
 fn is_temporary_file(name: &[u8]) -> bool {
     let suffix = name.strip_prefix(TEMPORARY_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"-"));
     suffix.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
+        || name.starts_with(PART_PREFIX.as_bytes())
 }
 
 impl Store<'_> {
@@ -125,6 +126,7 @@ mod tests {
     #[test]
     fn a_version_is_no_temporary_file() {
         assert!(is_temporary_file(b".dfs-upload-17"));
+        assert!(is_temporary_file(b".dfs-upload-part-0a-film"));
         for name in [&b".dfs-upload-f-null"[..], SETTINGS_NAME, b"17"] {
             assert!(!is_temporary_file(name));
         }
