@@ -1,24 +1,15 @@
-//! File contents: uploads, downloads, previews and share links.
-//!
-//! A share link is a ticket for one path. Whoever has it reads that path with the rights of its signer.
+//! Downloads and previews. No response here can run in the console's origin.
 
-use super::messages::{Form, Json, Reply, text};
+use super::history;
+use super::messages::{Form, text};
+use super::request::request;
 use super::user::User;
-use super::{browse, history, session};
-use crate::files::{self, Draft};
-use crate::http::{self, Failure, Field, Parameters, Response, text_header};
-use crate::now_ms;
-use crate::tenants::{Caller, Tenant};
-use axum::Extension;
+use crate::files;
+use crate::http::{self, Failure, Response, text_header};
+use crate::tenants::Tenant;
 use dfs_client::Inode;
-use dfs_env::settings::seconds;
-use dfs_proto::access::access_key::Grant;
 use hyper::{HeaderMap, StatusCode, header};
-use serde::Serialize;
 use std::ops::Range;
-use std::sync::Arc;
-
-const SHARE_SECONDS_MAX: u64 = 30 * 86_400;
 
 /// The part to send. None, for the whole file: the range is unusable, or If-Range names other content.
 pub fn requested_range(request: &HeaderMap, etag: &str, size: u64) -> Option<Range<u64>> {
@@ -31,15 +22,26 @@ pub fn requested_range(request: &HeaderMap, etag: &str, size: u64) -> Option<Ran
     range.check(size).ok().filter(|range| !range.is_empty())
 }
 
-/// Only images get their own type. The page would accept a script or a style sheet from its own origin.
+/// Only media get their own type. The page would accept a script or a style sheet from its own origin.
 fn media_type(name: &str) -> &'static str {
     let guessed = mime_guess::from_path(name).first_raw();
-    guessed.filter(|kind| kind.starts_with("image/")).unwrap_or("application/octet-stream")
+    let is_media = |kind: &&str| matches!(kind.split_once('/'), Some(("image" | "audio" | "video", _)));
+    guessed.filter(is_media).unwrap_or("application/octet-stream")
+}
+
+pub fn set_disposition(response: &mut Response, kind: &str, name: &str) {
+    let disposition = format!("{kind}; filename*=UTF-8''{}", http::encode(name));
+    http::set(response.headers_mut(), header::CONTENT_DISPOSITION, &disposition);
 }
 
 /// Always an attachment, so that no navigation renders it. An `<img>` ignores that, and runs no script of an
 /// SVG.
-async fn send(tenant: &Tenant, inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Response, Failure> {
+pub async fn send(
+    tenant: &Tenant,
+    inode: &Inode,
+    path: &[u8],
+    request: &HeaderMap,
+) -> Result<Response, Failure> {
     let file = inode.read().await?;
     let size = inode.attr().size;
     let name = text(files::split(path).1);
@@ -49,9 +51,8 @@ async fn send(tenant: &Tenant, inode: &Inode, path: &[u8], request: &HeaderMap) 
     let range = part.clone().unwrap_or(0..size);
     let mut response = http::response(media_type(&name), files::download(file, range.clone()));
 
+    set_disposition(&mut response, "attachment", &name);
     let headers = response.headers_mut();
-    let disposition = format!("attachment; filename*=UTF-8''{}", http::encode(name));
-    http::set(headers, header::CONTENT_DISPOSITION, &disposition);
     http::set(headers, header::CONTENT_LENGTH, &(range.end - range.start).to_string());
     http::set(headers, header::ACCEPT_RANGES, "bytes");
     http::set(headers, header::ETAG, &etag);
@@ -62,15 +63,12 @@ async fn send(tenant: &Tenant, inode: &Inode, path: &[u8], request: &HeaderMap) 
     Ok(response)
 }
 
-pub struct DownloadRequest {
-    path: Vec<u8>,
-    /// Of an earlier version.
-    id: Option<Vec<u8>>,
-}
-
-impl From<&Parameters> for DownloadRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into(), id: form.has("id").then(|| form.bytes("id").into()) }
+request! {
+    pub struct DownloadRequest {
+        /// The file.
+        path: Vec<u8>,
+        /// An earlier version, from `/api/history`.
+        id: Option<Vec<u8>>,
     }
 }
 
@@ -86,108 +84,25 @@ pub async fn download(
     send(&user.tenant, &inode, &request.path, &headers).await
 }
 
-pub struct UploadRequest {
-    path: Vec<u8>,
-    replace: bool,
-}
-
-impl From<&Parameters> for UploadRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into(), replace: form.has("replace") }
-    }
-}
-
-#[derive(Serialize)]
-pub struct Uploaded {
-    size: u64,
-}
-
-pub async fn upload(
+/// Whatever the file contains, `nosniff` lets only the PDF viewer have it, which is apart from the page.
+pub async fn show_pdf(
     user: User,
-    Form(request): Form<UploadRequest>,
-    body: axum::body::Body,
-) -> Reply<Uploaded> {
-    let UploadRequest { path, replace } = request;
-    browse::check_new_path(&path)?;
-    // This only saves the transfer. Publishing checks the name again, atomically.
-    if !replace && user.fs.stat(&path).await.is_ok() {
-        return Err(Failure::new(StatusCode::CONFLICT, "A file of this name exists."));
-    }
-
-    let dir = files::parent(&path);
-    files::make_dirs(&user.fs, dir).await?;
-
-    let mut draft = Draft::new(user.fs.inode(dir).await?).await?;
-    draft.append_body(s3s::Body::http_body_unsync(body), |_| {}).await?;
-    draft.file.publish(&path, replace).await?;
-    Ok(Json(Uploaded { size: draft.size }))
-}
-
-pub struct ShareRequest {
-    path: Vec<u8>,
-    lifetime_s: Field<u64>,
-}
-
-impl From<&Parameters> for ShareRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into(), lifetime_s: form.parsed("expires", seconds) }
-    }
-}
-
-#[derive(Default, Serialize)]
-pub struct ShareLink {
-    url: String,
-    expires: u64,
-}
-
-fn link_expiry_ms(lifetime_s: Option<u64>, now_ms: u64) -> Result<u64, Failure> {
-    match lifetime_s {
-        Some(seconds @ 1..=SHARE_SECONDS_MAX) => Ok(now_ms + 1000 * seconds),
-        _ => Err(Failure::bad_request("A link lasts from a second to 30 days.")),
-    }
-}
-
-pub async fn share(user: User, Form(request): Form<ShareRequest>) -> Reply<ShareLink> {
-    // A link to what the user cannot read would not work.
-    user.fs.inode(&request.path).await?.read().await?;
-
-    let expires = link_expiry_ms(request.lifetime_s?, now_ms())?;
-    let ticket = user.tenant.delegation.access_key().ticket(Grant::Share(&request.path), expires);
-    let url = format!("/share?ticket={ticket}&path={}", http::encode(&request.path));
-    Ok(Json(ShareLink { url, expires }))
-}
-
-pub struct SharedFileRequest {
-    path: Vec<u8>,
-    ticket: String,
-}
-
-impl From<&Parameters> for SharedFileRequest {
-    fn from(form: &Parameters) -> Self {
-        Self { path: form.bytes("path").into(), ticket: form.text("ticket").into() }
-    }
-}
-
-pub async fn download_shared(
-    Extension(caller): Extension<Arc<Caller>>,
-    Form(request): Form<SharedFileRequest>,
+    request: Form<DownloadRequest>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let (signer, _) = session::verify_ticket(&caller, &request.ticket, Grant::Share(&request.path)).await?;
-    let inode = signer.fs().await?.inode(&request.path).await?;
-    send(&signer, &inode, &request.path, &headers).await
+    let name = text(files::split(&request.0.path).1);
+    let mut response = download(user, request, headers).await?;
+
+    set_disposition(&mut response, "inline", &name);
+    http::set(response.headers_mut(), header::CONTENT_TYPE, "application/pdf");
+    Ok(response)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::console::messages::assert_matches_typedef;
-    use crate::http::testing::headers;
 
-    #[test]
-    fn responses_have_the_keys_that_the_page_expects() {
-        assert_matches_typedef::<ShareLink>();
-    }
+    use crate::http::testing::headers;
 
     #[test]
     fn a_download_resumes_only_within_the_same_content() {
@@ -209,15 +124,6 @@ mod tests {
         assert_eq!(media_type("a.PNG"), "image/png");
         for name in ["a.html", "a.png.js", "a.css", "a"] {
             assert_eq!(media_type(name), "application/octet-stream");
-        }
-    }
-
-    #[test]
-    fn every_link_expires() {
-        assert_eq!(link_expiry_ms(Some(1), 5).unwrap(), 1005);
-        assert!(link_expiry_ms(Some(SHARE_SECONDS_MAX), 5).is_ok());
-        for lifetime_s in [None, Some(0), Some(SHARE_SECONDS_MAX + 1), Some(u64::MAX)] {
-            assert!(link_expiry_ms(lifetime_s, 5).is_err());
         }
     }
 }
