@@ -1,17 +1,26 @@
 //! A folder's quotas, and the policy that its new files inherit.
 
+use super::api::Api;
 use super::messages::{Form, Json, PathRequest, Reply, text};
+use super::request::{Seconds, Size, request};
 use super::user::User;
 use crate::files::join;
-use crate::http::{self, Field, Parameters};
+use crate::http::{self, Failure, Field};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{ErasurePolicy, Quota, SetAttr, SetTrash, TreeUsage};
-use dfs_env::settings::seconds;
-use dfs_proto::units::parse_bytes;
+use dfs_client::{Attr, FsResult, Inode};
+use schemars::JsonSchema;
 use serde::Serialize;
 
-#[derive(Default, Serialize)]
+pub fn routes(api: Api) -> Api {
+    api.section("Storage")
+        .get("/api/storage", "Describes a folder's policy, and the quotas at and below it.", describe)
+        .post("/api/quota", "Sets a folder's quota.", set_quota)
+        .post("/api/policy", "Changes a policy. An empty parameter stays as it is.", set_policy)
+}
+
+#[derive(Serialize, JsonSchema)]
 pub struct Storage {
     replicas: u32,
     min_replicas: u32,
@@ -23,7 +32,7 @@ pub struct Storage {
     quotas: Vec<QuotaUsage>,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct QuotaUsage {
     name: String,
     path: String,
@@ -71,54 +80,85 @@ pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Sto
     }))
 }
 
-/// An empty field means no limit.
-pub struct QuotaRequest {
-    path: Vec<u8>,
-    bytes: Field<u64>,
-    files: Field<u64>,
-}
-
-impl From<&Parameters> for QuotaRequest {
-    fn from(form: &Parameters) -> Self {
-        Self {
-            path: form.bytes("path").into(),
-            bytes: form.parsed("bytes", parse_bytes),
-            files: form.number("files"),
-        }
+request! {
+    pub struct QuotaRequest {
+        /// The folder.
+        path: Vec<u8>,
+        /// A size such as `100GiB`. Empty: no limit.
+        bytes: Field<Size>,
+        /// The number of files and folders. Empty: no limit.
+        files: Field<u64>,
     }
 }
 
 pub async fn set_quota(user: User, Form(request): Form<QuotaRequest>) -> Reply {
-    let quota = Quota { bytes: request.bytes?, files: request.files? };
+    let quota = Quota { bytes: request.bytes?.map(|Size(bytes)| bytes), files: request.files? };
     user.managed_inode(&request.path).await?.change_tree(Op::SetQuota(quota)).await?;
     Ok(Json(()))
 }
 
-/// An empty field stays as it is.
-pub struct PolicyRequest {
-    path: Vec<u8>,
-    replicas: Field<u32>,
-    min_replicas: Field<u32>,
-    erasure: Field<ErasurePolicy>,
-    trash_s: Field<u64>,
-    versions: Field<u32>,
+request! {
+    pub struct PolicyRequest {
+        /// A file, or a folder whose new files inherit the policy.
+        path: Vec<u8>,
+        /// 0: the cluster's default.
+        replicas: Field<u32>,
+        /// The copies that must be durable before a write is acknowledged. 0: the cluster's default.
+        min_replicas: Field<u32>,
+        /// A code such as `4+2`, or `off`.
+        erasure: Field<ErasurePolicy>,
+        /// How long a folder's trash keeps files, such as `7d`. 0: not at all.
+        trash: Field<Seconds>,
+        /// How many versions of a file are kept.
+        versions: Field<u32>,
+    }
 }
 
-impl From<&Parameters> for PolicyRequest {
-    fn from(form: &Parameters) -> Self {
-        Self {
-            path: form.bytes("path").into(),
-            replicas: form.number("replicas"),
-            min_replicas: form.number("min_replicas"),
-            erasure: form.parsed("erasure", str::parse),
-            trash_s: form.parsed("trash", seconds),
-            versions: form.number("versions"),
+/// The parts of a policy, each of which the masters accept or refuse on its own.
+#[derive(Clone, Copy)]
+enum Step {
+    Redundancy(SetAttr),
+    Versions(u32),
+    Trash(u64),
+}
+
+impl Step {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Redundancy(_) => "the redundancy",
+            Self::Versions(_) => "the number of versions",
+            Self::Trash(_) => "the time in the trash",
+        }
+    }
+
+    /// None for the trash, whose former time may have been inherited.
+    fn inverse(self, old: &Attr) -> Option<Self> {
+        match self {
+            Self::Redundancy(new) => Some(Self::Redundancy(SetAttr {
+                replicas: new.replicas.and(Some(old.replicas)),
+                min_replicas: new.min_replicas.and(Some(old.min_replicas)),
+                erasure: new.erasure.and(Some(old.erasure.unwrap_or_default())),
+                ..SetAttr::default()
+            })),
+            Self::Versions(_) => Some(Self::Versions(old.versions)),
+            Self::Trash(_) => None,
+        }
+    }
+
+    async fn take(self, inode: &Inode) -> FsResult<()> {
+        match self {
+            Self::Redundancy(change) => inode.set(change).await.map(drop),
+            Self::Versions(count) => inode.change_tree(Op::SetVersions(count)).await,
+            Self::Trash(seconds) => {
+                inode.change_tree(Op::SetTrash(SetTrash { seconds: Some(seconds) })).await
+            }
         }
     }
 }
 
+/// The step that cannot be undone comes last: a folder's trash, or a file's versions.
 pub async fn set_policy(user: User, Form(request): Form<PolicyRequest>) -> Reply {
-    let dir = user.managed_inode(&request.path).await?;
+    let inode = user.managed_inode(&request.path).await?;
 
     // Every field is parsed before the first change.
     let protection = SetAttr {
@@ -127,28 +167,42 @@ pub async fn set_policy(user: User, Form(request): Form<PolicyRequest>) -> Reply
         erasure: request.erasure?,
         ..SetAttr::default()
     };
-    let trash = request.trash_s?.map(|seconds| Op::SetTrash(SetTrash { seconds: Some(seconds) }));
-    let versions = request.versions?.map(Op::SetVersions);
-
-    for retention in [trash, versions].into_iter().flatten() {
-        dir.change_tree(retention).await?;
+    let redundancy = protection.sets_policy().then_some(Step::Redundancy(protection));
+    let versions = request.versions?.map(Step::Versions);
+    let trash = request.trash?.map(|Seconds(seconds)| Step::Trash(seconds));
+    if trash.is_some() && !inode.is_dir() {
+        return Err(Failure::new(hyper::StatusCode::NOT_FOUND, "trash: only a folder has this setting"));
     }
-    if protection.sets_policy() {
-        dir.set(protection).await?;
+
+    let steps: Vec<_> = [redundancy, versions, trash].into_iter().flatten().collect();
+    for (taken, step) in steps.iter().enumerate() {
+        if let Err(error) = step.take(&inode).await {
+            return Err(Failure::from(error).after(undo(&inode, &steps[..taken]).await));
+        }
     }
     Ok(Json(()))
+}
+
+/// Says what stays changed.
+async fn undo(inode: &Inode, taken: &[Step]) -> String {
+    let mut kept = Vec::new();
+    for step in taken {
+        match step.inverse(inode.attr()) {
+            Some(inverse) if inverse.take(inode).await.is_ok() => {}
+            _ => kept.push(step.name()),
+        }
+    }
+
+    if kept.is_empty() {
+        "Nothing was changed.".to_owned()
+    } else {
+        format!("Only this was changed: {}.", kept.join(" and "))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::console::messages::assert_matches_typedef;
-
-    #[test]
-    fn responses_have_the_keys_that_the_page_expects() {
-        assert_matches_typedef::<Storage>();
-        assert_matches_typedef::<QuotaUsage>();
-    }
 
     #[test]
     fn a_quota_is_shown_with_its_whole_path() {

@@ -1,0 +1,108 @@
+//! The owner, the permissions and the policy of one file or folder.
+
+use crate::console::messages::{Form, Json, PathRequest, Reply, millis};
+use crate::console::request::{Value, request};
+use crate::console::user::User;
+use crate::files;
+use crate::http::{Failure, Field};
+use dfs_client::InodeNo;
+use dfs_client::v1::SetAttr;
+use dfs_proto::cred::PRIVILEGED;
+use hyper::StatusCode;
+use s3s::StdError;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+const MODE_MAX: u32 = 0o7777;
+
+#[derive(Serialize, JsonSchema)]
+pub struct Properties {
+    uid: u32,
+    gid: u32,
+    /// In octal.
+    mode: String,
+    /// It has an access control list, and the group's bits limit the entries of that.
+    acl: bool,
+    created: Option<i64>,
+    /// Whether the user may change its mode and its policy.
+    changeable: bool,
+    /// 0: the cluster's default.
+    replicas: u32,
+    /// 0: the cluster's default.
+    min_replicas: u32,
+    erasure: Option<String>,
+    versions: u32,
+}
+
+pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Properties> {
+    let inode = user.managed_inode(&request.path).await?;
+    let attr = inode.attr();
+    let is_read_only = user.tenant.delegation.identity.read_only || !InodeNo(attr.ino).is_live();
+
+    Ok(Json(Properties {
+        uid: attr.uid,
+        gid: attr.gid,
+        mode: format!("{:04o}", attr.mode),
+        acl: attr.has_acl,
+        created: millis(attr.btime),
+        changeable: !is_read_only && (user.is_admin() || files::owns(&user.fs, &inode)),
+        replicas: attr.replicas,
+        min_replicas: attr.min_replicas,
+        erasure: attr.erasure.map(|code| code.to_string()),
+        versions: attr.versions,
+    }))
+}
+
+struct Mode(u32);
+
+impl Value for Mode {
+    fn parse(text: &str) -> Result<Self, StdError> {
+        let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= MODE_MAX);
+        Ok(Self(mode.ok_or("expected an octal number, such as 644")?))
+    }
+}
+
+request! {
+    pub struct PermissionsRequest {
+        /// A file or a folder. What lies below a folder stays as it is.
+        path: Vec<u8>,
+        /// The new owner.
+        uid: Field<u32>,
+        /// The new group.
+        gid: Field<u32>,
+        /// The new mode, in octal.
+        mode: Field<Mode>,
+    }
+}
+
+pub async fn change(user: User, Form(request): Form<PermissionsRequest>) -> Reply {
+    super::check_new_path(&request.path)?;
+    let mode = request.mode?.map(|Mode(mode)| mode);
+    let change = SetAttr { uid: request.uid?, gid: request.gid?, mode, ..SetAttr::default() };
+    if [change.uid, change.gid].contains(&Some(u32::MAX)) {
+        return Err(Failure::bad_request(format!("{} is not a valid id.", u32::MAX)));
+    }
+
+    // A secret key that acts as root must not give root's rights on the machines that mount.
+    let inode = user.managed_inode(&request.path).await?;
+    let confers_rights = !inode.is_file() || mode.is_some_and(|mode| mode & PRIVILEGED != 0);
+    if confers_rights && !inode.is_dir() {
+        let line = "Special files, and a file's set-user-id and set-group-id bits, are set through a mount.";
+        return Err(Failure::new(StatusCode::FORBIDDEN, line));
+    }
+
+    inode.set(change).await?;
+    Ok(Json(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mode_is_octal() {
+        let modes =
+            ["644", "02775", "8", "17777", "rw"].map(|text| Mode::parse(text).ok().map(|mode| mode.0));
+        assert_eq!(modes, [Some(0o644), Some(0o2775), None, None, None]);
+    }
+}
