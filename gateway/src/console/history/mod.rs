@@ -1,0 +1,141 @@
+//! The trash, and the earlier states of an inode: a file's versions, or a folder's snapshots.
+
+mod trash;
+
+use super::api::Api;
+use super::messages::{Form, Json, PathRequest, Reply, millis, text};
+use super::request::request;
+use super::user::User;
+use crate::http::{self, Failure};
+use dfs_client::history::Restored;
+use dfs_client::v1::tree_change::Op;
+use dfs_client::v1::{CreateSnapshot, Snapshot};
+use dfs_client::{FsResult, Inode};
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+const FAILURES_SHOWN: usize = 10;
+
+pub fn routes(api: Api) -> Api {
+    api.section("Undo")
+        .get("/api/trash", "Lists a page of the user's trash, the newest first.", trash::list)
+        .post("/api/restore-trash", "Restores from the trash. It replaces nothing.", trash::restore)
+        .post("/api/empty-trash", "Deletes entries of the trash for good.", trash::empty)
+        .get("/api/history", "Lists a file's versions or a folder's snapshots, the newest first.", list)
+        .post("/api/restore", "Restores a version or a snapshot. Newer files stay.", restore)
+        .post("/api/create-snapshot", "Takes a snapshot of a folder.", create_snapshot)
+        .post("/api/delete-snapshot", "Deletes a snapshot.", delete_snapshot)
+}
+
+/// A restore continues after a path has failed, and then counts as a failure.
+fn report(outcome: FsResult<Restored>) -> Reply {
+    let Restored { restored, failures, .. } = match outcome.map_err(Failure::from) {
+        Err(failure) if failure.status() == StatusCode::SERVICE_UNAVAILABLE => {
+            return Err(failure.after("The restore was interrupted: repeat it to finish it."));
+        }
+        outcome => outcome?,
+    };
+    if failures.is_empty() {
+        return Ok(Json(()));
+    }
+
+    let count = failures.len();
+    let shown = failures.into_iter().take(FAILURES_SHOWN);
+    let causes: Vec<_> = shown.map(|(path, error)| http::explain(&error.during(text(&path)))).collect();
+    Err(Failure::new(
+        StatusCode::CONFLICT,
+        format!("{restored} restored, {count} not. {}", causes.join("; ")),
+    ))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct History {
+    dir: bool,
+    entries: Vec<Earlier>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Earlier {
+    /// Percent-encoded.
+    id: String,
+    name: String,
+    created: Option<i64>,
+    locked_until: Option<i64>,
+    size: u64,
+}
+
+/// A snapshot's name, or a version's number.
+fn id_of(snapshot: &Snapshot) -> Vec<u8> {
+    if snapshot.name.is_empty() { snapshot.number.to_string().into() } else { snapshot.name.to_vec() }
+}
+
+pub async fn list(user: User, Form(request): Form<PathRequest>) -> Reply<History> {
+    let live = user.fs.inode(&request.path).await?;
+    let history = live.history().await?;
+
+    let entries = history.iter().rev().map(|(snapshot, inode)| Earlier {
+        id: http::encode(id_of(snapshot)),
+        name: text(&id_of(snapshot)),
+        created: millis(snapshot.created),
+        locked_until: millis(snapshot.locked_until),
+        size: inode.attr().size,
+    });
+    Ok(Json(History { dir: live.is_dir(), entries: entries.collect() }))
+}
+
+pub async fn find_earlier(live: &Inode, id: &[u8]) -> Result<Inode, Failure> {
+    match live.history().await?.into_iter().find(|(snapshot, _)| id_of(snapshot) == id) {
+        Some((_, inode)) => Ok(inode),
+        None => Err(Failure::new(StatusCode::NOT_FOUND, "This version or snapshot does not exist any more.")),
+    }
+}
+
+request! {
+    pub struct SnapshotRequest {
+        /// A file or a folder.
+        path: Vec<u8>,
+        /// A snapshot's name, or a version's number.
+        id: Vec<u8>,
+    }
+}
+
+pub async fn restore(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    let live = user.fs.inode(&request.path).await?;
+    let earlier = find_earlier(&live, &request.id).await?;
+    let result = report(live.restore(&earlier).await);
+
+    let Err(failure) = result else { return result };
+    if live.is_file() && user.fs.stat(&request.path).await.is_ok_and(|now| now.mtime != live.attr().mtime) {
+        return Err(failure.after("The file is partly restored. Its content before is kept as a version."));
+    }
+    Err(failure)
+}
+
+pub async fn create_snapshot(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    let snapshot = CreateSnapshot { name: request.id.into(), ..CreateSnapshot::default() };
+    user.managed_inode(&request.path).await?.change_tree(Op::CreateSnapshot(snapshot)).await?;
+    Ok(Json(()))
+}
+
+pub async fn delete_snapshot(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+    user.managed_inode(&request.path).await?.change_tree(Op::DeleteSnapshot(request.id.into())).await?;
+    Ok(Json(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use dfs_client::ErrorCode;
+
+    #[test]
+    fn a_partial_restore_is_a_failure() {
+        let mut outcome = Restored::default();
+        outcome.restored = 2;
+        assert!(report(Ok(Restored::default())).is_ok());
+
+        outcome.failures.push((b"/a".to_vec(), ErrorCode::ErrorExists.into()));
+        assert_eq!(report(Ok(outcome)).err().unwrap().to_string(), "2 restored, 1 not. Already exists: /a");
+    }
+}
