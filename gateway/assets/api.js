@@ -1,11 +1,12 @@
 // Calls to the gateway. A path stays percent-encoded everywhere, because a name need not be UTF-8.
 
 /** @import { Commands, Queries } from "./responses.js" */
-/** @typedef {Record<string, string | number | boolean | undefined>} Values */
+/** @typedef {Record<string, string | string[] | number | boolean | undefined>} Values */
 
 export const CSRF_HEADER = "X-DFS-Console";
-const ENCODED = ["path", "to", "id"];
+const ENCODED = ["path", "to", "id", "after"];
 const TIMEOUT_MS = 600_000;
+const NO_ANSWER = "The gateway does not answer.";
 
 /** @param {string} text */
 export const encodePath = (text) => text.split("/").map(encodeURIComponent).join("/");
@@ -22,13 +23,40 @@ export const join = (dir, name) => `${dir.replace(/\/+$/, "")}/${name}`;
 /** @param {string} path */
 export const parent = (path) => path.slice(0, path.lastIndexOf("/")) || "/";
 
-/** @param {Values} values */
+/** @param {string} path */
+export const lastName = (path) => path.slice(path.lastIndexOf("/") + 1);
+
+/**
+ * A list stands for a repeated parameter, and holds encoded names.
+ * @param {Values} values
+ */
 export function query(values) {
-  const given = Object.entries(values).filter(([, value]) => value !== undefined && value !== false);
-  const escape = (/** @type {string} */ name, /** @type {string} */ text) =>
-    ENCODED.includes(name) ? text.replace(/[&#+]/g, encodeURIComponent) : encodeURIComponent(text);
-  return given.map(([name, value]) => `${name}=${escape(name, String(value))}`).join("&");
+  const pairs = Object.entries(values).flatMap(([name, value]) => {
+    if (value === undefined || value === false) return [];
+    const isEncoded = ENCODED.includes(name) || Array.isArray(value);
+    const escape = (/** @type {string} */ text) =>
+      isEncoded ? text.replace(/[&#+]/g, encodeURIComponent) : encodeURIComponent(text);
+    return [value].flat().map((one) => `${name}=${escape(String(one))}`);
+  });
+  return pairs.join("&");
 }
+
+export class Failure extends Error {
+  /**
+   * @param {number} status 0 without a response
+   * @param {string} text
+   */
+  constructor(status, text) {
+    super(text.trim() || (status ? `The request failed with status ${status}.` : NO_ANSWER));
+    this.status = status;
+  }
+}
+
+/**
+ * @param {any} error
+ * @returns {number | undefined}
+ */
+export const statusOf = (error) => error?.status;
 
 /**
  * @param {string} url
@@ -36,10 +64,11 @@ export function query(values) {
  */
 export async function request(url, options) {
   const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS), ...options }).catch(() => {
-    throw new Error("The gateway does not answer.");
+    const doubt = options?.method === "POST" ? " The action may have been carried out, or part of it." : "";
+    throw new Failure(0, NO_ANSWER + doubt);
   });
   if (response.status === 401 && url !== "/api/sign-in") dispatchEvent(new Event("signed-out"));
-  if (!response.ok) throw new Error(await response.text());
+  if (!response.ok) throw new Failure(response.status, await response.text());
   return response;
 }
 

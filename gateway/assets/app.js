@@ -1,11 +1,13 @@
 // Sign-in, navigation and the theme. A page's address is `#PAGE/PATH?OPTIONS`.
 
-import { identities, storage } from "./admin.js";
-import { get, post } from "./api.js";
-import { audit, cluster } from "./cluster.js";
-import { files, space } from "./files.js";
-import { trash } from "./history.js";
-import { errorBox, field, form, h, icon, iconButton, link } from "./ui.js";
+import { adminPages, userPages } from "./access/pages.js";
+import { post, statusOf } from "./api.js";
+import { files } from "./files/page.js";
+import { space } from "./files/space.js";
+import { outage, pages as operations, sessionOrOutage } from "./operations/pages.js";
+import { storage } from "./storage.js";
+import { trash } from "./trash.js";
+import { button, errorBox, field, form, h, icon, iconButton, link, reload } from "./ui.js";
 
 /** @import { Route } from "./ui.js" */
 
@@ -27,6 +29,7 @@ function signIn() {
   shown.abort();
   for (const open of document.querySelectorAll("dialog")) open.close();
   sidebar.hidden = true;
+  main.ariaBusy = null;
   main.replaceChildren(
     form(
       "card.stack.sign-in",
@@ -47,16 +50,34 @@ function signIn() {
   main.querySelector("input")?.focus();
 }
 
+/** @param {unknown} error */
+const failure = (error) =>
+  h(
+    "div.stack",
+    {},
+    h("h1", {}, "This page cannot be shown"),
+    errorBox(error),
+    h("p", {}, button("Try again", reload)),
+  );
+
 async function show() {
   shown.abort();
   const { signal } = (shown = new AbortController());
   const [, name, path, options] = location.hash.match(/^#?(\w*)(\/[^?]*)?\??(.*)/) ?? [];
 
+  let user;
+  main.ariaBusy = "true";
   try {
-    const user = await get("session");
+    user = await sessionOrOutage();
     signal.throwIfAborted();
     /** @type {Record<string, (route: Route) => Promise<Node>>} */
-    const pages = { files, space, trash, ...(user.admin && { cluster, audit, identities, storage }) };
+    const pages = {
+      files,
+      space,
+      trash,
+      ...userPages,
+      ...(user.admin && { ...operations, ...adminPages, storage }),
+    };
     const page = Object.hasOwn(pages, name) ? name : "files";
 
     document.title = `${title(page)} · dfs`;
@@ -82,7 +103,7 @@ async function show() {
         iconButton("theme", "Switch between light and dark", () =>
           setTheme(document.documentElement.className === "dark" ? "light" : "dark"),
         ),
-        iconButton("leave", "Sign out", () => post("sign-out").then(signIn)),
+        iconButton("leave", "Sign out", () => post("sign-out").then(() => location.assign("/"))),
       ),
     );
 
@@ -95,13 +116,18 @@ async function show() {
     });
     signal.throwIfAborted();
     main.replaceChildren(content);
-    main.focus({ preventScroll: true });
+    if (!document.querySelector("dialog[open]")) main.focus({ preventScroll: true });
   } catch (error) {
-    if (!signal.aborted) main.replaceChildren(errorBox(error));
+    const content = !user && statusOf(error) === 503 ? await outage(error) : failure(error);
+    if (!signal.aborted) main.replaceChildren(content);
   }
+  if (!signal.aborted) main.ariaBusy = null;
 }
 
-addEventListener("hashchange", show);
+addEventListener("hashchange", () => {
+  scrollTo(0, 0);
+  show();
+});
 addEventListener("reload", show);
 addEventListener("signed-out", signIn);
 setTheme();

@@ -1,71 +1,16 @@
-// The page Trash, and the lists of versions and snapshots.
+// The lists of versions and snapshots.
 
 import { contentUrl, decodePath, encodePath, get, join, post } from "./api.js";
-import {
-  badge,
-  button,
-  card,
-  dialog,
-  field,
-  h,
-  heading,
-  icon,
-  link,
-  notify,
-  pager,
-  reload,
-  size,
-  table,
-  time,
-} from "./ui.js";
+import { badge, button, closeDialogs, dialog, field, h, link, notify, size, table, time } from "./ui.js";
 
 /** @import { Commands } from "./responses.js" */
-/** @import { Route } from "./ui.js" */
-
-/** @param {Route} route */
-export async function trash(route) {
-  const listing = await get("trash", { path: route.path, offset: route.options.offset });
-  const rows = listing.entries.map(({ id, name, path, dir, size: bytes, deleted }) => {
-    const restore = () =>
-      post("restore-trash", { path, id: !dir && id, tree: dir && id })
-        .then(() => notify(`Restored ${name}.`))
-        .finally(reload);
-    return [
-      h("span.name", {}, icon(dir ? "files" : "file"), name),
-      !dir && size(bytes),
-      time(deleted),
-      button("Restore", restore),
-    ];
-  });
-
-  return h(
-    "div.stack",
-    {},
-    heading("Trash", route),
-    card(
-      "",
-      table(
-        [
-          ["Path", "wide"],
-          ["Size", "right"],
-          ["Deleted", "optional.faint"],
-          ["Actions", "right"],
-        ],
-        rows,
-        "The trash is empty.",
-      ),
-    ),
-    pager(route, listing),
-  );
-}
-
-const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) => open.close());
 
 /**
  * A file's versions, or a folder's snapshots.
  * @param {string} path
+ * @param {boolean} writable
  */
-export async function historyOf(path) {
+export async function historyOf(path, writable) {
   const { dir, entries } = await get("history", { path });
 
   /**
@@ -85,7 +30,7 @@ export async function historyOf(path) {
       ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
       : h("a", { href: contentUrl({ path, id }), download: "" }, `Version ${name} (${size(bytes)})`),
     time(created),
-    [
+    writable && [
       button("Restore", () =>
         dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () =>
           change("restore", id, "Restored."),
@@ -119,9 +64,13 @@ export async function historyOf(path) {
       rows,
       dir ? "This folder has no snapshots." : "No versions of this file are kept.",
     ),
-    dir && h("p", {}, button("Take a snapshot", take)),
+    dir && writable && h("p", {}, button("Take a snapshot", take)),
   ];
 }
 
-/** @param {string} path */
-export const showHistory = async (path) => dialog(`History of ${decodePath(path)}`, await historyOf(path));
+/**
+ * @param {string} path
+ * @param {boolean} writable
+ */
+export const showHistory = async (path, writable) =>
+  dialog(`History of ${decodePath(path)}`, await historyOf(path, writable));

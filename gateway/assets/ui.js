@@ -8,6 +8,7 @@ import { decodePath, query } from "./api.js";
 
 const SVG = ["svg", "path", "g", "polyline", "polygon"];
 const NOTICE_MS = 5000;
+const UNDO_MS = 30_000;
 /** @type {Fields} */
 const ICONS = {
   files: "M3 19V5h6l2 3h10v11z",
@@ -26,6 +27,18 @@ const ICONS = {
   theme: "M20 14A8.5 8.5 0 1 1 10 4a7 7 0 0 0 10 10",
   leave: "M10 4H5v16h5M10 12h10M16 8l4 4-4 4",
   close: "M6 6l12 12M18 6L6 18",
+  capacity: "M5 20v-8M12 20V4M19 20V9",
+  jobs: "M4 7l2 2 3-4M13 7h7M4 17l2 2 3-4M13 17h7",
+  protection: "M12 3l8 3c0 8-3 13-8 15-5-2-8-7-8-15z",
+  links: "M9 15l6-6M11 6l1-1a5 5 0 0 1 7 7l-1 1M13 18l-1 1a5 5 0 0 1-7-7l1-1",
+  connect: "M9 3v5M15 3v5M6 8h12v3a6 6 0 0 1-12 0zM12 17v4",
+  copy: "M9 9h11v11H9zM15 5V4H4v11h1",
+  details: "M12 3a9 9 0 1 0 .01 0M12 11v5M12 8h.01",
+  more: "M5 11a1 1 0 1 0 .01 0M12 11a1 1 0 1 0 .01 0M19 11a1 1 0 1 0 .01 0",
+  image: "M4 5h16v14H4zM4 16l5-5 5 5 2-2 4 4M15 9h.01",
+  audio: "M9 17V6l10-2v11M9 17a2 2 0 1 0 0 .01M19 15a2 2 0 1 0 0 .01",
+  video: "M4 5h16v14H4zM10 9l5 3-5 3z",
+  pdf: "M6 3h8l5 5v13H6zM9 12h7M9 16h7",
 };
 
 /**
@@ -106,17 +119,25 @@ export const errorBox = (error) =>
 /**
  * Shows a text for a moment, or an error until it is dismissed.
  * @param {unknown} message
+ * @param {() => unknown} [undo]
  */
-export function notify(message) {
+export function notify(message, undo) {
   const isError = message instanceof Error;
   const notice = h(
     `div.banner.row.${isError ? "bad" : "good"}`,
     {},
     h("span.grow", {}, isError ? message.message : message),
   );
+  if (undo)
+    notice.append(
+      button("Undo", () => {
+        notice.remove();
+        return undo();
+      }),
+    );
   notice.append(iconButton("close", "Dismiss", () => notice.remove()));
   document.getElementById("notices")?.append(notice);
-  if (!isError) setTimeout(() => notice.remove(), NOTICE_MS);
+  if (!isError) setTimeout(() => notice.remove(), undo ? UNDO_MS : NOTICE_MS);
 }
 
 /** @param {() => unknown} action */
@@ -138,60 +159,82 @@ export const button = (label, action, style = "") =>
 export const iconButton = (name, title, action) =>
   h("button.quiet", { type: "button", title, "aria-label": title, onclick: reporting(action) }, icon(name));
 
+/** @typedef {([unknown, string] | string)[]} Columns Each is a heading, or a heading and its cells' classes. */
+
+/** @param {Columns} columns */
+const withStyles = (columns) => columns.map((column) => (Array.isArray(column) ? column : [column, ""]));
+
 /**
- * @param {([unknown, string] | string)[]} columns a heading, or a heading and its cells' classes
+ * A narrow screen shows each cell with its heading.
+ * @param {Columns} columns
+ * @param {unknown[]} cells
+ */
+export const tableRow = (columns, cells) =>
+  h(
+    "tr",
+    {},
+    withStyles(columns).map(([heading, style], at) => {
+      const isLabelled = at > 0 && typeof heading === "string" && !["", "Actions"].includes(heading);
+      return h(`td.${style}`, { "data-label": isLabelled && heading }, cells[at]);
+    }),
+  );
+
+/**
+ * @param {Columns} columns
+ * @param {HTMLElement} body
+ * @param {string} [style]
+ */
+export function tableAround(columns, body, style = "stacking") {
+  const headings = withStyles(columns).map(([heading, style]) => h(`th.${style}`, { scope: "col" }, heading));
+  return h("div.scroll", {}, h(`table.${style}`, {}, h("thead", {}, h("tr", {}, headings)), body));
+}
+
+/**
+ * @param {Columns} columns
  * @param {unknown[][]} rows
  * @param {string} empty
  */
 export function table(columns, rows, empty) {
-  const all = columns.map((column) => (Array.isArray(column) ? column : [column, ""]));
-  const head = h(
-    "thead",
-    {},
-    h(
-      "tr",
-      {},
-      all.map(([heading, style]) => h(`th.${style}`, { scope: "col" }, heading)),
-    ),
-  );
   const body = h(
     "tbody",
     {},
-    rows.map((row) =>
-      h(
-        "tr",
-        {},
-        row.map((cell, at) => h(`td.${all[at][1]}`, {}, cell)),
-      ),
-    ),
+    rows.map((cells) => tableRow(columns, cells)),
   );
-  return rows.length ? h("div.scroll", {}, h("table", {}, head, body)) : h("p.empty", {}, empty);
+  return rows.length ? tableAround(columns, body) : h("p.empty", {}, empty);
 }
 
 /**
- * @param {Route} route
- * @param {{total: number, page: number, more?: boolean}} listing
+ * The end of a list, which loads more when it comes near the screen.
+ * @param {() => Promise<boolean>} load returns whether there is still more
  */
-export function pager({ page: name, path, options }, { total, page, more }) {
-  const offset = Number(options.offset ?? 0);
-  const to = (/** @type {string} */ label, /** @type {number} */ offset) =>
-    h("a.button", { href: link(name, path, { ...options, offset }) }, label);
-  const shown = h(
-    "span.faint",
-    {},
-    `${offset + 1} to ${Math.min(total, offset + page)} of ${more ? "more than " : ""}${total.toLocaleString()}`,
-  );
-  return (
-    (total > page || offset > 0) &&
-    h(
-      "div.row.end",
-      {},
-      shown,
-      offset > 0 && to("Previous", Math.max(0, offset - page)),
-      offset + page < total && to("Next", offset + page),
-    )
-  );
+export function continuation(load) {
+  const node = h("div.empty", {}, "Loading…");
+  const observer = new IntersectionObserver((seen) => seen.at(-1)?.isIntersecting && proceed(), {
+    rootMargin: "100% 0px",
+  });
+
+  async function proceed() {
+    observer.disconnect();
+    node.replaceChildren("Loading…");
+    try {
+      if (await load()) observer.observe(node);
+      else node.remove();
+    } catch (error) {
+      node.replaceChildren(errorBox(error), h("p", {}, button("Try again", proceed)));
+    }
+  }
+
+  observer.observe(node);
+  return node;
 }
+
+/**
+ * @param {number} number
+ * @param {string} noun
+ */
+export const count = (number, noun) => `${number.toLocaleString()} ${noun}${number === 1 ? "" : "s"}`;
+
+export const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) => open.close());
 
 /**
  * The page's heading, with a link for each folder of its path.
@@ -264,9 +307,16 @@ export function form(style, submit, ...content) {
 export function dialog(title, content, label, action) {
   const node = h("dialog", { "aria-label": title });
   const submit = async (/** @type {Fields} */ fields) => {
-    await action?.(fields);
-    node.close("done");
-    if (action) reload();
+    try {
+      await action?.(fields);
+      node.close("done");
+    } catch (error) {
+      if (node.open) throw error;
+      notify(error);
+    } finally {
+      // An action that fails may have done a part.
+      if (action) reload();
+    }
   };
   const buttons = h(
     "div.row.end",
