@@ -1,36 +1,45 @@
 // Uploads of chosen or dropped files and folders, with progress.
 
-import { CSRF_HEADER, contentUrl, encodePath, join, post } from "./api.js";
-import { bar, button, card, dialog, h, notify, reload, size } from "./ui.js";
+import { encodePath, join, post, statusOf } from "../api.js";
+import { bar, button, card, count, dialog, h, notify, reload, size } from "../ui.js";
+import { isTemporary, send } from "./transfer.js";
 
 /** @typedef {{name: string, file?: File}} Item A relative path. Without a file it is an empty folder. */
 
 const PARALLEL = 4;
+const NAMES_SHOWN = 10;
+let running = 0;
+
+export const isUploading = () => running > 0;
+addEventListener("beforeunload", (event) => isUploading() && event.preventDefault());
 
 /**
- * `fetch` reports no progress of an upload.
- * @param {string} url
- * @param {File} file
- * @param {AbortSignal} signal
- * @param {(bytes: number) => void} advance
- * @returns {Promise<XMLHttpRequest>}
+ * @param {number} total bytes
+ * @param {() => void} cancel
  */
-function put(url, file, signal, advance) {
-  const request = new XMLHttpRequest();
-  const abort = () => request.abort();
-  let sent = 0;
-  request.open("PUT", url);
-  request.setRequestHeader(CSRF_HEADER, "1");
-  request.upload.onprogress = ({ loaded }) => {
-    advance(loaded - sent);
-    sent = loaded;
+function showProgress(total, cancel) {
+  const progress = bar(0, total, "Upload");
+  const label = h("span.grow", { "aria-live": "off" }, "Uploading");
+  const box = card("", h("div.row", {}, label, button("Stop", cancel)), progress);
+  document.getElementById("notices")?.append(box);
+
+  const followFile = () => {
+    let counted = 0;
+    const advance = (/** @type {number} */ bytes) => {
+      progress.value += bytes - counted;
+      counted = bytes;
+      label.textContent = `Uploading: ${size(progress.value)} of ${size(total)}`;
+    };
+    return { advance, wait: (/** @type {string} */ cause) => (label.textContent = `Trying again. ${cause}`) };
   };
-  signal.addEventListener("abort", abort);
-  request.send(file);
-  return new Promise((resolve) => (request.onloadend = () => resolve(request))).finally(() =>
-    signal.removeEventListener("abort", abort),
-  );
+  return { followFile, remove: () => box.remove() };
 }
+
+/** @param {string[]} lines */
+const firstOf = (lines) =>
+  lines.length > NAMES_SHOWN
+    ? [...lines.slice(0, NAMES_SHOWN), `and ${lines.length - NAMES_SHOWN} more`]
+    : lines;
 
 /**
  * @param {string} dir
@@ -40,58 +49,43 @@ function put(url, file, signal, advance) {
 async function upload(dir, items, replace = false) {
   const stop = new AbortController();
   const total = items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0);
+  const progress = showProgress(total, () => stop.abort(new Error("Stopped.")));
   const queue = items.values();
-  const progress = bar(0, total, "Upload");
-  const label = h("span.grow", {}, "Uploading");
-  const box = card(
-    "",
-    h(
-      "div.row",
-      {},
-      label,
-      button("Cancel", () => stop.abort()),
-    ),
-    progress,
-  );
   const /** @type {Item[]} */ existing = [];
   const /** @type {string[]} */ failures = [];
-  let done = 0;
 
-  const advance = (/** @type {number} */ bytes) =>
-    (label.textContent = `Uploading: ${size((progress.value += bytes))} of ${size(total)}`);
-  const send = async (/** @type {Item} */ item) => {
-    const path = join(dir, encodePath(item.name));
-    if (!item.file) return post("mkdir", { path, parents: true });
-    // Asking first saves sending a large file twice.
-    if (!replace && (await fetch(contentUrl({ path }), { method: "HEAD" })).ok) return existing.push(item);
-    const { status, responseText } = await put(
-      contentUrl({ path, replace }),
-      item.file,
-      stop.signal,
-      advance,
-    );
-    if (status !== 200) throw new Error(responseText || "The upload was interrupted.");
-    return done++;
+  const sendItem = async (/** @type {Item} */ { name, file }) => {
+    const path = join(dir, encodePath(name));
+    stop.signal.throwIfAborted();
+    if (file) await send({ file, path, replace, signal: stop.signal, ...progress.followFile() });
+    else await post("mkdir", { path, parents: true });
   };
   const work = async () => {
     for (const item of queue)
-      if (!stop.signal.aborted)
-        await send(item).catch((error) => failures.push(`${item.name}: ${error.message}`));
+      await sendItem(item).catch((error) => {
+        if (statusOf(error) === 409 && !replace) existing.push(item);
+        else failures.push(`${item.name}: ${error.message}`);
+        if (statusOf(error) === 401 || (item.file && isTemporary(error))) stop.abort(error);
+      });
   };
 
-  const warn = (/** @type {Event} */ event) => event.preventDefault();
-  document.getElementById("notices")?.append(box);
-  addEventListener("beforeunload", warn);
+  running++;
   await Promise.all(Array.from({ length: PARALLEL }, work));
-  removeEventListener("beforeunload", warn);
-  box.remove();
+  running--;
+  progress.remove();
 
-  if (done) notify(`Uploaded ${done} ${done === 1 ? "file" : "files"}.`);
-  if (failures.length) notify(new Error(`${failures.length} not uploaded. ${failures[0]}`));
+  const done = items.length - failures.length - existing.length;
+  if (done) notify(`Uploaded ${count(done, "item")}.`);
+  if (failures.length)
+    notify(new Error([`${failures.length} not uploaded.`, ...firstOf(failures)].join("\n")));
   reload();
 
-  const more = existing.length > 1 ? ` and ${existing.length - 1} more` : "";
-  if (existing.length && (await dialog("Replace existing files?", existing[0].name + more, "Replace")))
+  const names = h(
+    "div",
+    {},
+    firstOf(existing.map(({ name }) => name)).map((name) => h("p", {}, name)),
+  );
+  if (existing.length && (await dialog("Replace existing files?", names, "Replace")))
     await upload(dir, existing, true);
 }
 
