@@ -1,0 +1,177 @@
+// What can be done with one entry, or with several.
+
+import { share } from "../access/links.js";
+import { contentUrl, decodePath, encodePath, get, join, parent, post, query, request } from "../api.js";
+import { showHistory } from "../history.js";
+import { trashTime } from "../storage.js";
+import { button, count, dialog, h, icon, notify, reload } from "../ui.js";
+import { details } from "./details.js";
+import { folderPicker, nameField } from "./picker.js";
+
+/** @import { Deleted, Entry } from "../responses.js" */
+/** @typedef {{writable: boolean, snapshot: boolean, readOnly: boolean}} Rights In the open folder. */
+/** @typedef {{icon: string, label: string, run: () => unknown}} Action */
+
+/** Below the gateway's limits, to leave room for the rest of the request. */
+const FORM_BYTES_MAX = 60_000;
+const URL_BYTES_MAX = 28_000;
+
+/** @param {Entry[]} entries */
+const subject = (entries) => (entries.length === 1 ? entries[0].name : count(entries.length, "item"));
+
+/**
+ * The parameters that name some entries.
+ * @param {Entry[]} entries
+ */
+function selection(entries, bytesMax = FORM_BYTES_MAX) {
+  let path = parent(entries[0].path);
+  while (!entries.every((entry) => entry.path.startsWith(join(path, "")))) path = parent(path);
+
+  const values = { path, name: entries.map((entry) => entry.path.slice(join(path, "").length)) };
+  if (query(values).length > bytesMax)
+    throw new Error("Too many items at once. Select fewer, or their folder.");
+  return values;
+}
+
+/**
+ * The browser's downloads would not show the cause of a refusal.
+ * @param {string} url
+ */
+async function save(url) {
+  await request(url, { method: "HEAD" }).catch(async () => (await request(url)).body?.cancel());
+  h("a", { href: url, download: "" }).click();
+}
+
+/** @param {string} path */
+export const downloadFolder = (path) => save(`/api/zip?${query({ path })}`);
+
+/** @param {Entry[]} entries */
+function download(entries) {
+  const [{ dir, path }] = entries;
+  if (entries.length > 1) return save(`/api/zip?${query(selection(entries, URL_BYTES_MAX))}`);
+  return dir ? downloadFolder(path) : save(contentUrl({ path }));
+}
+
+/** @param {Entry} entry */
+const rename = ({ name, path }) =>
+  dialog(
+    `Rename ${name}`,
+    nameField("New name", name),
+    "Rename",
+    (fields) =>
+      fields.name === name || post("move", { path, to: join(parent(path), encodePath(fields.name)) }),
+  );
+
+/** @param {Entry[]} entries */
+function move(entries) {
+  const values = selection(entries);
+  return dialog(`Move ${subject(entries)}`, folderPicker(values.path), "Move here", async ({ to }) => {
+    await post("move-entries", { ...values, to });
+    notify(`Moved ${subject(entries)} to ${decodePath(to)}.`);
+  });
+}
+
+/** @param {Entry[]} entries */
+function copy(entries) {
+  const values = selection(entries);
+  const live = values.path.replace(/\/\.snapshots(\/.*)?$/, "") || "/";
+  return dialog(`Copy ${subject(entries)}`, folderPicker(live), "Copy here", async ({ to }) => {
+    const { skipped } = await post("copy-entries", { ...values, to });
+    notify(`Copied ${subject(entries)} to ${decodePath(to)}.`);
+    if (skipped)
+      notify(new Error(`The copy lacks ${count(skipped, "special file")}, such as pipes or devices.`));
+  });
+}
+
+/** @param {Deleted[]} deleted */
+async function undo(deleted) {
+  const /** @type {Error[]} */ failures = [];
+  for (const { path, tree } of deleted)
+    await post("restore-trash", { path, tree: Number(tree) }).catch((error) => failures.push(error));
+  reload();
+
+  const done = `Restored ${count(deleted.length - failures.length, "item")}`;
+  notify(
+    failures.length ? new Error(`${done} of ${deleted.length} in full. ${failures[0].message}`) : `${done}.`,
+  );
+}
+
+/**
+ * What the trash will do with the entries. Each folder can have its own setting.
+ * @param {Entry[]} entries
+ */
+async function outlook(entries) {
+  const folders = new Set(entries.map(({ dir, path }) => (dir ? path : parent(path))));
+  const times = [...folders].map((path) =>
+    get("storage", { path }).then(
+      ({ trash }) => trash,
+      () => NaN,
+    ),
+  );
+  const shortest = Math.min(...(await Promise.all(times)));
+
+  if (Number.isNaN(shortest))
+    return h("div.banner.warn", {}, "Whether the trash is on here could not be found out.");
+  if (shortest === 0) return h("div.banner.warn", {}, "The trash is off here. This cannot be undone.");
+  const exception = entries.some(({ dir }) => dir) ? ", unless a folder inside has its own setting" : "";
+  return `The trash keeps deleted files for ${trashTime(shortest)}${exception}.`;
+}
+
+/** @param {Entry[]} entries */
+async function remove(entries) {
+  const values = selection(entries);
+  return dialog(`Delete ${subject(entries)}?`, await outlook(entries), "Delete", async () => {
+    const deleted = await post("delete-entries", values);
+    const kept = deleted.filter(({ tree }) => tree !== null);
+    const missing = deleted.length - kept.length;
+
+    const warning = missing
+      ? ` Your trash does not have ${deleted.length > 1 ? `${missing} of them` : "it"}.`
+      : "";
+    notify(`Deleted ${subject(entries)}.${warning}`, kept.length ? () => undo(kept) : undefined);
+  });
+}
+
+/**
+ * @param {Entry[]} entries
+ * @param {Rights} rights
+ * @returns {Action[]}
+ */
+export function actionsFor(entries, { writable, snapshot, readOnly }) {
+  const one = entries.length === 1 && entries[0];
+  return [
+    { icon: "download", label: "Download", run: () => download(entries) },
+    one && !one.dir && { icon: "share", label: "Share", run: () => share(one) },
+    one && writable && { icon: "rename", label: "Rename", run: () => rename(one) },
+    !readOnly && { icon: "copy", label: "Copy", run: () => copy(entries) },
+    writable && { icon: "move", label: "Move", run: () => move(entries) },
+    one &&
+      !snapshot && {
+        icon: "history",
+        label: one.dir ? "Snapshots" : "Versions",
+        run: () => showHistory(one.path, !readOnly),
+      },
+    one && { icon: "details", label: "Details", run: () => details(one) },
+    writable && { icon: "trash", label: "Delete", run: () => remove(entries) },
+  ].filter((action) => action !== false);
+}
+
+/** @param {Action} action */
+export const actionButton = (action) => button([icon(action.icon), action.label], action.run);
+
+/**
+ * Opens a menu below a button, or as near to it as the window allows.
+ * @param {HTMLElement} anchor
+ * @param {Action[]} actions
+ */
+export function showMenu(anchor, actions) {
+  const menu = h("dialog.menu", { "aria-label": "Actions" }, actions.map(actionButton));
+  menu.addEventListener("click", () => menu.close(), { capture: true });
+  menu.onclose = () => menu.remove();
+  document.body.append(menu);
+  menu.showModal();
+
+  const { right, bottom } = anchor.getBoundingClientRect();
+  menu.style.left = `${Math.max(0, right - menu.offsetWidth)}px`;
+  menu.style.top = `${Math.max(0, Math.min(bottom, innerHeight - menu.offsetHeight))}px`;
+}
