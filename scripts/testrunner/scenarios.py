@@ -30,6 +30,8 @@ FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "m
 FULL_ONLY |= {"engines/scripts"}
 # It starts a Kubernetes.
 FULL_ONLY |= {"kubernetes/cluster"}
+# It needs an audit log that is larger than all buffers.
+FULL_ONLY |= {"console/long_export"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
 # In the gate this part has only one test.
@@ -48,6 +50,7 @@ FULL_TIMEOUTS = {
 
 PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1", "grpcio==1.86.1"]
 PYTHON_PACKAGES += ["pyyaml==6.0.5"]
+AXE = ["axe-core@4.11.0"]
 PACKAGES = {
     "fusermount3": "fuse3",
     "sqlite3": "sqlite3",
@@ -88,7 +91,8 @@ EXTRA_PACKAGES = {
     "gateway/webdav": {"litmus": "litmus"},
     "gateway/failures": {"rclone": "rclone"},
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
-    "gateway/console": {"chromium": "chromium"},
+    "console": {"chromium": "chromium", "unzip": "unzip"},
+    "console/access_pages": {"aws": "awscli", "rclone": "rclone"},
     "history/snapshot_mounts": {"restic": "restic"},
     "history/versions": {"vim": "vim", "git": "git"},
     "history/wrong_clock": {"faketime": "faketime"},
@@ -212,6 +216,9 @@ def part(name: str, env: dict[str, str], *, full: bool) -> Part:
         load = FULL_LOADS.get(name, max(load, LEAST_FULL_LOAD))
     if is_script(name):
         return Part(name, files, timeout=timeout, load=load, own_network=family(name) == "cluster", env=env)
+
+    if family(name) == "console":
+        env = env | {"DFS_AXE": str(tools.npm_packages(AXE) / "axe-core/axe.min.js")}
 
     workers = FULL_WORKERS if full else WORKERS
     parallel = [f"--numprocesses={workers[name]}"] if name in workers else []

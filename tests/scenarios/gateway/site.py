@@ -87,7 +87,7 @@ class User:
     def dav(self, method, path, body=None, **headers):
         return request(method, os.environ["DFS_WEBDAV_URL"] + path, body, self.basic | headers)
 
-    def api(self, method, call, **values):
+    def api(self, method, call, body=None, **values):
         url = os.environ["DFS_CONSOLE_URL"] + "/api/"
         headers = {"X-DFS-Console": "1"}
         if not self.cookie:
@@ -96,11 +96,11 @@ class User:
                 .headers["Set-Cookie"]
                 .split(";")[0]
             )
-        form = urllib.parse.urlencode(values)
+        form = urllib.parse.urlencode(values, doseq=True)
         return request(
             method,
             f"{url}{call}?{form}",
-            None if method == "GET" else form,
+            None if method == "GET" else body or form,
             headers | {"Cookie": self.cookie},
         )
 

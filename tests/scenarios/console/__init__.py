@@ -1,0 +1,1 @@
+"""The console: its calls, and its pages in headless Chromium."""
