@@ -1,0 +1,1 @@
+"""The console's benchmark: scripts/bench --console."""
