@@ -3,10 +3,19 @@
 /** @import { Commands, Queries } from "./responses.js" */
 /** @typedef {Record<string, string | string[] | number | boolean | undefined>} Values */
 
-export const CSRF_HEADER = "X-DFS-Console";
+const IDENTITY_HEADER = "X-DFS-Identity";
+/** @type {Record<string, string>} Those of every request. */
+export const HEADERS = { "X-DFS-Console": "1" };
 const ENCODED = ["path", "to", "id", "after"];
 const TIMEOUT_MS = 600_000;
 const NO_ANSWER = "The gateway does not answer.";
+
+/**
+ * Makes the gateway refuse this page's requests under any other identity. False: it has another one already.
+ * @param {string} name
+ */
+export const bindIdentity = (name) =>
+  (HEADERS[IDENTITY_HEADER] ??= encodeURIComponent(name)) === encodeURIComponent(name);
 
 /** @param {string} text */
 export const encodePath = (text) => text.split("/").map(encodeURIComponent).join("/");
@@ -63,10 +72,13 @@ export const statusOf = (error) => error?.status;
  * @param {RequestInit} [options]
  */
 export async function request(url, options) {
-  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS), ...options }).catch(() => {
-    const doubt = options?.method === "POST" ? " The action may have been carried out, or part of it." : "";
-    throw new Failure(0, NO_ANSWER + doubt);
-  });
+  const headers = { ...(!url.startsWith("/api/session") && HEADERS), ...options?.headers };
+  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS), ...options, headers }).catch(
+    () => {
+      const doubt = options?.method === "POST" ? " The action may have been carried out, or part of it." : "";
+      throw new Failure(0, NO_ANSWER + doubt);
+    },
+  );
   if (response.status === 401 && url !== "/api/sign-in") dispatchEvent(new Event("signed-out"));
   if (!response.ok) throw new Failure(response.status, await response.text());
   return response;
@@ -87,7 +99,7 @@ export const get = async (name, values = {}) => (await request(`/api/${name}?${q
  * @returns {Promise<Commands[Name]>}
  */
 export const post = async (name, values = {}) => {
-  const options = { method: "POST", headers: { [CSRF_HEADER]: "1" }, body: query(values) };
+  const options = { method: "POST", body: query(values) };
   return (await request(`/api/${name}`, options)).json();
 };
 

@@ -1,7 +1,7 @@
 // Sign-in, navigation and the theme. A page's address is `#PAGE/PATH?OPTIONS`.
 
 import { adminPages, userPages } from "./access/pages.js";
-import { post, statusOf } from "./api.js";
+import { bindIdentity, post, statusOf } from "./api.js";
 import { files } from "./files/page.js";
 import { space } from "./files/space.js";
 import { outage, pages as operations, sessionOrOutage } from "./operations/pages.js";
@@ -70,6 +70,8 @@ async function show() {
   try {
     user = await sessionOrOutage();
     signal.throwIfAborted();
+    if (!bindIdentity(user.name)) return location.assign("/");
+
     /** @type {Record<string, (route: Route) => Promise<Node>>} */
     const pages = {
       files,

@@ -23,6 +23,7 @@ call "$CONSOLE/api/files?path=/my%20notes"
 ```
 
 * POST takes its parameters as a form, GET and PUT in the query. POST and PUT need the header `X-DFS-Console`.
+* With the header `X-DFS-Identity: NAME`, a call gets status 412 if the session is another identity's.
 * A boolean is on if it is present, unless its value is `false`, `0`, `no` or `off`.
 * A name need not be UTF-8, so the `path` of an entry is percent-encoded. Send it back as it is.
 * Sizes are in bytes, and points in time in milliseconds since 1970.

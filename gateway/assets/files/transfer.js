@@ -1,6 +1,6 @@
 // Sends one file. A large one goes in pieces, and continues where an earlier attempt has stopped.
 
-import { CSRF_HEADER, Failure, contentUrl, get, query, statusOf } from "../api.js";
+import { Failure, HEADERS, contentUrl, get, query, statusOf } from "../api.js";
 
 /**
  * @typedef {object} Transfer
@@ -38,7 +38,7 @@ async function put(url, data, signal, advance) {
   let stall = setTimeout(abort, STALL_MS);
 
   request.open("PUT", url);
-  request.setRequestHeader(CSRF_HEADER, "1");
+  for (const [name, value] of Object.entries(HEADERS)) request.setRequestHeader(name, value);
   request.upload.onprogress = ({ loaded }) => {
     clearTimeout(stall);
     stall = setTimeout(abort, STALL_MS);

@@ -9,9 +9,13 @@ use dfs_client::v1::Role;
 use dfs_client::{Admin, Cred, FileSystem, FsResult, Inode};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
+use percent_encoding::percent_decode;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::sync::Arc;
+
+/// The name that the page shows. A browser's tabs share one cookie, so another may have replaced the session.
+const EXPECTED_HEADER: &str = "x-dfs-identity";
 
 /// Extracting it checks the session cookie.
 pub struct User {
@@ -25,6 +29,13 @@ impl FromRequestParts<()> for User {
     async fn from_request_parts(head: &mut Parts, (): &()) -> Result<Self, Failure> {
         let caller: &Arc<Caller> = head.extensions.get().expect("set before routing");
         let (tenant, _) = session::authenticate(caller, &head.headers).await?;
+
+        let expected = head.headers.get(EXPECTED_HEADER).map(|name| percent_decode(name.as_bytes()));
+        if expected.is_some_and(|name| name.ne(tenant.delegation.identity.name.bytes())) {
+            let line = "This browser is now signed in as someone else. Reload the page.";
+            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, line));
+        }
+
         Ok(Self { fs: tenant.fs().await?.clone(), tenant })
     }
 }

@@ -153,6 +153,19 @@ def test_deletes_are_undone_and_the_trash_is_emptied(home, own):
     expect(own.get_by_text("The trash is empty.")).to_be_visible()
 
 
+def test_a_tab_does_not_act_as_whoever_signs_in_next(site, home, own, admin):
+    plant(home, "notes")
+    (site.top / "notes").touch()
+    own.reload()
+    click(row(own, "notes"), "Delete")
+    expect(own.get_by_role("dialog")).to_be_visible()
+
+    assert own.request.post("/api/sign-in", form=admin.keys, headers={"X-DFS-Console": "1"}).ok
+    click(own.get_by_role("dialog"), "Delete")
+    expect(own.get_by_role("link", name="Identities")).to_be_visible()
+    assert (site.top / "notes").exists()
+
+
 def test_previews_show_files_and_run_none(home, own):
     (home / "1.svg").write_text(SVG)
     (home / "2.html").write_text(SCRIPT, encoding="utf-16")
