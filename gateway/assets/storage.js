@@ -39,7 +39,7 @@ export const setPolicy = (path, isFolder = true) =>
   dialog(
     `Policy of ${decodePath(path)}`,
     [
-      isFolder && "New files in this folder inherit it. ",
+      isFolder && "What is created directly in this folder inherits it. ",
       "An empty field stays as it is.",
       field("Replicas", "replicas", { placeholder: "0 for the cluster's default" }),
       field("Minimum durable copies", "min_replicas", { placeholder: "0 for the cluster's default" }),
@@ -52,6 +52,9 @@ export const setPolicy = (path, isFolder = true) =>
           pattern: " *(0|.*[A-Za-z]) *",
           title: "A time with a unit, such as 7d",
         }),
+      isFolder &&
+        field("Also change the files and folders that are in it", "recursive", { type: "checkbox" }),
+      h("div.banner.warn", {}, "A lower number of versions deletes a file's older ones for good."),
     ],
     "Save",
     (fields) => post("policy", { path, ...fields }),
@@ -103,11 +106,11 @@ export async function storage(route) {
       tile("Replicas", policy.replicas || "default"),
       tile("Minimum durable copies", policy.min_replicas || "default"),
       policy.erasure && tile("Erasure code", policy.erasure),
-      tile("Versions", policy.versions || "off"),
+      tile("Versions", policy.versions || "off", "of new files here"),
       tile("Trash", trashTime(policy.trash)),
     ),
     card(
-      "Quotas",
+      "Folder quotas",
       table(
         ["Folder", "Size", ["Entries", "optional"], ["Actions", "right"]],
         rows,

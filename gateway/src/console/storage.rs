@@ -1,15 +1,18 @@
 //! A folder's quotas, and the policy that its new files inherit.
 
 use super::api::Api;
+use super::files::{Node, Walk, at, is_shown};
 use super::messages::{Form, Json, PathRequest, Reply, text};
 use super::request::{Seconds, Size, request};
 use super::user::User;
 use crate::files::join;
 use crate::http::{self, Failure, Field};
+use crate::sorted_dirs::PARALLEL;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{ErasurePolicy, Quota, SetAttr, SetTrash, TreeUsage};
 use dfs_client::{Attr, FsResult, Inode};
+use futures::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -109,8 +112,10 @@ request! {
         erasure: Field<ErasurePolicy>,
         /// How long a folder's trash keeps files, such as `7d`. 0: not at all.
         trash: Field<Seconds>,
-        /// How many versions of a file are kept.
+        /// How many versions of a file are kept. Any further ones are deleted.
         versions: Field<u32>,
+        /// Also changes the files and folders below it. The time in the trash always applies to them.
+        recursive: bool,
     }
 }
 
@@ -180,7 +185,37 @@ pub async fn set_policy(user: User, Form(request): Form<PolicyRequest>) -> Reply
             return Err(Failure::from(error).after(undo(&inode, &steps[..taken]).await));
         }
     }
+
+    if request.recursive && inode.is_dir() {
+        let inherited: Vec<_> = [redundancy, versions].into_iter().flatten().collect();
+        let mut changed = 0;
+        let result = apply_below(Node { path: request.path, inode }, &inherited, &mut changed).await;
+        let done = format!("Only the folder and {changed} of the entries below it have the whole policy.");
+        result.map_err(|error| Failure::from(error).after(done))?;
+    }
     Ok(Json(()))
+}
+
+async fn apply_below(top: Node, steps: &[Step], changed: &mut usize) -> FsResult<()> {
+    let mut walk = Walk::of(top);
+    while let Some(page) = walk.next().await? {
+        for nodes in page.nodes(is_shown).await?.chunks(PARALLEL) {
+            let results = join_all(nodes.iter().map(|node| apply(node, steps))).await;
+            *changed += results.iter().flatten().count();
+            for (node, result) in nodes.iter().zip(results) {
+                result?;
+                walk.enter(node);
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn apply(node: &Node, steps: &[Step]) -> FsResult<()> {
+    for step in steps {
+        step.take(&node.inode).await.map_err(at(&node.path))?;
+    }
+    Ok(())
 }
 
 /// Says what stays changed.

@@ -95,6 +95,13 @@ def test_an_action_that_stops_halfway_says_what_it_has_done(site, home, user):
     assert tree(home / "to") == ["first", "second", "x"]
 
 
+def test_a_policy_can_reach_existing_files(home, user):
+    plant(home, "a/file")
+    ok(user, "POST", "policy", path="/", versions=5, recursive=True)
+    (home / "a/file").write_text("x")
+    assert [one["size"] for one in ok(user, "GET", "history", path="/a/file")["entries"]] == [1, 6]
+
+
 def test_errors_name_their_cause_once(home, user):
     plant(home, "a", "b")
     assert refusal(user, "GET", "files", path="/absent") == 'Not found: "/absent"'

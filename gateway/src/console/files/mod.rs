@@ -19,6 +19,7 @@ mod zip;
 
 pub use create::check_new_path;
 pub use selection::check_unused;
+pub use walk::{Node, Walk, at, is_shown};
 
 use super::api::Api;
 use super::content;
