@@ -23,7 +23,14 @@ export async function historyOf(path, writable) {
       .then(closeDialogs)
       .then(() => notify(done));
   const effect = dir
-    ? "Changed and deleted files return to their state in the snapshot. Newer files stay."
+    ? [
+        "Changed and deleted files return to their state in the snapshot. Newer files stay.",
+        h(
+          "div.banner.warn",
+          {},
+          "Owners and permissions return too. A folder that was made private since then opens again, with its newer files.",
+        ),
+      ]
     : "The current content is kept as a version.";
   const rows = entries.map(({ id, name, created, locked_until: locked, size: bytes }) => [
     dir

@@ -59,7 +59,8 @@ const rename = ({ name, path }) =>
     nameField("New name", name),
     "Rename",
     (fields) =>
-      fields.name === name || post("move", { path, to: join(parent(path), encodePath(fields.name)) }),
+      fields.name === name.replace(/[\r\n]/g, "") ||
+      post("move", { path, to: join(parent(path), encodePath(fields.name)) }),
   );
 
 /** @param {Entry[]} entries */
@@ -90,10 +91,8 @@ async function undo(deleted) {
     await post("restore-trash", { path, tree: Number(tree) }).catch((error) => failures.push(error));
   reload();
 
-  const done = `Restored ${count(deleted.length - failures.length, "item")}`;
-  notify(
-    failures.length ? new Error(`${done} of ${deleted.length} in full. ${failures[0].message}`) : `${done}.`,
-  );
+  if (!failures.length) return notify(`Restored ${count(deleted.length, "item")}.`);
+  notify(new Error(`${failures.length} of ${deleted.length} did not return whole. ${failures[0].message}`));
 }
 
 /**

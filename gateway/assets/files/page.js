@@ -67,7 +67,7 @@ async function folder(route, first) {
     {},
     !isUploading() && first.uploads.map((upload) => unfinished(upload, first.writable)),
     h("small", {}, count(first.total, "item")),
-    first.total ? list.node : card("", h("p.empty", {}, "This folder is empty.")),
+    first.total ? list.node : card("", h("p.empty", {}, "No files or folders here.")),
     list.load && continuation(async () => list.load?.() ?? false),
     list.toolbar,
   );
