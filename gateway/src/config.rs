@@ -196,7 +196,7 @@ impl Config {
 
             match (parsed.scheme_str(), parsed.authority()) {
                 (Some(scheme @ ("http" | "https")), Some(host)) if is_origin => {
-                    *url = Some(format!("{scheme}://{host}"))
+                    *url = Some(format!("{scheme}://{host}"));
                 }
                 _ => return Err(ConfigError::Url { setting, text }),
             }

@@ -37,8 +37,8 @@ def type_of(schema: Object | bool) -> str:
             return " | ".join(map(json.dumps, values))
         case {"const": value}:
             return json.dumps(value)
-        case {"type": [*kinds], **rest}:
-            return " | ".join(type_of(rest | {"type": kind}) for kind in kinds)
+        case {"type": [*kinds]} if isinstance(schema, dict):
+            return " | ".join(type_of(schema | {"type": kind}) for kind in kinds)
         case {"type": "array", "items": items}:
             return f"({type_of(items)})[]" if " " in type_of(items) else f"{type_of(items)}[]"
         case {"type": "object", "additionalProperties": values}:

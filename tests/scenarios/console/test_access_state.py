@@ -90,4 +90,4 @@ def test_no_mount_credential_escapes_an_alert(sandbox):
     assert b"intrusion alert" in send(user, "POST", "create-mount-credential", label="pc").data
 
     wait_for("the identity is read-only", lambda: user.dav("PUT", "/new", b"").status == 403)
-    site.refused(1, "[Rr]ead.only", "--credential", credential, "mkdir", "/made")
+    site.refused(1, "an alert has made this identity read-only", "--credential", credential, "mkdir", "/made")

@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_password_is_everything_after_the_first_colon() {
         let read = |scheme, pair| {
-            basic_password(&headers(&format!("authorization: {scheme} {}", BASE64_STANDARD.encode(pair))))
+            basic_password(&headers(format!("authorization: {scheme} {}", BASE64_STANDARD.encode(pair))))
         };
         assert_eq!(read("Basic", "guest: a:é"), Some(" a:é".into()));
         assert_eq!(read("basic", ":a"), Some("a".into()));
