@@ -36,14 +36,20 @@ const row = (record) => [
 /**
  * @param {Audit} page
  * @param {Values} filters
+ * @param {HTMLFormElement} search
  */
-function results({ records, total, offset, older, newer, recording }, filters) {
+function results({ records, total, offset, older, newer, recording }, filters, search) {
   const turn = (/** @type {string} */ label, /** @type {string | null} */ cursor) =>
     cursor && h("a.button", { href: link("audit", "/", { ...filters, cursor }) }, label);
   const title = records.length
     ? `${offset + 1} to ${offset + records.length} of ${total.toLocaleString()}`
     : "Events";
   const download = h("a.button", { href: `/api/audit.csv?${query(filters)}`, download: "" }, "Export CSV");
+  download.onclick = () => {
+    const typed = /** @type {Values} */ (Object.fromEntries(new FormData(search)));
+    download.href = `/api/audit.csv?${query(typed)}`;
+    return search.reportValidity();
+  };
 
   return [
     !recording && h("div.banner.warn", {}, "Nothing new is recorded: see audit.enabled in master.toml."),
@@ -68,14 +74,19 @@ export async function audit({ options, signal }) {
     "row",
     (fields) =>
       location.hash === link("audit", "/", fields) ? reload() : location.assign(link("audit", "/", fields)),
-    field("Path", "below", { value: below, placeholder: "/" }),
+    field("Path", "below", {
+      value: below,
+      placeholder: "/",
+      pattern: "/.*",
+      title: "A path that begins with /",
+    }),
     field("Identity", "identity", { value: identity, size: 14 }),
-    field("Operation", "op", { value: op, size: 12 }),
+    field("Operation", "op", { value: op, size: 12, placeholder: "as in unlink" }),
     field("Within", "since", { value: since, size: 6, placeholder: "any time" }),
     h("button.primary", {}, "Search"),
     field("Each step of uploads", "raw", { type: "checkbox", checked: Boolean(raw) }),
   );
 
-  const load = async () => results(await get("audit", { ...filters, cursor, limit: PAGE }), filters);
+  const load = async () => results(await get("audit", { ...filters, cursor, limit: PAGE }), filters, search);
   return livePage("Audit", signal, card("", search), live("the audit log", signal, load, null));
 }

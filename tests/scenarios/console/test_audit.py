@@ -127,4 +127,9 @@ def test_the_page_turns_and_exports_text(site, home, page):
     rows = list(csv.DictReader(io.StringIO(download.value.path().read_text("utf-8-sig"))))
     assert len(rows) == 60
     assert rows[2]["detail"] == "'=1+1"
+
+    page.get_by_label("Operation").fill("create_snapshot")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Export CSV").click()
+    assert len(download.value.path().read_text().splitlines()) == 2
     assert rows[-2]["path"] == f'/{home.name}/é",\\n=1'
