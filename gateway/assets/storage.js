@@ -46,7 +46,7 @@ export const setPolicy = (path, isFolder = true) =>
       field("Erasure code", "erasure", { placeholder: "such as 4+2; off for replicas" }),
       field("Versions of each file", "versions", { placeholder: "0 for none" }),
       isFolder &&
-        field("Time in the trash", "trash", {
+        field("Time in the trash, always for everything below", "trash", {
           placeholder: "such as 7d; 0 for no trash",
           // The call takes a bare number as seconds, and a person means days.
           pattern: " *(0|.*[A-Za-z]) *",

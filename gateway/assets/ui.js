@@ -325,6 +325,8 @@ export function dialog(title, content, label, action) {
     label && h("button.primary", {}, label),
   );
   node.append(form("stack", submit, h("h2", {}, title), content, buttons));
+  // Over another page, its question would seem to be about that one.
+  if (action) addEventListener("hashchange", () => node.close(), { once: true });
   document.body.append(node);
   node.showModal();
   return new Promise((resolve) =>

@@ -4,7 +4,7 @@ import { share } from "../access/links.js";
 import { contentUrl, decodePath, encodePath, get, join, parent, post, query, request } from "../api.js";
 import { showHistory } from "../history.js";
 import { trashTime } from "../storage.js";
-import { button, count, dialog, h, icon, notify, reload } from "../ui.js";
+import { bar, button, card, count, dialog, h, icon, notify, reload } from "../ui.js";
 import { details } from "./details.js";
 import { folderPicker, nameField } from "./picker.js";
 
@@ -87,12 +87,27 @@ function copy(entries) {
 /** @param {Deleted[]} deleted */
 async function undo(deleted) {
   const /** @type {Error[]} */ failures = [];
-  for (const { path, tree } of deleted)
+  const progress = bar(0, deleted.length, "Restore");
+  const box = card("", "Restoring. Keep this page open.", progress);
+  const warn = (/** @type {Event} */ event) => event.preventDefault();
+  document.getElementById("notices")?.append(box);
+  addEventListener("beforeunload", warn);
+
+  for (const { path, tree } of deleted) {
     await post("restore-trash", { path, tree: Number(tree) }).catch((error) => failures.push(error));
+    progress.value++;
+  }
+
+  removeEventListener("beforeunload", warn);
+  box.remove();
   reload();
 
   if (!failures.length) return notify(`Restored ${count(deleted.length, "item")}.`);
-  notify(new Error(`${failures.length} of ${deleted.length} did not return whole. ${failures[0].message}`));
+  notify(
+    new Error(
+      `${failures.length} of ${deleted.length} did not return whole. The first: ${failures[0].message}`,
+    ),
+  );
 }
 
 /**

@@ -2,9 +2,9 @@
 
 import { decodePath, get, post } from "../api.js";
 import { setPolicy, trashTime } from "../storage.js";
-import { button, closeDialogs, dialog, field, h, notify, size, time } from "../ui.js";
+import { button, dialog, field, h, notify, size, time } from "../ui.js";
 
-/** @import { Entry } from "../responses.js" */
+/** @import { Entry, Properties } from "../responses.js" */
 
 /**
  * Checkboxes and an octal number, which follow each other.
@@ -44,10 +44,12 @@ function modeEditor(mode, isFolder) {
   return { octal, groups };
 }
 
-/** @param {Entry} entry */
-export async function details(entry) {
+/**
+ * @param {Entry} entry
+ * @param {Properties} known
+ */
+async function describe(entry, known) {
   const { path, dir } = entry;
-  const known = await get("properties", { path });
   const trash =
     dir &&
     (await get("storage", { path }).then(
@@ -66,20 +68,23 @@ export async function details(entry) {
     Versions: known.versions || "off",
     Trash: trash,
   }).filter(([, value]) => value);
+  return facts.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
+}
+
+/** @param {Entry} entry */
+export async function details(entry) {
+  const { path, dir } = entry;
+  const known = await get("properties", { path });
+  const facts = h("dl.facts", {}, await describe(entry, known));
   const changePolicy = async () => {
-    closeDialogs();
     await setPolicy(path, dir);
-    await details(entry);
+    facts.replaceChildren(...(await describe(entry, await get("properties", { path }))));
   };
 
   const { octal, groups } = modeEditor(known.mode, dir);
   const id = { required: true, pattern: "[0-9]+", inputmode: "numeric", title: "A number" };
   const content = [
-    h(
-      "dl.facts",
-      {},
-      facts.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
-    ),
+    facts,
     known.changeable && h("div", {}, button("Change policy", changePolicy)),
     h(
       "fieldset.thirds",

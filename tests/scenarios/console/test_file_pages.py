@@ -134,7 +134,12 @@ def test_deletes_are_undone_and_the_trash_is_emptied(home, own):
     submit(own, "Delete")
     assert tree(home) == []
 
+    held = []
+    own.route("**/api/restore-trash", lambda route: route.continue_() if held else held.append(route))
     click(own, "Undo")
+    expect(own.get_by_text("Keep this page open")).to_be_visible()
+    assert not own.evaluate("dispatchEvent(new Event('beforeunload', { cancelable: true }))")
+    wait_for("the request is held", lambda: own.wait_for_timeout(10) or held)[0].continue_()
     expect(row(own, "folder")).to_be_visible()
     assert tree(home) == before
 
@@ -215,10 +220,14 @@ def test_permissions_and_policy_are_changed(home, page):
     assert (changed.st_uid, changed.st_gid, changed.st_mode) == (7, 1001, 0o100640)
 
     choose(page, LONG, "Details")
+    page.get_by_label("Mode").fill("0600")
     click(page, "Change policy")
     submit(page, "Save", versions="3")
     expect(page.locator("dt:text('Versions') + dd")).to_have_text("3")
-    click(page, "Cancel")
+    expect(page.get_by_label("Mode")).to_have_value("0600")
+    page.go_back()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    page.go_forward()
 
     (home / LONG).write_text("second")
     choose(page, LONG, "Versions")

@@ -52,11 +52,7 @@ impl Folder {
         if found(self.fs.stat(&self.path).await)?.is_some() {
             return Ok(());
         }
-        if files::is_reserved(&self.path) {
-            return Err(Failure::bad_request(format!(
-                "Names that begin with {TEMPORARY_PREFIX} are reserved."
-            )));
-        }
+        crate::console::files::check_new_path(&self.path)?;
 
         let mut dir = Vec::new();
         for name in self.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
