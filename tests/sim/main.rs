@@ -307,14 +307,11 @@ fn no_encrypted_seed_breaks_an_invariant() {
 
 #[test]
 fn snapshots_show_one_instant_and_give_their_space_back() {
-    let run = |first, count| seeds::all(Scenario::World, seeds::chosen_from(first, count));
-    let report = run(history::FIRST_SEED, SNAPSHOT_SEEDS);
-    println!("{report:?}");
-    seeds::assert_fired(&report, [history::VERIFIED, world::COMPACTED, world::DEFRAGMENTED]);
-    seeds::assert_fired(
-        &run(history::FIRST_ENCRYPTED_SEED, ENCRYPTED_SNAPSHOT_SEEDS),
-        [history::VERIFIED, encryption::ROTATED],
-    );
+    let plain = seeds::chosen_from(history::FIRST_SEED, SNAPSHOT_SEEDS);
+    seeds::covering(Scenario::World, plain, [history::VERIFIED, world::COMPACTED, world::DEFRAGMENTED]);
+
+    let encrypted = seeds::chosen_from(history::FIRST_ENCRYPTED_SEED, ENCRYPTED_SNAPSHOT_SEEDS);
+    seeds::covering(Scenario::World, encrypted, [history::VERIFIED, encryption::ROTATED]);
 }
 
 #[test]
