@@ -232,10 +232,10 @@ def inflict_faults(sites, chance):
 
 
 def cut_in_mid_pass(sites, work, chance):
-    """Leaves half a pass in the target's tree. That takes a large one: a small one is received at once."""
+    """Leaves half a pass in the target's tree. The mirror may receive 96 MiB before it applies any."""
     bulk = work.with_name("bulk")
-    write_synced(bulk, chance.randbytes(32 * MIB))
-    sites.link.cut(after_bytes=chance.randrange(20 * MIB, 30 * MIB))
+    write_synced(bulk, chance.randbytes(144 * MIB))
+    sites.link.cut(after_bytes=chance.randrange(120 * MIB, 135 * MIB))
     bulk.rename(work / "bulk")
 
     target = sites.target
