@@ -1,4 +1,4 @@
-//! Share links: whoever has one reads one file with the rights of the identity that created it.
+//! Share links: a recipient reads one file with the rights of the identity that created it.
 //!
 //! A request passes these checks, and learns nothing about the file before the last:
 //!
