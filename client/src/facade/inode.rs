@@ -134,21 +134,19 @@ impl Inode {
     /// Unlike a refused attempt, a no is not audited and raises no alert.
     pub async fn permits(&self, wanted: u32) -> FsResult<bool> {
         let user = self.fs.client.taken_for(&self.fs.cred);
-        let Attr { uid, gid, mode, has_acl, .. } = self.attr;
-        let grants = |bits: u32| bits & wanted == wanted;
-        if user.is_root() || user.uid == uid {
-            return Ok(user.is_root() || grants(mode >> 6));
-        }
+        let Attr { uid, mode, has_acl, .. } = self.attr;
+        let is_exempt = user.is_root() || user.uid == uid;
 
         // As in Linux, an ACL with an empty mask is ignored.
         if has_acl
+            && !is_exempt
             && mode & 0o070 != 0
             && let Some(stored) = self.xattr(acl::ACCESS).await?
             && let Some(list) = Acl::parse(&stored)?
         {
             return Ok(matches!(list.check(&user, &self.attr, wanted), Verdict::Granted));
         }
-        Ok(grants(if user.in_group(gid) { mode >> 3 } else { mode }))
+        Ok(super::path::mode_grants(&self.attr, &user, wanted))
     }
 
     /// A stored extended attribute.

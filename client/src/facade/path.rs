@@ -76,22 +76,24 @@ impl FileSystem {
     pub(super) async fn require(&self, dir: &Attr, permission: u32) -> FsResult<()> {
         directory(dir)?;
         let user = self.client.taken_for(&self.cred);
-        let granted = if user.is_root() {
-            permission
-        } else if user.uid == dir.uid {
-            dir.mode >> 6
-        } else if dir.has_acl {
-            0
-        } else if user.in_group(dir.gid) {
-            dir.mode >> 3
-        } else {
-            dir.mode
-        };
-        if granted & permission == permission {
+        let needs_acl = dir.has_acl && !user.is_root() && user.uid != dir.uid;
+        if !needs_acl && mode_grants(dir, &user, permission) {
             return Ok(());
         }
         self.client.access(&self.cred, InodeNo(dir.ino), permission).await
     }
+}
+
+/// Whether the mode alone gives a user these permissions.
+pub(super) fn mode_grants(attr: &Attr, user: &dfs_proto::v1::Cred, wanted: u32) -> bool {
+    let bits = if user.uid == attr.uid {
+        attr.mode >> 6
+    } else if user.in_group(attr.gid) {
+        attr.mode >> 3
+    } else {
+        attr.mode
+    };
+    user.is_root() || bits & wanted == wanted
 }
 
 /// Repeats `attempt` while it fails because it raced with another client, at most [`ATTEMPTS`] times in all.

@@ -50,9 +50,8 @@ impl FileSystem {
     /// # Errors
     /// As [`FileSystem::restore_trash`].
     pub async fn restore_trash_tree(&self, path: impl AsRef<[u8]>, number: u64) -> FsResult<Restored> {
-        let fs = self.clone();
-        let path = trash_path(path.as_ref());
-        to_completion(async move { fs.history().restore_trash_tree(&path, &path, number).await }).await
+        let path = path.as_ref().to_vec();
+        self.restore_trash_as(&path, number, &path).await
     }
 
     /// Restores the entry with this number, and the tree of a directory, under the path `to`.
