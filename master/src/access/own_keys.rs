@@ -93,13 +93,13 @@ impl AccessControl {
     }
 
     /// Whether an alert stops the changes of an identity, or of one of its mount credentials.
-    fn is_under_alert(&self, keys: &IdentityKeysRow) -> Result<bool, Status> {
+    fn is_under_alert(&self, identity: &IdentityRow) -> Result<bool, Status> {
         let alerts = audit::read::alerts(&*self.namespace.kv()).map_err(internal)?.alerts;
         let stopping = alerts.into_iter().filter(|alert| alert.open && alert.read_only);
         let stopped: Vec<_> = stopping.filter_map(|alert| Some(alert.actor?.identity)).collect();
 
-        let is_related = |row: &IdentityRow| row.id == keys.identity || keys.mounts.contains(&row.id);
-        Ok(self.identities()?.iter().any(|row| is_related(row) && stopped.contains(&row.name)))
+        let stopped = sharing::with_relatives(&*self.namespace.kv(), stopped).map_err(internal)?;
+        Ok(stopped.contains(&identity.name))
     }
 
     pub async fn create_mount_credential(
@@ -114,7 +114,7 @@ impl AccessControl {
             let mut keys = self.keys_row(parent)?;
             self.check_secret(&keys, &request.proved_secret)?;
             mount_rules::check_parent(&row, &keys)?;
-            if self.is_under_alert(&keys)? {
+            if self.is_under_alert(&row)? {
                 return Err(MountError::UnderAlert.into());
             }
 
