@@ -127,22 +127,28 @@ async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Opt
 pub async fn check_removable(fs: &dfs_client::FileSystem, path: &[u8]) -> std::result::Result<(), Failure> {
     let mut pending = Vec::from_iter(fs.inode(path).await.ok().map(|top| (top, 0)));
     while let Some((dir, cookie)) = pending.pop() {
-        crate::files::refuse_snapshots(fs, &dir).await?;
+        if cookie == 0 {
+            crate::files::refuse_snapshots(fs, &dir).await?;
+        }
         // The removal reports what it cannot read.
         let Ok(page) = dir.entries(cookie).await else { continue };
         pending.extend(page.entries.last().filter(|_| !page.end).map(|last| (dir.clone(), last.cookie)));
 
         for entry in page.entries {
-            if [SETTINGS_NAME, ARCHIVE_NAME].contains(&&entry.name[..]) {
-                return Err(Failure::new(
-                    StatusCode::CONFLICT,
-                    "A bucket here has S3 settings: delete it with an S3 client.",
-                ));
-            }
+            refuse_bucket_file(&entry.name)?;
             if entry.kind() == dfs_client::v1::Kind::Dir {
                 pending.extend(found(dir.child(&entry.name).await)?.map(|below| (below, 0)));
             }
         }
+    }
+    Ok(())
+}
+
+/// Refuses the removal of a tree with an entry of this name, if only S3 can remove that.
+pub fn refuse_bucket_file(name: &[u8]) -> std::result::Result<(), Failure> {
+    if [SETTINGS_NAME, ARCHIVE_NAME].contains(&name) {
+        let line = "A bucket here has S3 settings: delete it with an S3 client.";
+        return Err(Failure::new(StatusCode::CONFLICT, line));
     }
     Ok(())
 }

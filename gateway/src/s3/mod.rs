@@ -36,7 +36,7 @@ mod service;
 mod slot;
 mod versions;
 
-pub use bucket::check_removable;
+pub use bucket::{check_removable, refuse_bucket_file};
 pub use lifecycle::sweep;
 
 use crate::Gateway;

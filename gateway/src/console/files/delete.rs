@@ -10,9 +10,7 @@ use crate::http::{self, Failure};
 use crate::sorted_dirs::PARALLEL;
 use dfs_client::v1::Kind;
 use dfs_client::{FileSystem, FsResult, InodeNo};
-use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use futures::future::join_all;
-use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -95,10 +93,7 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
 
     while let Some(page) = walk.next().await? {
         for entry in page.nodes(|_| true).await? {
-            if [S3_SETTINGS, S3_ARCHIVE].contains(&entry.name()) {
-                let line = "A bucket here has S3 settings: delete it with an S3 client.";
-                return Err(Failure::new(StatusCode::CONFLICT, line));
-            }
+            crate::s3::refuse_bucket_file(entry.name())?;
             check_detachable(fs, &page.dir.inode, &entry)?;
             check_folder(fs, &entry, &mut walk).await.map_err(at(&entry.path))?;
         }
