@@ -442,12 +442,6 @@
  */
 
 /**
- * @typedef {object} ReplacedKeys
- * @property {string} access_key
- * @property {string} secret_key
- */
-
-/**
  * @typedef {object} Session
  * @property {boolean} admin
  * @property {string} name
@@ -592,7 +586,7 @@
  *   "policy": null,
  *   "quota": null,
  *   "release-backup": BackupReleased,
- *   "replace-secret": ReplacedKeys,
+ *   "replace-secret": Keys,
  *   "restore": null,
  *   "restore-trash": null,
  *   "revoke": null,

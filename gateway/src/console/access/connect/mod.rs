@@ -3,6 +3,7 @@
 mod commands;
 mod endpoints;
 
+use super::identities::Keys;
 use super::level::if_supported;
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::request;
@@ -99,20 +100,11 @@ request! {
     }
 }
 
-/// An identity's keys after a replacement.
-#[derive(Serialize, JsonSchema)]
-pub struct ReplacedKeys {
-    /// It stays the same.
-    access_key: String,
-    /// The new secret key.
-    secret_key: String,
-}
-
 pub async fn replace_secret(
     user: User,
     Extension(caller): Extension<Arc<Caller>>,
     Form(request): Form<ReplaceRequest>,
-) -> Result<WithCookie<ReplacedKeys>, Failure> {
+) -> Result<WithCookie<Keys>, Failure> {
     const IN_DOUBT: &str = "The secret key may have been replaced: `dfs access key` prints the valid one.";
 
     let own = &user.tenant.delegation;
@@ -127,7 +119,7 @@ pub async fn replace_secret(
     caller.gateway.tenants.expire_confirmations(if is_own { &own.identity.name } else { &request.name });
     let key = replaced.map_err(|error| explain_doubt(error, IN_DOUBT))?;
 
-    let body = ReplacedKeys { access_key: key.access_key.clone(), secret_key: key.secret_key.clone() };
+    let body = Keys { access_key: key.access_key.clone(), secret_key: key.secret_key.clone() };
     Ok(session::begin_session(&caller, if is_own { &key } else { proved }, body))
 }
 

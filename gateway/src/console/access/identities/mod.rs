@@ -98,9 +98,9 @@ request! {
 #[derive(Serialize, JsonSchema)]
 pub struct Keys {
     /// The user name for S3, WebDAV and the console.
-    access_key: String,
+    pub access_key: String,
     /// Its password.
-    secret_key: String,
+    pub secret_key: String,
 }
 
 pub async fn show_keys(
