@@ -44,12 +44,22 @@ fn version_in(row: Option<&[u8]>) -> Option<u64> {
 impl NameJournal {
     /// The changes after a version, oldest first. None: they are unknown, but later ones will be recorded.
     pub fn changes_since(&self, dir: InodeNo, version: u64) -> Option<Vec<NameChange>> {
+        self.changes_between(dir, version, u64::MAX)
+    }
+
+    /// The same, without those after the version `last`.
+    pub fn changes_between(&self, dir: InodeNo, version: u64, last: u64) -> Option<Vec<NameChange>> {
         let mut journal = self.0.lock();
         let changes = journal.get_or_insert(dir, Changes::default);
         changes.after.filter(|after| *after <= version)?;
 
-        let later = changes.names.iter().filter(|(made, _)| *made > version);
+        let later = changes.names.iter().filter(|(made, _)| *made > version && *made <= last);
         Some(later.map(|(_, change)| change.clone()).collect())
+    }
+
+    /// Has a directory's changes recorded from now on.
+    pub fn watch(&self, dir: InodeNo) {
+        self.0.lock().get_or_insert(dir, Changes::default);
     }
 
     /// For a store that has changed without [`NameJournal::record`].
@@ -95,8 +105,8 @@ impl NameJournal {
                 continue;
             };
             let name = Bytes::copy_from_slice(keys::tail(key, 2).unwrap_or_default());
-            let entry = row.as_deref().and_then(|row| DentryRow::decode(row).ok());
-            watched.entry(dir).or_default().push(NameChange { name, kind: entry.unwrap_or_default().kind });
+            let entry = row.as_deref().and_then(|row| DentryRow::decode(row).ok()).unwrap_or_default();
+            watched.entry(dir).or_default().push(NameChange { name, kind: entry.kind, ino: entry.ino });
         }
         watched
     }
@@ -137,6 +147,7 @@ mod tests {
         assert_eq!(since(&journal, 1), None);
         assert_eq!(since(&journal, 2).unwrap(), [("b".into(), Kind::File), ("a".into(), Kind::Unspecified)]);
         assert_eq!(since(&journal, 4).unwrap(), []);
+        assert_eq!(journal.changes_between(DIR, 2, 3).unwrap().len(), 1);
 
         journal.clear();
         assert_eq!(since(&journal, 4), None);

@@ -299,8 +299,11 @@ mod tests {
 
     fn any_changes() -> impl Strategy<Value = Vec<NameChange>> {
         let kinds = proptest::sample::select(vec![Kind::Unspecified, Kind::File, Kind::Dir, Kind::Symlink]);
-        let change = (r"(\.dfs-upload)?[a0-][a-z]?", kinds)
-            .prop_map(|(name, kind)| NameChange { name: name.into(), kind: kind.into() });
+        let change = (r"(\.dfs-upload)?[a0-][a-z]?", kinds).prop_map(|(name, kind)| NameChange {
+            name: name.into(),
+            kind: kind.into(),
+            ino: 0,
+        });
         proptest::collection::vec(change, 0..120)
     }
 

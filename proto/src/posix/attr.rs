@@ -177,6 +177,18 @@ impl Attr {
         plain && self.sure_bits(cred) & 3 == 3 && (self.mode & STICKY == 0 || owns)
     }
 
+    /// Whether the caller may certainly look names up in this directory. False: only the master can say.
+    #[must_use]
+    pub fn surely_lets_search(&self, cred: &Cred) -> bool {
+        self.kind() == Kind::Dir && self.sure_bits(cred) & 1 != 0
+    }
+
+    /// The same for a listing with attributes.
+    #[must_use]
+    pub fn surely_lets_list(&self, cred: &Cred) -> bool {
+        self.surely_lets_search(cred) && self.sure_bits(cred) & 4 != 0
+    }
+
     /// Whether the caller may certainly read this file. False: only the master can say.
     #[must_use]
     pub fn surely_lets_read(&self, cred: &Cred) -> bool {
