@@ -139,6 +139,11 @@ impl RequestObserver {
             open.beside &= !self.monitor.directives.borrow().report_opens;
         }
 
+        if let Some(compound) = &mut request.compound {
+            // So would a layout with a lookup.
+            compound.layout &= !self.monitor.directives.borrow().report_opens;
+        }
+
         let target = Target::of(op);
         let same_number = self.pending.range((request.seq, 0)..=(request.seq, u64::MAX)).next();
         if same_number.is_some_and(|(_, other)| (other.op, &other.target) != (op.name(), &target)) {

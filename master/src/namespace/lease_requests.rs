@@ -3,7 +3,7 @@
 use super::confinement::mirrors;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
-use super::queries::{self, Read, ReadOp, gone};
+use super::queries::{self, Confirmation, Read, ReadOp, gone};
 use super::reply::{Done, Shown, answer, failed, leased, reply};
 use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::leader::{NotLeading, store_failed};
@@ -17,8 +17,8 @@ use std::time::Duration;
 /// The most other sessions that may be waiting for a directory when one asks for its write lease. More are
 /// faster in shared mode.
 const CONTENDERS_MAX: usize = 3;
-/// How long a listing waits for the leases of its entries.
-const RECALL_WAIT: Duration = Duration::from_millis(250);
+/// How long a request waits for leases that it can do without.
+pub(super) const RECALL_WAIT: Duration = Duration::from_millis(250);
 
 /// Grants a lease, once no other session's lease conflicts.
 pub async fn take_lease(
@@ -26,6 +26,7 @@ pub async fn take_lease(
     seq: u64,
     cred: Cred,
     take: v1::TakeLease,
+    mut confirmation: Confirmation,
 ) -> Result<Done, NotLeading> {
     let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
     let ino = InodeNo(take.ino);
@@ -43,7 +44,8 @@ pub async fn take_lease(
     if is_dir && kind == Kind::Write {
         let is_crowded =
             link.namespace.tables().leases.has_more_contenders(link.session, ino, CONTENDERS_MAX);
-        if is_crowded || !write_grants::may_lease_directory(&link, ino) {
+        let is_regular = link.namespace.tables().shared.is_regular(ino, link.namespace.now());
+        if is_crowded || is_regular || !write_grants::may_lease_directory(&link, ino) {
             return refused(ErrorCode::ErrorBusy.into());
         }
     }
@@ -54,7 +56,10 @@ pub async fn take_lease(
         quotas::cover_lease(&link, ino);
     }
     let credit = pass.filter(|_| !is_dir).and_then(|_| quotas::initial_credit(&link, ino));
-    link.namespace.leader.master.confirm().await?;
+    if kind == Kind::Write && queries::reserves_quota(&link, ino) {
+        confirmation = Confirmation::Required;
+    }
+    confirmation.obtain_for_leased(&link, ino).await?;
 
     let seen = link.namespace.tables().leases.clock();
     let answer = attr(&link, ino).map_or_else(failed, |attr| {

@@ -17,6 +17,19 @@ use std::time::Duration;
 /// settings.
 const LENGTH: Duration = Duration::from_millis(10);
 
+/// Longer than the interval of a client's keep-alives, each of which takes a round.
+const RECENT: Duration = Duration::from_millis(dfs_proto::limits::KEEP_ALIVE_MS + 1_000);
+
+/// What a master knows of its leadership without asking the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// No other leader can exist.
+    Confirmed,
+    /// It led a moment ago, and has had no sign of another leader.
+    Recent,
+    Unknown,
+}
+
 /// Waits until every round that has begun so far is too old for a lease. A lease that is valid afterwards
 /// comes from a later round, however long the clock stood still.
 pub async fn outlast() {
@@ -55,6 +68,16 @@ impl LeaderLease {
         state.revoked = state.revoked.max(term);
     }
 
+    pub(crate) fn standing(&self, term: u64, now: Duration) -> Standing {
+        if self.is_valid(term, now) {
+            Standing::Confirmed
+        } else if self.is_valid(term, now.saturating_sub(RECENT)) {
+            Standing::Recent
+        } else {
+            Standing::Unknown
+        }
+    }
+
     pub fn is_valid(&self, term: u64, now: Duration) -> bool {
         let state = self.state();
         let is_in_time = now < state.until || defect::has(Defect::LeaderLeaseEndless);
@@ -74,6 +97,8 @@ mod tests {
         lease.renew(3, at(40));
         lease.renew(3, at(35));
         assert!(lease.is_valid(3, at(49)) && !lease.is_valid(3, at(50)) && !lease.is_valid(4, at(0)));
+        assert_eq!(lease.standing(3, at(50)), Standing::Recent);
+        assert_eq!(lease.standing(3, at(50) + RECENT), Standing::Unknown);
         lease.revoke(3);
         lease.renew(3, at(100));
         assert!(!lease.is_valid(3, at(0)), "a round that was in flight renews nothing");

@@ -42,6 +42,7 @@ use std::time::Duration;
 
 pub use crate::storage::Storage;
 pub use crate::storage::state_store::StateEngine;
+pub(crate) use leader_lease::Standing;
 pub use membership::reconfigure::ChangeError;
 pub use node::Node;
 

@@ -1,6 +1,7 @@
 //! The Raft node: starts and stops consensus on one master, and is the interface for proposals and
 //! linearizable reads.
 
+use super::Standing;
 use super::checkpointer::{snapshot_what_the_log_lacks, write_checkpoints};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
@@ -327,6 +328,18 @@ impl Node {
         confirmed.await.unwrap_or_else(|_| Err(self.not_leader(false)))
     }
 
+    /// How far the applied state can be trusted without [`Node::confirm`]. Call it before the state is read.
+    pub(crate) fn standing(&self) -> Standing {
+        let Leadership { leading, term, .. } = *self.leadership.borrow();
+        if !leading || self.owed_index().is_some() {
+            Standing::Unknown
+        } else if self.sole_voter.load(Ordering::Acquire) {
+            Standing::Confirmed
+        } else {
+            self.shared.leader_lease.standing(term, self.env.clock.boot())
+        }
+    }
+
     /// After this, [`Node::confirm`] succeeds only if a majority has confirmed this leader since the call.
     pub async fn outlast_lease(&self) {
         if !self.sole_voter.load(Ordering::Acquire) {
@@ -337,16 +350,19 @@ impl Node {
     /// Waits for entries whose callers got "outcome unknown". Those callers no longer block other requests,
     /// which might otherwise cache the state from before these entries.
     async fn catch_up(&self) -> Result<(), NotLeader> {
-        let owed = self.shared.owed.load(Ordering::Acquire);
-        // Usually there are no such entries.
-        if owed == 0 || self.shared.applied().0.map_or(0, |id| id.index) >= owed {
-            return Ok(());
-        }
+        let Some(owed) = self.owed_index() else { return Ok(()) };
+
         // Entries of another term may have been truncated.
         let last = self.raft.metrics().borrow().last_log_index;
         let wait = self.raft.wait(None);
         let caught_up = wait.applied_index_at_least(last.min(Some(owed)), "what is owed").await;
         caught_up.map(drop).map_err(|_| self.not_leader(false))
+    }
+
+    /// The last such entry, unless it is applied. Usually there is none.
+    fn owed_index(&self) -> Option<u64> {
+        let owed = self.shared.owed.load(Ordering::Acquire);
+        (owed != 0 && self.shared.applied().0.map_or(0, |id| id.index) < owed).then_some(owed)
     }
 
     /// The applied state as it is now, whatever is applied while it is read.

@@ -21,6 +21,7 @@ use crate::namespace::link::SessionLink;
 use crate::namespace::locks::requests;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::mutations::change::Names;
+use crate::namespace::queries::{Confirmation, Read, ReadOp, compound};
 use crate::namespace::reply::{self, Answered, Done, Running};
 use crate::namespace::state::Answers;
 use crate::namespace::{mutations, queries, quotas};
@@ -229,6 +230,7 @@ impl Connection {
 
         self.unanswered += frame.requests.len();
         let mut reads = Vec::new();
+        let confirmation = Confirmation::of_frame(&self.link, frame.leases_are_valid);
         self.observer.count_reported(&frame.activity);
 
         for mut request in frame.requests {
@@ -249,6 +251,15 @@ impl Connection {
                 continue;
             }
 
+            let compound = request.compound.unwrap_or_default();
+            let read = |cred, span, op| Read {
+                seq,
+                cred,
+                span,
+                compound,
+                confirmation: confirmation.narrowed_to(&op),
+                op,
+            };
             match request.op {
                 Some(request::Op::Mutation(mutation)) => {
                     let names_wanted = if request.wants_names { Names::Wanted } else { Names::Known };
@@ -281,39 +292,54 @@ impl Connection {
                         self.running.push(quotas::take_credit(link, seq, take).boxed());
                     }
                     Some(hold::Op::TakeLease(take)) => {
-                        self.running
-                            .push(span.instrument(lease_requests::take_lease(link, seq, cred, take)).boxed());
+                        let taken = lease_requests::take_lease(link, seq, cred, take, confirmation);
+                        self.running.push(span.instrument(taken).boxed());
                     }
                     // The frame's queries start last, when this would release a lock of a later request.
                     Some(op @ hold::Op::ReleaseLocks(_)) => {
-                        let release = queries::Read { seq, cred, span, op: queries::ReadOp::Hold(op) };
+                        let release = read(cred, span, ReadOp::Hold(op));
                         self.running.push(queries::read(link, vec![release]).boxed());
                     }
-                    Some(op) => reads.push(queries::Read { seq, cred, span, op: queries::ReadOp::Hold(op) }),
+                    Some(op) => reads.push(read(cred, span, ReadOp::Hold(op))),
                     None => self.respond(reply::not_understood(seq)),
                 },
-                Some(request::Op::Query(query)) if queries::surveys_tree(&query) => {
-                    let op = queries::ReadOp::Query(query);
-                    self.running.push(queries::survey(link, queries::Read { seq, cred, span, op }).boxed());
-                }
-                Some(request::Op::Query(query)) if lease_requests::recalls_entries(&query) => {
-                    let op = queries::ReadOp::Query(query);
-                    self.running.push(
-                        lease_requests::take_entries(link, queries::Read { seq, cred, span, op }).boxed(),
-                    );
-                }
-                Some(request::Op::Query(query)) => {
-                    let op = queries::ReadOp::Query(query);
-                    reads.push(queries::Read { seq, cred, span, op });
-                }
+                Some(request::Op::Query(query)) => reads.push(read(cred, span, ReadOp::Query(query))),
                 None => self.respond(reply::not_understood(seq)),
             }
         }
 
-        if !reads.is_empty() {
-            self.running.push(queries::read(Arc::clone(&self.link), reads).boxed());
-        }
+        self.start_reads(reads);
         Ok(())
+    }
+
+    /// Starts a frame's queries and holds. Those that wait for other sessions or for a round run apart.
+    fn start_reads(&mut self, reads: Vec<Read>) {
+        let link = || Arc::clone(&self.link);
+        let mut after_round = Vec::new();
+        let mut at_once = Vec::new();
+        for read in reads {
+            match &read.op {
+                ReadOp::Query(query) if queries::surveys_tree(query) => {
+                    self.running.push(queries::survey(link(), read).boxed())
+                }
+                ReadOp::Query(query) if lease_requests::recalls_entries(query) => {
+                    self.running.push(lease_requests::take_entries(link(), read).boxed())
+                }
+                _ if read.compound.listing.is_some() => {
+                    self.running.push(compound::update_listing(link(), read).boxed())
+                }
+                _ if read.compound.write_lease => {
+                    self.running.push(compound::open_exclusively(link(), read).boxed())
+                }
+                _ if read.confirmation == Confirmation::Required => after_round.push(read),
+                _ => at_once.push(read),
+            }
+        }
+
+        // In this order, an Open is counted before a Close of the same frame can be the file's last.
+        for batch in [at_once, after_round].into_iter().filter(|batch| !batch.is_empty()) {
+            self.running.push(queries::read(link(), batch).boxed());
+        }
     }
 
     /// Queues a response, after its audit record if it needs one.

@@ -1,13 +1,21 @@
-//! Shared mode: directories that several sessions change in turn. Responses grant no lease on them, because
-//! the next change would have to recall it. A session that asks for a lease explicitly still gets one.
+//! Directories that several sessions change in turn.
+//!
+//! While the turns are regular, a session returns its lease after the last change of its turn, before the next
+//! session needs it. If changes keep waiting for recalls all the same, the directory enters shared mode:
+//! responses grant no lease on it. A session that asks for a lease explicitly still gets one.
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A directory is shared once the changing session has alternated this often, never more than `PAUSE` apart.
+/// A directory is shared once this many turns in a row, at most `PAUSE` apart, have met another session.
 const TURNS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(200);
+/// Each further one allows for one turn that meets none, up to this count.
+const CREDIT_MAX: u32 = 32;
+/// A regular turn has at most this many changes, and the next one begins within `REGULAR_PAUSE`.
+const REGULAR_MAX: u32 = 4;
+const REGULAR_PAUSE: Duration = Duration::from_secs(1);
 /// The most directories that are tracked.
 const TRACKED_MAX: usize = 16_384;
 
@@ -16,7 +24,10 @@ struct Turns {
     /// The session that made the last change, and when its turn began.
     session: SessionId,
     since: Duration,
+    /// The contended turns in a row.
     count: u32,
+    /// The number of changes in this turn and in the two before it; 0: there was no such turn.
+    lengths: [u32; 3],
 }
 
 /// The recent synchronous changes of directories. No I/O.
@@ -24,16 +35,40 @@ struct Turns {
 pub struct SharedDirectories(HashMap<InodeNo, Turns>);
 
 impl SharedDirectories {
-    /// Records that a session has changed a directory's entries.
-    pub fn changed(&mut self, dir: InodeNo, session: SessionId, now: Duration) {
+    /// Records that a session has changed a directory's entries. `is_contended`: another session had a lease or
+    /// a claim on it. Returns whether the next change will probably be another session's.
+    pub fn changed(&mut self, dir: InodeNo, session: SessionId, is_contended: bool, now: Duration) -> bool {
         if self.0.len() >= TRACKED_MAX {
             self.0.clear();
         }
-        let turns = self.0.entry(dir).or_insert(Turns { session, since: now, count: 0 });
+
+        let first = Turns { session, since: now, count: 0, lengths: [0; 3] };
+        let turns = self.0.entry(dir).or_insert(first);
         if turns.session != session {
-            let before = if now <= turns.since + PAUSE { turns.count } else { 0 };
-            *turns = Turns { session, since: now, count: before.saturating_add(1) };
+            let before = if now <= turns.since + REGULAR_PAUSE { *turns } else { first };
+            let streak = if now <= turns.since + PAUSE { turns.count } else { 0 };
+            let count = match streak {
+                count if is_contended => (count + 1).min(CREDIT_MAX),
+                // Shared mode itself leaves no lease to meet, so it ends only gradually.
+                count @ TURNS.. => count - 1,
+                _ => 0,
+            };
+            *turns = Turns { count, lengths: [0, before.lengths[0], before.lengths[1]], ..first };
         }
+
+        let [length, others_length, own_length] = &mut turns.lengths;
+        *length = length.saturating_add(1);
+        *others_length > 0 && *length == (*own_length).max(1) && *length <= REGULAR_MAX
+    }
+
+    /// Whether sessions take short turns without meeting. Each then waits for the other's work, so a write
+    /// lease would serve only one turn.
+    #[must_use]
+    pub fn is_regular(&self, dir: InodeNo, now: Duration) -> bool {
+        self.0.get(&dir).is_some_and(|turns| {
+            let are_short = turns.lengths.iter().all(|length| (1..=REGULAR_MAX).contains(length));
+            are_short && turns.count == 0 && now <= turns.since + PAUSE
+        })
     }
 
     #[must_use]
@@ -54,7 +89,7 @@ mod tests {
         let mut now = Duration::ZERO;
         let after = |session: &u64| {
             now += step;
-            directories.changed(DIR, SessionId(*session), now);
+            directories.changed(DIR, SessionId(*session), true, now);
             directories.is_shared(DIR, now)
         };
         sessions.iter().map(after).collect()
@@ -67,5 +102,26 @@ mod tests {
         assert_eq!(shared(&[1, 2, 1, 2, 3, 3, 3, 3], PAUSE / 2), [no, no, no, no, yes, yes, yes, no]);
         assert_eq!(shared(&[1; 8], PAUSE / 2), [no; 8]);
         assert_eq!(shared(&[1, 2, 1, 2, 1, 2, 1, 2], PAUSE * 2), [no; 8]);
+    }
+
+    #[test]
+    fn the_end_of_a_regular_turn_is_predicted() {
+        let mut directories = SharedDirectories::default();
+        let ends = [1, 1, 2, 1, 1, 2, 1, 1, 1]
+            .map(|session| directories.changed(DIR, SessionId(session), false, Duration::ZERO));
+        assert_eq!(ends.map(u8::from), [0, 0, 1, 0, 1, 1, 0, 1, 0]);
+        assert!(!directories.is_shared(DIR, Duration::ZERO));
+        assert!(directories.is_regular(DIR, Duration::ZERO));
+    }
+
+    #[test]
+    fn shared_mode_ends_when_the_sessions_stop_meeting() {
+        let mut directories = SharedDirectories::default();
+        for is_contended in [true, false] {
+            for turn in 0..u64::from(2 * CREDIT_MAX) {
+                directories.changed(DIR, SessionId(turn % 2), is_contended, Duration::ZERO);
+            }
+            assert_eq!(directories.is_shared(DIR, Duration::ZERO), is_contended);
+        }
     }
 }

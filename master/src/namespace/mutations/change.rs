@@ -30,6 +30,8 @@ pub struct Change {
     /// The lease clock at the moment when nothing blocked it any more.
     seen: Clock,
     parents: Vec<InodeNo>,
+    /// Another session was using one of them when the change arrived.
+    is_contended: bool,
     /// The lease that the session gets on the directories whose entries it changed, if nothing conflicts.
     on_parents: Option<Kind>,
     admission: Admission,
@@ -77,6 +79,7 @@ impl Change {
             pending_replicas: None,
             seen,
             parents: Vec::new(),
+            is_contended: false,
             on_parents: None,
             admission: Admission::default(),
         })
@@ -93,9 +96,13 @@ impl Change {
     ) -> LeaderResult<Self> {
         let admission = admitted?;
         let names = state::names_of(op);
-        let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
+        let mut parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
+        parents.dedup();
         let seen = link.namespace.tables().leases.clock();
 
+        let is_used =
+            |parent: &InodeNo| link.namespace.tables().leases.is_used_by_others(link.session, *parent);
+        let is_contended = parents.iter().any(is_used);
         let on_parents = Some(if names_wanted == Names::Wanted { Kind::Write } else { Kind::Read });
         let mut change = Self {
             link: Arc::clone(link),
@@ -104,6 +111,7 @@ impl Change {
             pending_replicas: None,
             seen,
             parents,
+            is_contended,
             on_parents,
             admission,
         };
@@ -254,7 +262,14 @@ impl Change {
         }
 
         for parent in self.parents.iter().filter(|_| !failed) {
-            tables.shared.changed(*parent, self.link.session, now);
+            let is_contended =
+                self.is_contended || tables.leases.is_used_by_others(self.link.session, *parent);
+            let ends_turn = tables.shared.changed(*parent, self.link.session, is_contended, now);
+            if ends_turn {
+                tables.leases.recall_early(*parent, now);
+                continue;
+            }
+
             let writes = self.on_parents == Some(Kind::Write);
             let _ = (writes && grant(&mut tables, *parent, Kind::Write))
                 || grant(&mut tables, *parent, Kind::Read);

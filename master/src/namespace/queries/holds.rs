@@ -1,6 +1,6 @@
 //! The holds that need no wait: opens, closes, releases of locks, and the sealing of a client's chunk.
 
-use super::{OPEN_SLICES, Read, ReadOp, Unready};
+use super::{OPEN_SLICES, Read, ReadOp, Reading, Unready, refuse};
 use crate::chunks::locations::Appends;
 use crate::leader::store_failed;
 use crate::namespace::leases::table::{Clock, Kind};
@@ -73,10 +73,16 @@ impl Opening {
         counts.then(|| Self { link: Arc::clone(link), ino, granted: AtomicBool::new(false) })
     }
 
-    pub(super) fn try_answer(&self, cred: &Cred, open: &v1::Open, seen: Clock) -> Result<Shown, Unready> {
+    pub(super) fn try_answer(
+        &self,
+        cred: &Cred,
+        open: &v1::Open,
+        reading: Reading,
+    ) -> Result<Shown, Unready> {
+        let seen = reading.seen;
         let kv = self.link.namespace.kv();
         let session = self.link.session;
-        let refused = |error: FsError| Ok(Shown::new(failed(error), seen));
+        let refused = |error: FsError| refuse(error, reading);
         if self.link.namespace.tables().leases.is_hidden(session, self.ino) {
             return Err(Unready::Hidden(self.ino));
         }
@@ -86,6 +92,11 @@ impl Opening {
             Ok(Err(error)) => return refused(error),
             Err(error) => return refused(store_failed("opening a file", &error)),
         };
+        let needs_round =
+            open.write && !reading.is_confirmed() && super::reserves_quota(&self.link, self.ino);
+        if needs_round || !reading.covers(&self.link, self.ino) {
+            return Err(Unready::Unconfirmed);
+        }
 
         let buffers = open.write && quotas::may_buffer(&self.link, self.ino);
         if buffers {

@@ -1,7 +1,11 @@
 //! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and
 //! grants leases on what it returns.
 
+pub mod compound;
+mod confirmation;
 mod holds;
+
+pub use confirmation::{Confirmation, reserves_quota};
 
 use super::confinement::{WRITE, mirrors};
 use super::leases::table::{Clock, Kind};
@@ -12,6 +16,7 @@ use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
+use confirmation::Reading;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::tree_query::Topic;
@@ -50,6 +55,8 @@ pub struct Read {
     pub cred: Cred,
     pub op: ReadOp,
     pub span: Span,
+    pub compound: v1::Compound,
+    pub confirmation: Confirmation,
 }
 
 /// See [`Read`].
@@ -81,14 +88,18 @@ impl ReadOp {
     }
 }
 
-/// Answers the queries of one frame after a single leadership confirmation. From then on the applied state
-/// holds every change that was acknowledged before they arrived.
-pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotLeading> {
+/// Answers the queries of one frame, after a single leadership confirmation if one requires it. From then on
+/// the applied state holds every change that was acknowledged before they arrived.
+pub async fn read(link: Arc<SessionLink>, mut reads: Vec<Read>) -> Result<Done, NotLeading> {
     // An Open is counted before it reads the inode; see `namespace/opens.rs`.
     let mut opens = reads.iter().map(|read| Opening::begin(&link, read)).collect::<Vec<_>>();
-    let phases: Vec<_> = reads.iter().map(|read| read.span.phase("raft")).collect();
-    link.namespace.leader.master.confirm().await?;
-    drop(phases);
+    if reads.iter().any(|read| read.confirmation == Confirmation::Required) {
+        let _phases: Vec<_> = reads.iter().map(|read| read.span.phase("raft")).collect();
+        link.namespace.leader.master.confirm().await?;
+        for read in &mut reads {
+            read.confirmation = Confirmation::Done;
+        }
+    }
 
     let mut replies = Vec::with_capacity(reads.len());
     let mut waiting = Vec::new();
@@ -137,7 +148,24 @@ async fn answer_or_defer(
         Err(Unready::Unhinted(hint_updates)) => {
             Err(read_when_hinted(Arc::clone(link), read, hint_updates).boxed())
         }
+        Err(Unready::Unconfirmed) => Err(read_when_confirmed(Arc::clone(link), read, opening)),
     }
+}
+
+async fn answer(link: &Arc<SessionLink>, read: Read, opening: Option<Opening>) -> Result<Done, NotLeading> {
+    match answer_or_defer(link, read, opening).await {
+        Ok(answered) => Ok(Done::Reply(answered)),
+        Err(deferred) => deferred.await,
+    }
+}
+
+fn read_when_confirmed(link: Arc<SessionLink>, mut read: Read, opening: Option<Opening>) -> Running {
+    Box::pin(async move {
+        let phase = read.span.phase("raft");
+        read.confirmation.obtain(&link).await?;
+        drop(phase);
+        answer(&link, read, opening).await
+    })
 }
 
 /// Answers with a page of a snapshot's directory. It first passes the names that were added later, in steps
@@ -164,30 +192,28 @@ async fn list_view(link: Arc<SessionLink>, mut read: Read) -> Result<Done, NotLe
     if namespace.cold_reads.are_likely() {
         return read_cold(link, read, None).await;
     }
-    match answer_or_defer(&link, read, None).await {
-        Ok(answered) => Ok(Done::Reply(answered)),
-        Err(deferred) => deferred.await,
-    }
+    answer(&link, read, None).await
 }
 
 /// Answers a query once another thread has brought its rows into the caches.
 async fn read_cold(link: Arc<SessionLink>, read: Read, opening: Option<Opening>) -> Result<Done, NotLeading> {
     let cred = read.cred.clone();
     let op = read.op.clone();
-    link.prefetch(move |link| read_rows(link, &cred, &op)).await;
+    let with_layout = read.compound.layout;
+    link.prefetch(move |link| read_rows(link, &cred, &op, with_layout)).await;
 
-    match answer_or_defer(&link, read, opening).await {
-        Ok(answered) => Ok(Done::Reply(answered)),
-        Err(deferred) => deferred.await,
-    }
+    answer(&link, read, opening).await
 }
 
 /// Makes the reads of [`try_answer`], without its effects.
-fn read_rows(link: &SessionLink, cred: &Cred, op: &ReadOp) -> io::Result<()> {
+fn read_rows(link: &SessionLink, cred: &Cred, op: &ReadOp, with_layout: bool) -> io::Result<()> {
     let kv = link.namespace.kv();
     match op {
         ReadOp::Query(query) if link.confinement().check_query(query).is_ok() => {
-            state::query_below(&*kv, link.rule.root(), cred, query)?;
+            let found = state::query_below(&*kv, link.rule.root(), cred, query)?;
+            if with_layout {
+                compound::layout_of(link, cred, &found);
+            }
         }
         ReadOp::Hold(hold::Op::Open(open))
             if link.confinement().check_reachable(InodeNo(open.ino)).is_ok() =>
@@ -235,6 +261,8 @@ enum Unready {
     Hidden(InodeNo),
     /// Leases on the listed entries need hints in the log first. The receiver signals new hints.
     Unhinted(watch::Receiver<u64>),
+    /// Another leader could have changed what it shows.
+    Unconfirmed,
 }
 
 /// What a response may wait for, beyond what correctness requires.
@@ -248,26 +276,40 @@ enum WaitPolicy {
 /// Answers a query once another session's buffered changes are committed.
 async fn read_after_flush(
     link: Arc<SessionLink>,
-    read: Read,
+    mut read: Read,
     opening: Option<Opening>,
     mut hidden: InodeNo,
 ) -> Result<Done, NotLeading> {
     let asked = link.namespace.now();
     loop {
         // A query for attributes uses a getattr callback, which leaves the holder its lease.
-        if reads_only_attributes(&read, hidden)
-            && let Some(answer) = read_through_callback(&link, &read, hidden).await
-        {
-            return Ok(Done::Reply(reply(read.seq, answer)));
+        if reads_only_attributes(&read, hidden) {
+            if !read.confirmation.before_reading(&link).may_precede_round() {
+                read.confirmation.obtain(&link).await?;
+            }
+            let mut confirmation = read.confirmation;
+            let (reported, confirmed) =
+                tokio::join!(read_through_callback(&link, &read, hidden), confirmation.obtain(&link));
+            confirmed?;
+            read.confirmation = confirmation;
+
+            // If the holder has given up its lease instead, the response can grant one.
+            let is_hidden = link.namespace.tables().leases.is_hidden(link.session, hidden);
+            if let Some(answer) = reported.filter(|_| is_hidden) {
+                return Ok(Done::Reply(reply(read.seq, answer)));
+            }
         }
 
-        let _seen = recall_guard::see(&link, hidden).await?;
+        // The round takes no longer than the recall.
+        let (_seen, ()) =
+            tokio::try_join!(recall_guard::see(&link, hidden), read.confirmation.obtain(&link))?;
         let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let wait_policy = if left.is_zero() { WaitPolicy::Nothing } else { WaitPolicy::ForHints };
         match try_answer(&link, &read, opening.as_ref(), wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
             // The name now refers to another inode, or another session was quicker.
             Err(Unready::Hidden(ino)) => hidden = ino,
+            Err(Unready::Unconfirmed) => {}
             Err(Unready::Unhinted(mut hint_updates)) => {
                 let _in_time = tokio::time::timeout(left, hint_updates.changed()).await;
             }
@@ -305,6 +347,7 @@ async fn read_when_hinted(
         match try_answer(&link, &read, None, wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
             Err(Unready::Unhinted(again)) => hint_updates = again,
+            Err(Unready::Unconfirmed) => return read_when_confirmed(link, read, None).await,
             Err(Unready::Hidden(ino)) => return read_after_flush(link, read, None, ino).await,
         }
     }
@@ -370,7 +413,9 @@ fn try_answer(
     opening: Option<&Opening>,
     wait_policy: WaitPolicy,
 ) -> Result<Shown, Unready> {
-    let seen = link.namespace.tables().leases.clock();
+    let reading = read.confirmation.before_reading(link);
+    let seen = reading.seen;
+
     let allowed = match &read.op {
         ReadOp::Query(query) => link.confinement().check_query(query),
         ReadOp::Hold(hold::Op::Open(open)) => link.confinement().check_reachable(InodeNo(open.ino)),
@@ -379,20 +424,36 @@ fn try_answer(
     if let Err(error) =
         allowed.and_then(|()| read.op.written().map_or(Ok(()), |ino| mirrors::check_writable(link, ino)))
     {
-        return Ok(Shown::new(failed(error), seen));
+        return refuse(error, reading);
     }
 
     match &read.op {
         ReadOp::Query(query) => {
-            let (answer, seen) = query_if_current(link, &read.cred, query, seen)?;
+            let (mut answer, seen) = query_if_current(link, &read.cred, query, seen)?;
+            if !reading.covers_answer(link, query, &answer) {
+                return Err(Unready::Unconfirmed);
+            }
+
             let leases = lease_returned_inodes(link, query, &answer, seen, wait_policy)?;
+            if read.compound.layout {
+                compound::add_layout(link, &read.cred, &mut answer);
+            }
             Ok(Shown { answer, seen, leases })
         }
         ReadOp::Hold(hold::Op::Open(open)) => match opening {
-            Some(opening) => opening.try_answer(&read.cred, open, seen),
-            None => Ok(Shown::new(failed(gone(InodeNo(open.ino))), seen)),
+            Some(opening) => opening.try_answer(&read.cred, open, reading),
+            None => refuse(gone(InodeNo(open.ino)), reading),
         },
         ReadOp::Hold(hold) => Ok(Shown::new(hold_now(link, hold), seen)),
+    }
+}
+
+/// A refusal may depend on more than the inodes in its request.
+fn refuse(error: FsError, reading: Reading) -> Result<Shown, Unready> {
+    if reading.is_confirmed() {
+        Ok(Shown::new(failed(error), reading.seen))
+    } else {
+        Err(Unready::Unconfirmed)
     }
 }
 
@@ -485,7 +546,7 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
                 && let Some(changes) =
                     link.namespace.leader.master.node.name_journal().changes_since(InodeNo(op.ino), version)
             {
-                answer.body = Some(Body::NameChanges(v1::NameChanges { changes }));
+                answer.body = Some(Body::NameChanges(v1::NameChanges { changes, ..Default::default() }));
             }
 
             if matches!(&query.op, Some(query::Op::Tree(op)) if op.mirrors) {

@@ -244,6 +244,19 @@ impl LeaseTable {
         last_holder
     }
 
+    /// Whether a change of an inode would meet a lease or a claim of another session.
+    #[must_use]
+    pub fn is_used_by_others(&self, session: SessionId, ino: InodeNo) -> bool {
+        !self.others_allow(session, ino, Kind::Write, &[Stage::Waiting, Stage::Passed])
+    }
+
+    /// Recalls the read leases on an inode before any claim needs that.
+    pub fn recall_early(&mut self, ino: InodeNo, now: Duration) {
+        if self.writer(ino).is_none() {
+            self.recall_others(SessionId(0), Intent::Names, ino, now);
+        }
+    }
+
     /// The last of the sessions that have not reclaimed yet and may hold a conflicting lease.
     pub(super) fn unreclaimed_conflict(
         &self,

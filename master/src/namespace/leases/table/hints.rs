@@ -3,8 +3,8 @@
 //! After an election the hints are all that the leader knows until the session reclaims. So a lease is
 //! granted only where the log has a hint for it. `hint_expiry.rs` removes hints that cover no lease.
 
-use super::claim_queue::Obstacle;
-use super::{Intent, Kind, LeaseTable};
+use super::claim_queue::{Obstacle, Stage};
+use super::{Clock, Intent, Kind, LeaseTable, stamp_of};
 use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_group, bucket_of};
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::BTreeSet;
@@ -87,6 +87,26 @@ impl LeaseTable {
         false
     }
 
+    /// Whether no later leader can show another state of an inode than the one read at `seen`, before the
+    /// session has reclaimed or expired. Its hint holds back new changes there, but not one that is in the log.
+    #[must_use]
+    pub fn is_pinned_by(&self, session: SessionId, ino: InodeNo, seen: Clock) -> bool {
+        let bucket = bucket_of(ino);
+        let Some(holder) = self.holders.get(&session).filter(|_| ino.is_live()) else { return false };
+        if self.writer(ino) == Some(session) && holder.notes.write.has(bucket) {
+            // A later leader shows this session's own changes to no other.
+            return !self.has_changed(session, ino, seen);
+        }
+
+        let is_hinted = holder.notes.read.has(bucket) || holder.notes.write.has(bucket);
+        let is_changing = self
+            .nodes
+            .get(&ino)
+            .is_some_and(|node| node.claims.sessions(Stage::Passed, Intent::is_change).next().is_some());
+        let has_changed = self.stamps[stamp_of(ino)].last > seen.0;
+        is_hinted && !is_changing && !has_changed && !self.is_hidden(session, ino)
+    }
+
     /// Rechecks only the claims that a session's hints may have blocked: after an election thousands of
     /// sessions return while thousands of claims wait.
     pub(super) fn settle_hinted(&mut self, session: SessionId, notes: &LeaseHints, now: Duration) {
@@ -102,5 +122,36 @@ impl LeaseTable {
             }
             self.settle(ino, now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_pins_an_inode_that_no_session_is_changing() {
+        let [reader, writer] = [1, 2].map(SessionId);
+        let ino = InodeNo(7);
+        let now = Duration::ZERO;
+        let mut table = LeaseTable::new(100, []);
+        table.assert_session(reader, [], now);
+        table.assert_session(writer, [], now);
+        table.record_hint(writer, Kind::Write, bucket_of(ino), now);
+        assert!(!table.is_pinned_by(reader, ino, table.clock()), "it has no hint");
+
+        table.record_hint(reader, Kind::Read, bucket_of(ino), now);
+        for changer in [writer, reader] {
+            let seen = table.clock();
+            assert!(table.is_pinned_by(reader, ino, seen));
+            let (change, _) = table.claim(changer, Intent::Change, vec![ino], now);
+            assert!(!table.is_pinned_by(reader, ino, seen), "the next leader may have applied it");
+            table.end(change, now);
+            assert!(!table.is_pinned_by(reader, ino, seen));
+        }
+
+        assert!(table.grant(writer, ino, Kind::Write, table.clock()));
+        assert!(!table.is_pinned_by(reader, ino, table.clock()));
+        assert!(table.is_pinned_by(writer, ino, table.clock()));
     }
 }
