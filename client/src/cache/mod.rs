@@ -16,6 +16,7 @@ mod attrs;
 mod busy_dirs;
 mod dir_entries;
 mod in_flight_mutations;
+mod listing_updates;
 mod names;
 
 #[doc(hidden)]
@@ -28,6 +29,7 @@ use dir_entries::DirEntries;
 pub use dir_entries::ENTRIES_LEARNED_MAX;
 use in_flight_mutations::InFlightMutations;
 pub use in_flight_mutations::Touched;
+pub(crate) use listing_updates::UpdateRequest;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;

@@ -1,6 +1,7 @@
 //! Cached names and directory listings.
 
 use super::{Cache, CachedName, Edition, Ticket, stamp_of};
+use crate::leases::LeaseTerm;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, DirPage};
@@ -34,7 +35,7 @@ impl Cache {
     pub fn apply_local_mkdir(&self, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.leases.term(ino) {
-            self.entries().created(ino, dir.version, term);
+            self.begin_listing(dir, term);
         }
     }
 
@@ -65,7 +66,16 @@ impl Cache {
     pub fn made_dir(&self, ticket: &Ticket, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.term_of(ticket, ino) {
-            self.entries().created(ino, dir.version, term);
+            self.begin_listing(dir, term);
+        }
+    }
+
+    fn begin_listing(&self, new_dir: &Attr, term: LeaseTerm) {
+        let ino = InodeNo(new_dir.ino);
+        let mut entries = self.entries();
+        entries.created(ino, new_dir.version, term);
+        if let Some(stream) = self.leases.stream_of(ino) {
+            entries.set_origin(ino, stream);
         }
     }
 
@@ -74,15 +84,15 @@ impl Cache {
         self.entries().changed(dir, None, Some((name, created.into())), version);
     }
 
-    /// Drops a directory's cached entries after this client changed them other than by creating a name.
+    /// Invalidates a directory's cached entries after this client changed them other than by a create.
     pub fn changed_names(&self, dir: InodeNo) {
-        self.entries().forget(dir);
+        self.entries().invalidate(dir);
     }
 
     /// Invalidates a name.
     pub fn forget_name(&self, parent: InodeNo, name: &[u8]) {
         self.changed(parent);
-        self.changed_names(parent);
+        self.entries().forget(parent);
         self.name_shard(parent, name).pop(&(parent.get(), Bytes::copy_from_slice(name)));
     }
 
@@ -104,8 +114,8 @@ impl Cache {
             return Some((named.ino, left));
         }
 
-        let term = self.entries().lacks(parent, name)?;
-        Some((None, self.left(parent, Some(term))?))
+        let (ino, term) = self.entries().find(parent, name)?;
+        Some((ino, self.left(parent, Some(term))?))
     }
 
     /// A directory and a name that an inode had, even if the entry is no longer valid. It may scan the whole
@@ -130,6 +140,9 @@ impl Cache {
         let known = self.attr(dir).filter(|_| !self.overtaken(ticket.taken, dir));
         if let (Some((attr, _)), Some(term)) = (known, self.term_of(ticket, dir)) {
             entries.listed(dir, (attr.version, term), after, page);
+            if let Some(seen) = ticket.seen {
+                entries.set_origin(dir, seen.stream);
+            }
         }
     }
 

@@ -8,6 +8,8 @@
 //! The directory's version validates the entries. If a mutation by this client raised the version by exactly
 //! one, no other client changed the directory in between.
 
+mod updates;
+
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
 use dfs_proto::limits::NAME_MAX;
@@ -15,6 +17,7 @@ use dfs_proto::v1::{Attr, DirEntry, DirPage, Kind};
 use dfs_proto::{InodeNo, cookie};
 use lru::LruCache;
 use std::collections::BTreeMap;
+pub use updates::Origin;
 
 /// Limit on the entries of all directories; each directory counts as one more. Eviction is LRU, by directory.
 /// At about 130 bytes per entry this is 68 MB.
@@ -47,9 +50,14 @@ struct Directory {
     /// The entries are complete up to this cookie. Later ones are correct, but some may be missing.
     upto: u64,
     entries: BTreeMap<(u64, Bytes), EntryTarget>,
+    upkeep: updates::Upkeep,
 }
 
 impl Directory {
+    fn new(version: u64, term: LeaseTerm) -> Self {
+        Self { version, term, upto: 0, entries: BTreeMap::new(), upkeep: updates::Upkeep::default() }
+    }
+
     /// The entries from a cookie on.
     fn from(&self, cookie: u64) -> impl Iterator<Item = (&(u64, Bytes), &EntryTarget)> {
         self.entries.range((cookie, Bytes::new())..)
@@ -81,7 +89,7 @@ impl DirEntries {
         Self { hash_key, dirs: LruCache::unbounded(), weight: 0 }
     }
 
-    fn cookie(&self, name: &[u8]) -> u64 {
+    pub fn cookie(&self, name: &[u8]) -> u64 {
         cookie::of_name(&self.hash_key.unwrap_or_default(), name)
     }
 
@@ -104,7 +112,7 @@ impl DirEntries {
         let cookies: Vec<u64> = page.entries.iter().map(|entry| self.cookie(&entry.name)).collect();
         let known = self.dirs.get_or_insert_mut(dir, || {
             self.weight += 1;
-            Directory { version, term, upto: 0, entries: BTreeMap::new() }
+            Directory::new(version, term)
         });
         let last = page.entries.last().map_or(after, |entry| entry.cookie);
         known.upto = known.upto.max(if page.end { END } else { last });
@@ -145,7 +153,7 @@ impl DirEntries {
         let created = created.map(|(name, named)| ((self.cookie(name), name.clone()), named));
         let Some(known) = self.dirs.get_mut(&dir) else { return };
         if version != known.version + 1 || known.entries.len() >= ENTRIES_OF_ONE_MAX {
-            self.forget(dir);
+            self.invalidate(dir);
             return;
         }
 
@@ -164,17 +172,28 @@ impl DirEntries {
         self.weight -= self.dirs.pop(&dir).map_or(0, |known| known.weight());
     }
 
-    /// Negative lookup: the lease term in which the directory is known to lack this name. The master must
-    /// reject overlong names, and must resolve `.` and `..`, which no listing holds. A caller that starts
+    /// What a name refers to (`None`: it does not exist), and the lease term in which that is valid. The master
+    /// must reject overlong names, and must resolve `.` and `..`, which no listing holds. A caller that starts
     /// from a directory's file handle looks up `..`.
     #[must_use]
-    pub fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<LeaseTerm> {
+    pub fn find(&mut self, dir: InodeNo, name: &[u8]) -> Option<(Option<InodeNo>, LeaseTerm)> {
         if name.len() > NAME_MAX || matches!(name, b"." | b"..") {
             return None;
         }
         let cookie = self.cookie(name);
-        let known = self.dirs.get(&dir).filter(|known| known.upto == END)?;
-        known.key(cookie, name).is_none().then_some(known.term)
+        let known = self.dirs.get_mut(&dir)?;
+        known.upkeep.is_used = true;
+
+        match known.key(cookie, name) {
+            // Otherwise the name cache has the names whose attributes were fetched.
+            Some(key) => known.upkeep.is_updated.then(|| (Some(known.entries[key].ino), known.term)),
+            None => (known.upto == END).then_some((None, known.term)),
+        }
+    }
+
+    #[cfg(test)]
+    fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<LeaseTerm> {
+        self.find(dir, name).and_then(|(ino, term)| ino.is_none().then_some(term))
     }
 
     /// A recently used directory that has an entry for this inode.
