@@ -14,6 +14,7 @@
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
 mod loss;
+mod reader_slice;
 mod takeover;
 mod time_slice;
 mod window;
@@ -108,7 +109,7 @@ struct HeldLease {
     /// forever.
     reserved: bool,
     deferred_recall: Option<Option<Kind>>,
-    /// Set for a write lease that a caller waited for. It defers a recall as `reserved` does.
+    /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
     /// It is being returned, or downgraded to this kind.
     returning_to: Option<Option<Kind>>,
@@ -234,6 +235,7 @@ impl Leases {
             Some(held) => {
                 held.kind = kind;
                 held.grant = grant;
+                held.slice.take_if(|slice| kind == Kind::Write && slice.is_for_reader());
             }
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
@@ -273,6 +275,11 @@ impl Leases {
             .peek(&ino)
             .filter(|held| held.kind == Kind::Write && seen.is_under(held.since))
             .map(|held| held.term)
+    }
+
+    /// The stream on which an inode's lease was granted or last reclaimed.
+    pub(crate) fn stream_of(&self, ino: InodeNo) -> Option<u64> {
+        Some(self.shard(ino).peek(&ino)?.since.stream)
     }
 
     /// Time since boot.
@@ -351,8 +358,14 @@ impl Leases {
     /// How long an inode's data cached in a term stays valid. None: it is no longer valid.
     #[must_use]
     pub fn left_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Duration> {
-        let is_current = self.shard(ino).get(&ino).is_some_and(|held| held.covers_term(term));
-        is_current.then(|| self.left()).filter(|left| !left.is_zero())
+        let mut shard = self.shard(ino);
+        let held = shard.get_mut(&ino).filter(|held| held.covers_term(term))?;
+        if let Some(slice) = held.reader_slice() {
+            slice.record_use(self.now());
+        }
+        drop(shard);
+
+        Some(self.left()).filter(|left| !left.is_zero())
     }
 
     /// Whether data cached in a term is valid, without marking the lease as recently used.
@@ -505,7 +518,7 @@ impl Leases {
 
     /// Ends a time slice, and returns how often the lease was used in it.
     pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
-        Some(self.shard(ino).peek_mut(&ino)?.slice.take()?.uses)
+        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.uses)
     }
 
     /// How much longer a recall has to wait for a time slice.
@@ -536,7 +549,7 @@ impl Leases {
         let _in_time = tokio::time::timeout(limits.first_use, used).await;
         let slice = async {
             while let Some(left) = self.slice_left(ino) {
-                tokio::time::sleep(left).await;
+                tokio::time::sleep(left.min(limits.poll_interval())).await;
             }
         };
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// The limits of a slice.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Limits {
     /// How long a recall waits for the first use.
     pub first_use: Duration,
@@ -28,13 +28,22 @@ const fn limits(first_use: u64, length: u64, length_for_reader: u64, idle: u64) 
 pub(super) const FILE: Limits = limits(20, 20, 20, 2);
 /// A directory costs more to hand over: its next holder lists it and acquires its entries.
 pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
+/// For the read lease of a directory that a program lists while another client changes it.
+pub(super) const READER: Limits = limits(0, 100, 100, 10);
 /// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many
 /// writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// After fewer uses, the program is more likely waiting for the other client than competing with it.
 const BUSY: u32 = 4;
 
-/// The use of one write lease. Times are since boot.
+impl Limits {
+    /// How often a deferred recall looks at the slice. A reader can end it at any time.
+    pub fn poll_interval(&self) -> Duration {
+        if *self == READER { Duration::from_millis(1) } else { self.idle }
+    }
+}
+
+/// The use of one lease. Times are since boot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeSlice {
     pub limits: &'static Limits,
@@ -51,6 +60,15 @@ impl TimeSlice {
             last_use: Duration::ZERO,
             uses: 0,
         })
+    }
+
+    /// A reader's slice. It counts as busy, because the recall usually arrives together with the lease.
+    pub const fn for_reader(now: Duration) -> Self {
+        Self { limits: &READER, first_use: now, last_use: now, uses: BUSY }
+    }
+
+    pub fn is_for_reader(&self) -> bool {
+        *self.limits == READER
     }
 
     pub fn record_use(&mut self, now: Duration) {

@@ -499,7 +499,7 @@ impl Session {
         overdue: impl FnOnce(),
     ) -> Response {
         let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
-        let sent = match self.send(cred, op, SessionState::before).await {
+        let sent = match self.send(cred, op, None, SessionState::before).await {
             Ok(sent) => sent,
             Err(error) => return Response::nothing(error),
         };
@@ -522,6 +522,21 @@ impl Session {
     /// As [`Master::hold`], and what may be cached of the answer.
     pub async fn get(&self, cred: &Cred, hold: hold::Op) -> Response {
         self.call(cred, request::Op::Hold(v1::Hold { op: Some(hold) })).await
+    }
+
+    /// As [`Session::ask`], together with what the caller would ask for next.
+    pub(crate) async fn ask_with(&self, cred: &Cred, query: v1::query::Op, more: v1::Compound) -> Response {
+        self.call_with(cred, request::Op::Query(v1::Query { op: Some(query) }), more).await
+    }
+
+    /// The same for [`Session::get`].
+    pub(crate) async fn get_with(&self, cred: &Cred, hold: hold::Op, more: v1::Compound) -> Response {
+        self.call_with(cred, request::Op::Hold(v1::Hold { op: Some(hold) }), more).await
+    }
+
+    async fn call_with(&self, cred: &Cred, op: request::Op, more: v1::Compound) -> Response {
+        let call = async { self.send(cred, op, Some(more), SessionState::before).await?.answer().await };
+        call.await.unwrap_or_else(Response::nothing)
     }
 
     /// Fetches the attributes of an inode whose data is about to be committed. Does not wait for the
@@ -550,7 +565,7 @@ impl Session {
         op: request::Op,
         after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
     ) -> FsResult<Response> {
-        self.send(cred, op, after).await?.answer().await
+        self.send(cred, op, None, after).await?.answer().await
     }
 
     /// Submits a request once the requests that must precede it are answered.
@@ -558,6 +573,7 @@ impl Session {
         &self,
         cred: &Cred,
         mut op: request::Op,
+        compound: Option<v1::Compound>,
         after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
     ) -> FsResult<Sent<'_>> {
         let shared = &*self.shared;
@@ -571,7 +587,7 @@ impl Session {
             // Nothing else releases the lock, and requests that wait for it may fill the window. The request
             // therefore bypasses the window and is sent eventually, whatever result the program gets.
             let (reply, answer) = oneshot::channel();
-            shared.take(cred, op, Some(reply), deadline, false)?;
+            shared.take(cred, op, compound, Some(reply), deadline, false)?;
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
@@ -609,7 +625,7 @@ impl Session {
         let (reply, answer) = oneshot::channel();
         // A blocking lock request has no deadline. Dropping the future cancels it.
         let deadline = deadline.filter(|_| waits != Some(true));
-        let seq = shared.take(cred, op, Some(reply), deadline, reserved.is_none())?;
+        let seq = shared.take(cred, op, compound, Some(reply), deadline, reserved.is_none())?;
         shared.wake();
         Ok(Sent { shared, answer, lock: waits.map(|waits| (seq, waits)), _reserved: reserved })
     }

@@ -262,6 +262,7 @@ impl SessionState {
             return None;
         }
 
+        frame.leases_are_valid = !self.leasing.leases.left().is_zero();
         frame.lowest_unanswered = self.lowest_unanswered();
         Some(frame)
     }
@@ -454,6 +455,16 @@ impl SessionState {
                         pending.since.elapsed(),
                         leased.attr.is_some_and(|attr| attr.kind() == v1::Kind::Dir),
                     );
+                }
+
+                if let Ok(Body::NameChanges(v1::NameChanges { dir: Some(dir), .. })) = &result
+                    && pending
+                        .request
+                        .compound
+                        .and_then(|compound| compound.listing)
+                        .is_some_and(|update| update.is_watched)
+                {
+                    self.leasing.leases.begin_reader_slice(InodeNo(dir.ino));
                 }
 
                 let seen =

@@ -10,7 +10,7 @@ use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
 use dfs_env::tls::known_masters::{KnownMasters, OtherCluster};
-use dfs_proto::v1::{Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
+use dfs_proto::v1::{Compound, Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use parking_lot::{Mutex, MutexGuard};
 use std::pin::pin;
@@ -264,7 +264,7 @@ impl Shared {
             return Ok(());
         }
         place.forget();
-        self.take(cred, op, None, None, true)?;
+        self.take(cred, op, None, None, None, true)?;
         self.wake_soon();
         Ok(())
     }
@@ -274,6 +274,7 @@ impl Shared {
         &self,
         cred: &Cred,
         op: request::Op,
+        compound: Option<Compound>,
         reply: Option<ReplySender>,
         deadline: Option<Instant>,
         counted: bool,
@@ -282,7 +283,12 @@ impl Shared {
         if let Some(error) = &state.lifecycle.broken {
             return Err(error.clone());
         }
-        Ok(state.submit(cred, op, reply, deadline, counted))
+
+        let seq = state.submit(cred, op, reply, deadline, counted);
+        if let Some(pending) = state.requests.pending.get_mut(&seq) {
+            pending.request.compound = compound;
+        }
+        Ok(seq)
     }
 
     /// Schedules requests that no caller waits for. They are sent as a batch after a short delay, or when the
