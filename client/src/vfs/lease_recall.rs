@@ -96,7 +96,10 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
 
         tokio::spawn(async move {
             match next {
-                SessionEvent::Leave(recall) => inner.handle_recall(recall).await,
+                SessionEvent::Leave(recall) => {
+                    inner.handoffs.wanted(recall.ino, inner.session.leases().now());
+                    inner.handle_recall(recall).await;
+                }
                 SessionEvent::Undo(failed_op) => inner.undo(&failed_op).await,
                 SessionEvent::Store => inner.data.start_batch(),
                 SessionEvent::Doubt(ino) => {
@@ -137,18 +140,17 @@ impl ClientState {
 
         let caught_up = async { tokio::join!(version_cached, applied) };
         let settled = matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, caught_up).await, Ok(((), true)));
+        self.handoffs.wanted(ino, self.session.leases().now());
+        if !self.is_known_dir(ino) && !self.files.is_open(ino) {
+            self.share_closed_file(ino).await;
+        }
+
         let attr = self.attr_with_buffered_changes(ino).await;
         self.session.tell(v1::Told { ask: callback.ask, attr, settled });
-
-        // The other client will probably open the file next, and would then wait for the whole
-        // write-back.
-        if !self.files.is_open(ino) && self.data.dirty(ino).is_some() {
-            self.data.start_batch();
-        }
     }
 
     /// Returns a lease after the flush, however long that takes, unless the leader revokes it.
-    async fn handle_recall(&self, recall: LeaseRecall) {
+    pub(super) async fn handle_recall(&self, recall: LeaseRecall) {
         let mut flush = pin!(self.flush_and_return(recall));
         let Some(term) = recall.term else { return flush.await };
         let return_revoked = || Box::pin(self.return_revoked(recall.ino, term));
@@ -246,7 +248,7 @@ impl ClientState {
     }
 
     /// Waits until an inode's buffered writes are committed or refused. The writer gets any error.
-    async fn flush_without_timeout(&self, ino: InodeNo) {
+    pub(super) async fn flush_without_timeout(&self, ino: InodeNo) {
         if self.data.dirty(ino).is_some() {
             let _no_timeout = self.data.drain(ino, Wait::Forever).await;
         }

@@ -19,6 +19,7 @@ mod quota_credit;
 mod recovery;
 pub mod removals;
 mod removed_inodes;
+mod sharing;
 mod statahead;
 mod sync_mutation;
 mod takeover;
@@ -83,6 +84,7 @@ pub struct Client {
 /// | `ops/` | the steps of system calls |
 /// | `sync_mutation.rs`, `async_meta/` | change metadata, with or without waiting for the master |
 /// | `lease_recall.rs`, `quota_credit.rs` | acquire and return leases, and their quota credit |
+/// | `sharing/` | hand files to other clients, and follow their changes of a directory |
 /// | `recovery/` | commit or save data whose lease was lost |
 /// | `atime.rs`, `metrics.rs` | batch access times; count transfers |
 ///
@@ -119,6 +121,10 @@ struct ClientState {
     pub async_meta: AsyncMeta,
     /// Predicts the directories that a tree walk lists next.
     pub statahead: Statahead,
+    /// Predicts the files that another client reads next.
+    pub handoffs: sharing::Handoffs,
+    /// Predicts the lookups that an open follows.
+    pub open_intent: ops::file::OpenIntent,
     /// The last attributes of removed inodes that a program may still hold.
     pub removed: RemovedInodes,
     /// Closes that are about to release locks.
@@ -390,6 +396,8 @@ impl ClientState {
             background: Background::default(),
             async_meta,
             statahead: Statahead::default(),
+            handoffs: sharing::Handoffs::default(),
+            open_intent: ops::file::OpenIntent::default(),
             removed: RemovedInodes::default(),
             closings: Arc::default(),
             recovery: Recovery::new(Weak::clone(this), baselines),

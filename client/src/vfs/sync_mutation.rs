@@ -31,6 +31,10 @@ impl ClientState {
     ) -> (FinishedMutation, FsResult<answer::Body>) {
         let ticket = self.cache.ticket();
         let inos = touched.inos.clone();
+        for (dir, _) in &touched.names {
+            self.session.leases().end_reader_slice(*dir);
+        }
+
         let mut guard = {
             // An asynchronous operation is either acknowledged before this mutation or sees that it is in
             // flight.

@@ -19,24 +19,28 @@ impl ClientState {
         self.async_meta.order().0.entry_misses.add(self.session.leases().now());
     }
 
-    /// Remembers a file's directory for [`Self::lease_for_overwrite`].
+    /// Remembers a file's directory for [`Self::lease_for_next_overwrites`].
     pub(in crate::vfs) fn found_in(&self, dir: InodeNo, ino: InodeNo) {
         self.async_meta.order().0.last_lookup = Some((dir, ino));
     }
 
-    /// Acquires the write lease of a file that is opened with O_TRUNC. A program that overwrites many gets
-    /// those of their siblings too.
-    pub(in crate::vfs) async fn lease_for_overwrite(&self, cred: &Cred, ino: InodeNo) -> FsResult<()> {
-        if self.session.leases().may_write(ino) || !self.allows_async(cred) {
-            return Ok(());
-        }
+    /// Records an open with O_TRUNC that lacked the write lease. A program that overwrites many files gets
+    /// those of their siblings.
+    pub(in crate::vfs) async fn lease_for_next_overwrites(&self, cred: &Cred, ino: InodeNo) {
         let last_lookup = self.async_meta.order().0.last_lookup;
-        if let Some((dir, _)) = last_lookup.filter(|(_, found)| *found == ino) {
+        if let Some((dir, _)) = last_lookup.filter(|(_, found)| *found == ino && self.allows_async(cred)) {
             self.missed_entry();
             self.changed_synchronously(dir, self.session.leases().now()).await;
             if self.session.leases().may_write(dir) {
                 self.take_entries(dir).await;
             }
+        }
+    }
+
+    /// Acquires the write lease of a file that is opened with O_TRUNC, unless the open has brought it.
+    pub(in crate::vfs) async fn lease_for_overwrite(&self, cred: &Cred, ino: InodeNo) -> FsResult<()> {
+        if self.session.leases().may_write(ino) || !self.allows_async(cred) {
+            return Ok(());
         }
         self.settle_lost(ino).await?;
         self.take_write_lease(ino).await
@@ -51,7 +55,7 @@ impl ClientState {
         let wants_lease =
             !leases.may_write(dir) && self.async_meta.order().0.contended.wants_lease(dir, leases.now());
         let can_use_lease =
-            || self.allows_async(cred) && self.cache.last_attr(dir).is_some_and(is_small_and_writable);
+            || self.allows_async(cred) && self.cache.last_attr(dir).is_none_or(is_small_and_writable);
         if !wants_lease || !can_use_lease() {
             return;
         }

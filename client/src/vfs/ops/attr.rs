@@ -2,7 +2,8 @@
 
 use crate::cache::Touched;
 use crate::data::AttrSet;
-use crate::leases::LeaseTerm;
+use crate::data::read::layout::LayoutTicket;
+use crate::leases::{Kind, LeaseTerm, Seen};
 use crate::vfs::{Client, ClientState, attr_of, check_name, entry, own_cred};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
@@ -19,7 +20,16 @@ impl Client {
         // The kernel looks a name up before it changes it.
         self.inner.lease_contended_dir(cred, parent).await;
 
-        match self.cached_lookup(parent, name) {
+        // The client fills its cache on its own behalf, so the masters decide for a caller who may be refused.
+        let lets_search = |dir: Attr| dir.surely_lets_search(&self.taken_for(cred));
+        let may_search = || self.inner.cache.last_attr(parent).is_some_and(lets_search);
+        let mut cached = self.cached_lookup(parent, name);
+        if cached.is_none() && may_search() {
+            Box::pin(self.inner.prepare_lookup(parent, name)).await?;
+            cached = self.cached_lookup(parent, name).filter(|_| may_search());
+        }
+
+        match cached {
             Some(Ok((attr, _))) => Ok(attr),
             // Other users may lack the permission to learn that the name is absent.
             Some(Err(error)) if self.may_search_everywhere(cred) => Err(error),
@@ -429,9 +439,20 @@ impl ClientState {
     pub async fn lookup_at_master(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
         let ticket = self.cache.ticket();
         let query = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
-        let response = self.session.ask(cred, query::Op::Lookup(query)).await;
+        let layout_ticket = self.data.asking();
+        let layout = self.open_intent.is_likely() && !self.is_squashed(cred);
+        let more = v1::Compound { layout, ..v1::Compound::default() };
+        let response = self.session.ask_with(cred, query::Op::Lookup(query), more).await;
+
         let ticket = ticket.at(response.seen);
-        match response.result.and_then(entry) {
+        let found = response.result.and_then(|body| match body {
+            v1::answer::Body::Layout(layout) => attr_of(layout.attr).inspect(|attr| {
+                self.open_intent.got_layout();
+                self.learn_leased_layout(attr, &layout, response.seen, layout_ticket);
+            }),
+            other => entry(other),
+        });
+        match found {
             Ok(attr) => {
                 self.cache.put_attr(&ticket, &attr);
                 if name != b".." && name != b"." {
@@ -446,6 +467,22 @@ impl ClientState {
                 }
                 Err(error)
             }
+        }
+    }
+
+    /// Caches the layout from a lookup, which does not wait for this client's own changes of the file.
+    fn learn_leased_layout(
+        &self,
+        attr: &Attr,
+        layout: &v1::Layout,
+        seen: Option<Seen>,
+        ticket: LayoutTicket,
+    ) {
+        let ino = InodeNo(attr.ino);
+        let leases = self.session.leases();
+        let is_leased = seen.is_some_and(|seen| leases.term_at(ino, seen).is_some());
+        if is_leased && leases.kind(ino) == Some(Kind::Read) && !leases.predates_resize(ino, attr.version) {
+            self.data.learn_layout(ino, layout, ticket);
         }
     }
 
@@ -471,6 +508,10 @@ impl ClientState {
     }
 
     pub async fn fetch_attr(&self, ino: InodeNo) -> FsResult<Attr> {
+        if let Some(attr) = self.update_listing(ino, self.cache.update_for_getattr(ino)).await? {
+            return Ok(attr);
+        }
+
         let ticket = self.cache.ticket();
         let query = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
         let response = self.session.ask(&own_cred(), query).await;

@@ -71,13 +71,21 @@ impl Client {
             inner.statahead.await_prefetch(ino).await;
         }
 
+        // A listing that this client fetches on its own behalf must not reach a caller who may not list.
+        let may_list = || inner.cache.last_attr(ino).is_some_and(|dir| dir.surely_lets_list(cred));
+        let is_prepared = may_list();
+        if is_prepared {
+            Box::pin(inner.prepare_page(ino, cookie, max, plus)).await?;
+        }
+
         // Read the edition before the page is validated, so that the page is of this edition or a later one.
         let edition = inner.cache.edition(ino);
         // The permission to list the directory was checked when it was opened.
-        let (page, edition) = match self.known_page(ino, cookie, max, plus) {
-            Some(page) => (page, edition),
-            None => inner.fetch_page(cred, ino, cookie, max, plus).await?,
-        };
+        let (page, edition) =
+            match self.known_page(ino, cookie, max, plus).filter(|_| !is_prepared || may_list()) {
+                Some(page) => (page, edition),
+                None => inner.fetch_page(cred, ino, cookie, max, plus).await?,
+            };
 
         if cookie == 0 {
             inner.directory_accessed(ino);
@@ -135,13 +143,14 @@ impl ClientState {
     /// Records that a directory was listed. Attributes without a valid lease suffice: the master never moves
     /// an access time back.
     fn directory_accessed(&self, dir: InodeNo) {
+        self.cache.watch(dir);
         if let Some(attr) = self.cache.last_attr(dir) {
             self.accessed(&attr);
         }
     }
 
     /// Fetches a page of entries from the master and caches it.
-    async fn fetch_page(
+    pub(in crate::vfs) async fn fetch_page(
         &self,
         cred: &Cred,
         dir: InodeNo,
@@ -151,14 +160,18 @@ impl ClientState {
     ) -> FsResult<(v1::DirPage, Option<Edition>)> {
         let cache = &self.cache;
         let ticket = cache.ticket();
+        let origin = cache.listing_origin(dir);
         let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, ..Default::default() };
+        self.session.leases().prolong_reader_slice(dir);
         let response = self.session.ask(cred, query::Op::ReadDir(query)).await;
         let ticket = ticket.at(response.seen);
         let mut page = match response.result? {
             answer::Body::DirPage(page) => page,
             other => return Err(unexpected(&other)),
         };
-        cache.put_page(&ticket, dir, cookie, &page);
+        if !cache.put_late_page(&ticket, dir, origin, cookie, &page) {
+            cache.put_page(&ticket, dir, cookie, &page);
+        }
 
         for entry in &mut page.entries {
             if let Some(attr) = &mut entry.attr {

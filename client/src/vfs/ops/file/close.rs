@@ -164,7 +164,8 @@ impl Client {
             inner.abandon(ino);
         }
 
-        if inner.data.dirty(ino).is_none() {
+        let hands_off = remains == AfterClose::Named && inner.is_handoff(&file);
+        if inner.data.dirty(ino).is_none() && !hands_off {
             if remains != AfterClose::Open && file.state.written.load(Ordering::Relaxed) {
                 inner.recovery.baselines.forget(ino);
             }
@@ -184,7 +185,12 @@ impl Client {
         let baselines = Arc::clone(&inner.recovery.baselines);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
 
+        let sender = hands_off.then(|| Arc::clone(inner));
         inner.background.spawn(async move {
+            if let Some(sender) = sender {
+                Box::pin(sender.hand_off(ino)).await;
+            }
+
             // An error is kept for the next caller, because no caller waits here.
             for poll in 0.. {
                 // An unanswered open does not keep the file open at the master, which accepts data only for
@@ -215,6 +221,13 @@ impl Client {
 }
 
 impl ClientState {
+    /// Whether to hand off a file at its last close. In a write-leased directory, no other client is looking.
+    fn is_handoff(&self, file: &OpenFile) -> bool {
+        let leases = self.session.leases();
+        let Some(dir) = file.state.home() else { return false };
+        self.handoffs.closed(dir, file.ino, leases.now()) && !leases.may_write(dir)
+    }
+
     /// Reports an inode's result to a program. Returns whether the program received it.
     fn deliver(
         &self,

@@ -58,6 +58,9 @@ impl Client {
     ) -> DataResult<Arc<OpenFile>> {
         let inner = &self.inner;
         let to_read = OpenFlags { read: true, ..OpenFlags::default() };
+        if flags == to_read {
+            inner.open_intent.opened();
+        }
         if flags == to_read
             && let Some(state) = inner.open_delegated(cred, ino)
         {
@@ -78,11 +81,13 @@ impl Client {
             beside: flags == to_read && inner.data.reads_on(ino),
         };
 
+        let lacked_lease = flags.truncate && !inner.session.leases().may_write(ino);
         let cached = flags.truncate.then(|| inner.open_to_overwrite(cred, query)).flatten();
         let (opened, ticket) = if cached.is_some() {
             (v1::Opened { attr: cached, ..v1::Opened::default() }, ticket)
         } else {
-            let response = inner.session.get(cred, hold::Op::Open(query)).await;
+            let more = v1::Compound { write_lease: lacked_lease, ..v1::Compound::default() };
+            let response = inner.session.get_with(cred, hold::Op::Open(query), more).await;
             match response.result? {
                 answer::Body::Opened(opened) => (opened, ticket.at(response.seen)),
                 other => return Err(unexpected(&other).into()),
@@ -114,6 +119,9 @@ impl Client {
         }
         if flags.truncate {
             file.has_emptied.store(inner.keeps_emptied(attr), Ordering::Relaxed);
+            if lacked_lease {
+                inner.lease_for_next_overwrites(cred, ino).await;
+            }
             if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {
                 self.release(file).await?;
                 return Err(error.into());
