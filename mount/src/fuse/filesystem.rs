@@ -494,6 +494,7 @@ impl Filesystem for Dfs {
         let _measured = measure("releasedir");
         if let Some(dir) = self.0.dirs.remove(handle) {
             dir.record_close(&self.0.listings);
+            self.0.client.close_dir(dir.ino);
             self.0.atime.dir_closed(handle);
             self.0.crash.released(dir.ino, handle);
         }

@@ -124,6 +124,8 @@ struct State {
     stale: IdMap<InodeNo, StaleDir>,
     /// Until when each inode counts as contended.
     contended: IdMap<InodeNo, Instant>,
+    /// The same for the files of each directory.
+    contended_files: IdMap<InodeNo, Instant>,
     /// Requests for which the kernel may hold a directory's lock, with their ids.
     requests: BTreeSet<(InodeNo, u64)>,
     last_id: u64,
@@ -427,18 +429,20 @@ impl NameTable {
 
     /// Records that another client is using an inode.
     pub fn mark_contended(&self, ino: InodeNo) {
-        let mut state = self.lock();
-        if state.contended.len() >= CONTENDED_MAX {
-            state.contended.clear();
-        }
-        state.contended.insert(ino, Instant::now() + CONTENDED);
+        mark(&mut self.lock().contended, ino);
     }
 
-    /// Whether another client has used one of these inodes recently.
+    /// Records that it is probably using the files of a directory.
+    pub fn mark_files_contended(&self, dir: InodeNo) {
+        mark(&mut self.lock().contended_files, dir);
+    }
+
+    /// Whether another client has recently used an inode, or the files of this directory.
     #[must_use]
-    pub fn is_contended(&self, inos: &[InodeNo]) -> bool {
+    pub fn is_contended(&self, ino: InodeNo, dir: Option<InodeNo>) -> bool {
         let state = self.lock();
-        inos.iter().filter_map(|ino| state.contended.get(ino)).any(|until| *until > Instant::now())
+        let marks = [state.contended.get(&ino), dir.and_then(|dir| state.contended_files.get(&dir))];
+        marks.into_iter().flatten().any(|until| *until > Instant::now())
     }
 
     /// The cached names of an inode, with the time that each has left.
@@ -452,6 +456,13 @@ impl NameTable {
         };
         state.links.get(&ino).into_iter().flatten().filter_map(left).collect()
     }
+}
+
+fn mark(contended: &mut IdMap<InodeNo, Instant>, ino: InodeNo) {
+    if contended.len() >= CONTENDED_MAX {
+        contended.clear();
+    }
+    contended.insert(ino, Instant::now() + CONTENDED);
 }
 
 #[cfg(test)]

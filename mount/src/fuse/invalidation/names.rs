@@ -80,8 +80,8 @@ impl MountState {
 
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy
         // directory.
-        let users = [ino, dir];
-        if names.is_contended(if attr.kind() == Kind::Dir && can_expire { &users[..1] } else { &users }) {
+        let is_on_paths = attr.kind() == Kind::Dir && can_expire;
+        if names.is_contended(ino, (!is_on_paths).then_some(dir)) {
             return Duration::ZERO;
         }
         let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
@@ -112,9 +112,14 @@ impl MountState {
     pub(super) fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
         if is_dir {
             self.inodes.names.mark_contended(ino);
+            // A program that keeps listing it needs the names of the files that stay.
+            if !(self.can_expire() && self.client.has_updated_listing(ino)) {
+                self.inodes.names.mark_files_contended(ino);
+            }
         }
         for dir in self.recall_names(ino).into_iter().filter(|_| !is_dir) {
             self.inodes.names.mark_contended(dir);
+            self.inodes.names.mark_files_contended(dir);
         }
     }
 

@@ -159,7 +159,7 @@ impl MountState {
         self.listings.record_request(dir.ino, &mut dir.reader());
 
         match self.load_page::<L>(dir, &mut page, position).await {
-            Ok(()) => {}
+            Ok(()) => self.client.hold_dir(dir.ino),
             // Another client has removed the directory. The kernel returns ENOENT after a local removal too.
             Err(error) if error.code == ErrorCode::ErrorStale => return answer.refuse(Errno::ENOENT),
             Err(error) => return answer.fail(&error),
@@ -256,7 +256,9 @@ impl MountState {
         // An empty directory has nothing to save, and the client must see that it was listed.
         let known = known
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
-        let plus = known.is_none() && (L::PLUS || page.wants_attrs);
+        // Attributes of files that another client is writing cost callbacks, and the reader may want none.
+        let starts_with_names = position == 0 && self.client.has_updated_listing(dir.ino);
+        let plus = known.is_none() && !starts_with_names && (L::PLUS || page.wants_attrs);
         let (mut fetched, edition) = match known {
             Some(known) => known,
             None => {

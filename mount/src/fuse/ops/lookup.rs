@@ -56,6 +56,7 @@ impl Dfs {
             if caller.uid == 0
                 && let Some(attr) = client.known_name(parent, &child)
                 && !client.is_open(InodeNo(attr.ino))
+                && !client.has_updated_listing(parent)
                 && !fs.is_moved(&lookup, &attr)
             {
                 return answer.uncached_entry(&fs, Ok(attr), parent, &child);
