@@ -15,6 +15,7 @@ mod bucket;
 mod checkers;
 mod chunks;
 mod clones;
+mod cold_queries;
 mod contention;
 mod disk;
 mod encryption;
@@ -132,6 +133,8 @@ enum Scenario {
     Clones,
     /// Two clients compete for a file, a lock or a directory.
     Contention,
+    /// Queries without a round of heartbeats, also to a deposed leader.
+    ColdQueries,
     /// Asynchronous truncation and growth.
     Resizes,
     /// One server's clock is wrong by months.
@@ -151,7 +154,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 28] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -171,6 +174,7 @@ impl Scenario {
         Self::Forms,
         Self::Clones,
         Self::Contention,
+        Self::ColdQueries,
         Self::Resizes,
         Self::WrongClock,
         Self::Tenants,
@@ -202,6 +206,7 @@ impl Scenario {
             Self::Forms => forms::run(seed),
             Self::Clones => clones::run(seed),
             Self::Contention => contention::run(seed),
+            Self::ColdQueries => cold_queries::run(seed),
             Self::Resizes => resizes::run(seed),
             Self::WrongClock => wrong_clock::run(seed),
             Self::Tenants => tenants::run(seed),
@@ -227,6 +232,7 @@ impl Scenario {
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
             Self::Strangers => "no_stranger_takes_the_place_of_a_master",
             Self::Contention => "competing_clients_take_turns",
+            Self::ColdQueries => "a_cold_query_takes_one_round_trip_and_is_never_stale",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::WrongClock => "one_wrong_clock_expires_nothing",
             Self::Tenants => "tenants_are_contained_and_space_comes_back",
@@ -417,6 +423,11 @@ fn space_and_metadata_level_off() {
     let report = seeds::all(scenario, seed..seed + 1);
     println!("{report:?}");
     seeds::assert_fired(&report, year::MUST);
+}
+
+#[test]
+fn a_cold_query_takes_one_round_trip_and_is_never_stale() {
+    seeds::all(Scenario::ColdQueries, seeds::chosen_from(1, Count { full: 20, short: 2 }));
 }
 
 #[test]
