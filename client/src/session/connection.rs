@@ -350,6 +350,7 @@ async fn serve(
                     discovery.learn(&frame.masters);
                     shared.level.fetch_max(frame.level, Ordering::Relaxed);
                     shared.uses_trash.fetch_or(frame.uses_trash, Ordering::Relaxed);
+                    shared.encrypts.fetch_or(frame.encrypts, Ordering::Relaxed);
                     if let Err(refused) = refusal(&frame) {
                         return refused;
                     }

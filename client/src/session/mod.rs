@@ -141,6 +141,21 @@ impl Session {
         self.shared.user.get()
     }
 
+    /// Whether the cluster has encryption at rest, as of the last keep-alive.
+    pub(crate) fn encrypts(&self) -> bool {
+        self.shared.encrypts.load(Ordering::Relaxed)
+    }
+
+    /// Whether new chunks get a nonce.
+    pub(crate) fn has_chunk_nonces(&self) -> bool {
+        self.shared.level.load(Ordering::Relaxed) >= dfs_proto::FeatureLevel::V7.get()
+    }
+
+    /// The identity of the cluster's history.
+    pub(crate) fn history(&self) -> String {
+        self.shared.state().identity.history.clone()
+    }
+
     /// Whether removed files may be kept in the trash.
     pub(crate) fn uses_trash(&self) -> bool {
         self.shared.uses_trash.load(Ordering::Relaxed)

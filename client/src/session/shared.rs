@@ -73,6 +73,7 @@ pub struct Shared {
     /// The cluster's feature level, as in a welcome.
     pub level: AtomicU32,
     pub uses_trash: AtomicBool,
+    pub encrypts: AtomicBool,
     pub monitoring: Monitoring,
     /// The cluster's key for hashing names into cookies, if the master shares it with this client.
     pub hash_key: OnceLock<[u8; 16]>,
@@ -123,6 +124,7 @@ impl Shared {
             level: AtomicU32::new(0),
             // Until the first welcome, which follows a takeover.
             uses_trash: AtomicBool::new(true),
+            encrypts: AtomicBool::new(false),
             monitoring: Monitoring::default(),
             prepares: AtomicBool::new(false),
             hash_key: OnceLock::new(),
@@ -425,6 +427,7 @@ impl Shared {
         }
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
         self.level.store(welcome.level, Ordering::Relaxed);
+        self.encrypts.store(welcome.encrypts, Ordering::Relaxed);
         self.uses_trash.store(welcome.uses_trash, Ordering::Relaxed);
         self.prepares.store(welcome.prepares, Ordering::Relaxed);
 

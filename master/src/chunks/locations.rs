@@ -55,6 +55,14 @@ fn ranges_of(slices: &[v1::Slice]) -> BTreeMap<u64, Vec<Range<u64>>> {
 }
 
 impl ChunkManager {
+    /// The nonce of a new chunk, by which disk caches tell it from an earlier one with its id. It is 0 below
+    /// level 7, where an older master would not store it.
+    pub fn new_nonce(&self) -> u64 {
+        let master = &self.leader.master;
+        let is_stored = master.level().is_ok_and(|level| level >= FeatureLevel::V7);
+        if is_stored { master.env.random().max(1) } else { 0 }
+    }
+
     /// Adds the fields that the state machine leaves empty.
     pub fn complete(&self, holder: Holder, answer: &mut v1::Answer, appends: Appends) {
         match &mut answer.body {

@@ -198,7 +198,8 @@ pub async fn reserve_placed<'t>(
         };
     manager.rewrites.hold(id);
 
-    let new_chunk = RewrittenChunk { manager, id, description: new, _pending: pending };
+    let description = v1::NewChunk { nonce: manager.new_nonce(), ..new };
+    let new_chunk = RewrittenChunk { manager, id, description, _pending: pending };
     let headroom = headroom_for(manager, sources);
     let files: Vec<_> = new_chunk.files().filter(|(node, _)| headroom.contains_key(node)).collect();
     for (node, chunk) in files {

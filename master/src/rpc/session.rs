@@ -245,6 +245,7 @@ async fn attach(
         version,
         level: master.level()?.get(),
         uses_trash: master.tree().uses_trash,
+        encrypts: master.cluster()?.data_key != 0,
         term: namespace.leader.number,
         kept_locks: kept_locks.into_iter().collect(),
         root_squash: link.rule.maps_users(),

@@ -405,6 +405,7 @@ impl Connection {
             now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
             level: cluster.as_ref().map_or(0, |cluster| cluster.format),
+            encrypts: cluster.as_ref().is_some_and(|cluster| cluster.data_key != 0),
             uses_trash: cluster.and_then(|cluster| cluster.tree).is_some_and(|tree| tree.uses_trash),
             keep_alive: std::mem::take(&mut self.keep_alive),
             asks,

@@ -367,6 +367,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
         length: state.committed,
         wanted_replicas: state.wanted_replicas,
         form: state.form,
+        nonce: state.nonce,
         key: (state.data_key != 0).then(|| v1::DataKey { id: state.data_key, ..v1::DataKey::default() }),
     })
 }

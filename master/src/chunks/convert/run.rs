@@ -132,7 +132,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
         data_key,
         form: (target != Form::default()).then_some(target),
         owner: owner_for_upload(manager, upkeep, target.tier).await?,
-        former_form: None,
+        ..NewChunk::default()
     };
     let new_chunk = rewrite::reserve_placed(manager, &sources, new).await.map_err(|error| match error {
         RewriteError::NotLeading(lost) => lost.into(),

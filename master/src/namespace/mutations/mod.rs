@@ -197,6 +197,7 @@ async fn try_mutate(
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
+            alloc.nonce = link.namespace.chunks.new_nonce();
             change.pending_replicas = Some(place(&link.namespace.chunks, alloc).await?);
         }
         Some(mutation::Op::Create(create)) if create.open => {

@@ -211,6 +211,7 @@ impl Writer {
                 replicas: policy.replicas,
                 chunk_size: policy.chunk_size,
                 placements: Vec::new(),
+                nonce: 0,
                 min_replicas: policy.min_replicas,
             };
 

@@ -143,6 +143,7 @@ fn create_target(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> O
         owner: new.owner,
         fragment_of: 0,
         former_form: new.former_form,
+        nonce: new.nonce,
     };
     forms::create(s, &mut chunk)?;
 
