@@ -82,6 +82,7 @@ pub use facade::{AuditPages, MasterProbe};
 #[doc(hidden)]
 pub use async_meta::turns::DirectoryTurns;
 pub use cache::Edition;
+pub use data::disk_cache::{DiskCacheConfig, DiskCacheConfigError};
 pub use data::read::ShortCircuitReads;
 pub use data::{DataError, DataResult};
 pub use master::{Defaults, Master};

@@ -1,6 +1,5 @@
-//! The ioctl by which `dfs` learns which inode of which cluster a file of a mount is.
-//!
-//! `st_ino` does not show that: the root of every mount has the number 1.
+//! The ioctls that `dfs` sends to a mount: to warm its disk cache, and to learn which inode of which cluster
+//! a file is. `st_ino` does not show that: the root of every mount has the number 1.
 
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
@@ -42,4 +41,61 @@ impl InodeIdentity {
             self.0[BIRTH_TIME] != other.0[BIRTH_TIME] || self.ino().is_live() != other.ino().is_live();
         is_other && self.0[BIRTH_TIME.end..] == other.0[BIRTH_TIME.end..]
     }
+}
+
+/// `_IOWR('d', 0x72, [u8; CACHE_LEN])`: takes a [`CacheRequest`] and returns a [`CacheReply`], each with its
+/// length in front.
+pub const CACHE: u32 = 0xc200_6472;
+pub const CACHE_LEN: usize = 512;
+
+/// All but `Status` need a file that is open for reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[non_exhaustive]
+pub enum CacheAction {
+    Status = 0,
+    /// Verifies what is cached, and fetches the rest.
+    Load = 1,
+    /// Only consults the cache's index.
+    Count = 2,
+    /// Drops the data from the index.
+    Forget = 3,
+}
+
+#[derive(Clone, Copy, prost::Message)]
+#[non_exhaustive]
+pub struct CacheRequest {
+    #[prost(enumeration = "CacheAction", tag = "1")]
+    pub action: i32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+
+impl CacheRequest {
+    #[must_use]
+    pub fn new(action: CacheAction, offset: u64) -> Self {
+        Self { action: action.into(), offset }
+    }
+}
+
+/// The result of one step through a file.
+#[derive(Clone, prost::Message)]
+#[non_exhaustive]
+pub struct CacheReply {
+    /// Why the cache cannot be used. The other fields are then unset.
+    #[prost(string, optional, tag = "1")]
+    pub problem: Option<String>,
+    /// Where the next step begins, if there is one.
+    #[prost(uint64, optional, tag = "2")]
+    pub next_offset: Option<u64>,
+    /// The data that the step covered, without holes.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// How much of it was not cached before.
+    #[prost(uint64, tag = "4")]
+    pub missing_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub cache_size: u64,
+    /// Changes whenever the cache may have lost data.
+    #[prost(uint64, tag = "6")]
+    pub losses: u64,
 }

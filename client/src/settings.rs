@@ -68,6 +68,8 @@ struct File {
     credential: Option<PathBuf>,
     write_memory: Option<ByteSize>,
     read_cache: Option<ByteSize>,
+    cache_dir: Option<PathBuf>,
+    cache_size: Option<ByteSize>,
     readahead: Option<ByteSize>,
     local_reads: Option<bool>,
     operation_timeout_s: Option<u64>,
@@ -161,6 +163,30 @@ pub fn load_with_credential(
 pub fn load_telemetry(env: &Env, path: Option<&Path>) -> Result<dfs_telemetry::Settings, SettingsError> {
     let (place, text) = read(env, path)?;
     Ok(keys(place, &text, &overrides())?.telemetry.unwrap_or_default())
+}
+
+/// The keys for [`crate::DiskCacheConfig::new`]. Only mounts apply them by themselves, because a directory
+/// serves one process at a time.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct DiskCacheSettings {
+    /// `cache_dir`, unless it is empty.
+    pub dir: Option<PathBuf>,
+    /// `cache_size`, in bytes.
+    pub size: Option<u64>,
+}
+
+/// The disk cache's keys in the file that [`load`] reads.
+///
+/// # Errors
+/// The file cannot be read or parsed.
+pub fn load_disk_cache(env: &Env, path: Option<&Path>) -> Result<DiskCacheSettings, SettingsError> {
+    let (place, text) = read(env, path)?;
+    let file = keys(place, &text, &overrides())?;
+    Ok(DiskCacheSettings {
+        dir: file.cache_dir.filter(|dir| !dir.as_os_str().is_empty()),
+        size: file.cache_size.map(|size| size.0),
+    })
 }
 
 /// The path and text of the settings file.

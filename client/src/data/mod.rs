@@ -3,6 +3,7 @@
 //! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads
 //! combine chunks, caches and uncommitted writes ([`read`]).
 
+pub(crate) mod disk_cache;
 pub(crate) mod encrypt;
 pub mod read;
 pub(crate) mod streams;
@@ -412,6 +413,9 @@ impl DataPlane {
             "Written data that is not committed yet",
             self.writer.buffered(),
         );
+        if let Some(cache) = self.reader.disk_cache() {
+            cache.scrape(scrape);
+        }
     }
 
     /// Counts of short-circuit reads.

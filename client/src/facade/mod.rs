@@ -132,6 +132,14 @@ impl FileSystem {
         Self { client, cred: Arc::new(cred), removal: Removal::default() }
     }
 
+    /// Keeps the data that this session reads on a local disk.
+    ///
+    /// # Errors
+    /// As [`Client::use_disk_cache`].
+    pub fn use_disk_cache(&self, config: crate::DiskCacheConfig) -> FsResult<()> {
+        self.client.use_disk_cache(config)
+    }
+
     /// The same session, acting as another user. Sends nothing to the cluster.
     #[must_use]
     pub fn as_user(&self, cred: Cred) -> Self {

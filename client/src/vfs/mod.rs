@@ -224,6 +224,7 @@ impl Client {
         let unstored = self.inner.report_unstored();
         self.inner.session.goodbye(BEST_EFFORT_WAIT).await;
         self.inner.drop_unstored();
+        self.close_disk_cache().await;
         unstored
     }
 

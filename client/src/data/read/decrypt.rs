@@ -52,7 +52,7 @@ impl Part {
 
 impl Units {
     /// Their stored bytes, as an ordinary part.
-    fn stored(&self) -> Part {
+    pub(super) fn stored(&self) -> Part {
         Part {
             envelope: None,
             ..self.part.with_range(self.envelope.start, block_len(stored_len(self.envelope.length)))
@@ -197,6 +197,8 @@ impl Reader {
     /// Reads a part unit by unit, so that replicas that are corrupt in different places can supply it
     /// together.
     async fn salvage(&self, units: &Units) -> FsResult<Bytes> {
+        self.forget_on_disk(&units.stored());
+
         let part = &units.part;
         let mut data = BytesMut::with_capacity(part.len);
         while data.len() < part.len {

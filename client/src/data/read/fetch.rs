@@ -5,6 +5,7 @@ use super::chunk_locations::{ChunkLocations, ChunkRef};
 use super::replica_selection::{Peer, Peers};
 use super::route::{self, StoredFile};
 use super::short_circuit::{Checksums, Locality};
+use crate::data::disk_cache::DiskCache;
 use dfs_proto::address::node_at;
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
@@ -38,9 +39,18 @@ const ROUNDS_FINAL: u32 = 3;
 const WIDE_AREA_TIMEOUT: Duration = Duration::from_secs(20);
 const GIVEN_UP_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
+/// Where a fetch looks.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    /// In the disk cache first, which also gets the result.
+    Any,
+    Cluster,
+}
+
 pub(crate) struct Fetcher {
     peers: Peers,
-    locations: Arc<ChunkLocations>,
+    pub(super) locations: Arc<ChunkLocations>,
+    pub(super) disk_cache: OnceLock<DiskCache>,
     operation_timeout: Option<Duration>,
     next_id: AtomicU64,
     /// Sequential readers fetch whole blocks, so a short read is a random one.
@@ -64,6 +74,7 @@ impl Fetcher {
             next_id: AtomicU64::new(1),
             short_is_random,
             given_up: OnceLock::new(),
+            disk_cache: OnceLock::new(),
         }
     }
 
@@ -141,7 +152,22 @@ impl Fetcher {
     /// ErrorNoChunk: the chunk is gone, and the caller must fetch the layout again. ErrorCorrupt: no
     /// responding replica has the whole range; a one-byte read returns its checksum unit if any replica has
     /// that. ErrorIo: no replica responded within the operation time-out.
-    pub(crate) async fn fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
+    pub(crate) fn fetch(
+        &self,
+        place: ChunkRef,
+        from: u64,
+        len: usize,
+    ) -> impl Future<Output = FsResult<Run>> {
+        self.fetch_from(Source::Any, place, from, len)
+    }
+
+    pub(super) async fn fetch_from(
+        &self,
+        source: Source,
+        place: ChunkRef,
+        from: u64,
+        len: usize,
+    ) -> FsResult<Run> {
         let chunk = place.chunk;
         let mut pause = Duration::from_millis(20);
         let mut waited = Duration::ZERO;
@@ -149,7 +175,11 @@ impl Fetcher {
             // This clock stops while the machine is suspended.
             let began = Instant::now();
             let access = self.locations.get(place, from, len, round > 0).await?;
-            let error = match self.get(&access, from, len, Checksums::Verify).await {
+            let fetched = match source {
+                Source::Any => self.get(&access, from, len, Checksums::Verify).await,
+                Source::Cluster => self.get_from_cluster(&access, from, len, Checksums::Verify).await,
+            };
+            let error = match fetched {
                 Ok(run) => return Ok(run),
                 Err(error) => error,
             };
@@ -179,8 +209,22 @@ impl Fetcher {
         Err(ErrorCode::ErrorIo.into())
     }
 
-    /// Tries a short-circuit read, then falls back to the replicas.
     async fn get(&self, access: &ChunkAccess, from: u64, len: usize, checksums: Checksums) -> FsResult<Run> {
+        match self.disk_cache.get() {
+            // Boxed, so that it does not enlarge the reads of a client without a cache.
+            Some(cache) => Box::pin(self.get_through(cache, access, from, len)).await,
+            None => self.get_from_cluster(access, from, len, checksums).await,
+        }
+    }
+
+    /// Tries a short-circuit read, then falls back to the replicas.
+    pub(super) async fn get_from_cluster(
+        &self,
+        access: &ChunkAccess,
+        from: u64,
+        len: usize,
+        checksums: Checksums,
+    ) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
         let near = self.peers.short_circuit.as_ref().and_then(|short_circuit| {
             let file = StoredFile::of(access, from, len)?;

@@ -3,7 +3,7 @@
 //! ```text
 //! read ─▶ layout.rs ─▶ parts ─▶ block_cache.rs ───────────────────────────────────────────────▶ bytes
 //!                         └───▶ single_flight.rs ─▶ fetch.rs ─▶ replicas ─────────────────────────┘
-//!         readahead.rs ───────▶                     (chunk_locations/, replica_selection.rs)
+//!         readahead.rs ───────▶                     (chunk_locations/, disk/, replica_selection.rs)
 //! ```
 //!
 //! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network
@@ -13,6 +13,7 @@ pub(crate) mod bandwidth;
 pub mod block_cache;
 pub(crate) mod chunk_locations;
 mod decrypt;
+pub(crate) mod disk;
 pub(crate) mod fetch;
 pub mod layout;
 pub(crate) mod layout_prefetch;
@@ -208,6 +209,10 @@ impl Reader {
     }
 
     pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
+        if self.disk_cache().is_some() {
+            // The disk cache goes by a location's length and nonce, which must be as new as the layout.
+            slices.iter().for_each(|slice| self.locations.forget(ChunkId(slice.chunk)));
+        }
         self.layouts.committed(ino, slices, version);
     }
 
@@ -522,9 +527,9 @@ impl Reader {
         // Neighbouring data is useful only if the cache can hold it.
         let length = self.locations.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
         if let Some(Wide { now, next }) = self.small_files.wide(place.chunk, from, len, length) {
-            let ticket = self.fetch_wide(place, covers, now);
+            let ticket = self.fetch_wide(*part, covers, now);
             if let Some(next) = next.filter(|_| !self.single_flight.is_full()) {
-                drop(self.fetch_wide(place, (next.start, 1), next));
+                drop(self.fetch_wide(*part, (next.start, 1), next));
             }
             return ticket;
         }
@@ -540,13 +545,18 @@ impl Reader {
 
     /// Fetches a whole region. A failure yields an empty run, because corruption next to a part must not fail
     /// its read.
-    fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
+    fn fetch_wide(&self, part: Part, covers: (u64, usize), range: Range<u64>) -> Ticket {
+        let place = part.place;
         let fetcher = Arc::clone(&self.fetcher);
         let blocks = Arc::clone(&self.blocks);
         let from = range.start;
         let len = block_len(range.end - range.start);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
-            match fetcher.try_fetch(place, from, len).await {
+            let fetched = match fetcher.region_from_disk(&part, &range).await {
+                Some(run) => Ok(run),
+                None => fetcher.try_fetch(place, from, len).await,
+            };
+            match fetched {
                 Ok(run) => {
                     blocks.put(place.chunk, &run);
                     Ok(run)

@@ -69,6 +69,10 @@ impl ChunkLocations {
         }
     }
 
+    pub(crate) fn forget(&self, chunk: ChunkId) {
+        self.lock().pop(&chunk);
+    }
+
     /// The chunk's committed length (final, once it is sealed), if it is cached and all of the chunk may be
     /// read.
     pub(crate) fn length(&self, chunk: ChunkId) -> Option<u64> {

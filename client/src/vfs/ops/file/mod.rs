@@ -1,6 +1,7 @@
 //! File I/O.
 
 mod close;
+mod disk_cache;
 mod open;
 mod open_intent;
 mod read;
