@@ -78,7 +78,8 @@ mod tests {
             .is_ok()
         };
         assert_eq!(
-            ["noatime,read_cache=1GiB", " config=/a", "ro,credential=/a"].map(is_accepted),
+            ["noatime,read_cache=1GiB,cache_dir=/a,cache_size=9GiB", " config=/a", "ro,credential=/a"]
+                .map(is_accepted),
             [true, false, false]
         );
     }

@@ -125,6 +125,8 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
 
     let config = lifecycle::settings(&Env::real(), &request.options, &place)
         .inspect_err(|failure| log_if_unattended(request, &place, failure))?;
+    let disk_cache = lifecycle::disk_cache(&Env::real(), &request.options, &place)
+        .inspect_err(|failure| log_if_unattended(request, &place, failure))?;
     let telemetry = lifecycle::telemetry(&Env::real(), &request.options)?;
     if request.fake {
         return Ok(0);
@@ -157,7 +159,7 @@ fn mount(request: &MountRequest) -> Result<u8, Failure> {
         );
     }
 
-    let launch = lifecycle::Launch { request, namespace, place, config, telemetry: &telemetry };
+    let launch = lifecycle::Launch { request, namespace, place, config, disk_cache, telemetry: &telemetry };
     Ok(match start {
         Start::Mount => lifecycle::serve(launch, startup),
         Start::Adopt(mount) => lifecycle::adopt(launch, &mount, startup),

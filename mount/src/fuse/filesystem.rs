@@ -642,7 +642,7 @@ impl Filesystem for Dfs {
         &self,
         request: &Request,
         node: fuser::INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         _flags: IoctlFlags,
         command: u32,
         input: &[u8],
@@ -654,6 +654,9 @@ impl Filesystem for Dfs {
         let caller = Caller::of(request);
         let input = input.to_vec();
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            if command == dfs_client::mount_ioctl::CACHE {
+                return fs.cache_ioctl(ino, handle, &input, answer).await;
+            }
             fs.ioctl(caller, ino, command, input, buffer_size, answer).await;
         });
     }

@@ -37,6 +37,8 @@ Options of -o (separated by commas):
                          (default), closing a small file does not wait if the cluster is healthy
   write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB)
   read_cache=SIZE        Memory for the read cache (default: 256MiB)
+  cache_dir=DIR          Keep data that is read on a local disk; nocache_dir: do not
+  cache_size=SIZE        The most space that it takes there (default: 10GiB)
   soft, timeout=SECONDS  Fail with EIO or ETIMEDOUT if the cluster does not respond for this long
                          (default: soft, 60)
   hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)

@@ -75,6 +75,9 @@ pub struct Options {
     /// In bytes.
     pub write_memory: Option<u64>,
     pub read_cache: Option<u64>,
+    /// `Some(None)`: no disk cache, whatever the settings say.
+    pub cache_dir: Option<Option<PathBuf>>,
+    pub cache_size: Option<u64>,
     /// `Some(None)`: operations wait for the cluster as long as it takes.
     pub operation_timeout: Option<Option<Duration>>,
     /// Operations time out even if the settings disable the timeout.
@@ -234,6 +237,7 @@ impl Options {
             "idmap" => self.idmap = true,
             "recover" => self.recover = true,
             "norecover" => self.recover = false,
+            "nocache_dir" => self.cache_dir = Some(None),
             "hard" => {
                 self.operation_timeout = Some(None);
                 self.soft = false;
@@ -251,7 +255,7 @@ impl Options {
             "remount" => self.remount = true,
             "subdir" | "snapshot" | "masters" | "config" | "credential" | "write_memory" | "read_cache"
             | "timeout" | "metrics" | "operation_timeout" | "context" | "fscontext" | "defcontext"
-            | "rootcontext" => {
+            | "rootcontext" | "cache_dir" | "cache_size" => {
                 return Err(OptionError::MissingValue(option.to_owned()));
             }
             ignored if IGNORED.contains(&ignored) => {}
@@ -289,6 +293,9 @@ impl Options {
                 self.write_memory = Some(bytes);
             }
             "read_cache" => self.read_cache = Some(bytes()?),
+            "cache_dir" if value.is_empty() => return Err(OptionError::MissingValue(key.to_owned())),
+            "cache_dir" => self.cache_dir = Some(Some(PathBuf::from(value))),
+            "cache_size" => self.cache_size = Some(bytes()?),
             "timeout" | "operation_timeout" => {
                 let seconds = duration::parse_whole(value, Unit::Seconds).map_err(|source| {
                     OptionError::Timeout { key: key.to_owned(), value: value.to_owned(), source }

@@ -1,15 +1,16 @@
-//! Ioctls: the inode flags of chattr(1), an inode's identity, and the pid of the process that serves a mount.
+//! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process's pid, and the disk cache.
 
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::procfs;
-use dfs_client::mount_ioctl::{IDENTIFY, InodeIdentity};
+use dfs_client::mount_ioctl::{CacheRequest, IDENTIFY, InodeIdentity};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use fuser::{Errno, ReplyIoctl};
+use fuser::{Errno, FileHandle, ReplyIoctl};
+use prost::Message;
 use std::sync::Arc;
 
 /// `FS_IOC_GETFLAGS` and `FS_IOC_SETFLAGS` of linux/fs.h, as 64-bit and 32-bit programs number them.
@@ -99,6 +100,24 @@ impl MountState {
             bytes.truncate(buffer_size as usize);
             reply.ioctl(0, &bytes);
         });
+    }
+
+    pub async fn cache_ioctl(
+        &self,
+        ino: InodeNo,
+        handle: FileHandle,
+        input: &[u8],
+        answer: Responder<ReplyIoctl>,
+    ) {
+        let Ok(request) = CacheRequest::decode_length_delimited(input) else {
+            return answer.refuse(Errno::EINVAL);
+        };
+
+        // A directory's handle may have the number of another user's file handle.
+        let file = self.files.get(handle).filter(|file| file.open.ino == ino);
+        let result =
+            Box::pin(self.client.warm_disk_cache(file.as_ref().map(|file| &*file.open), request)).await;
+        answer.send_result(result, |reply, step| reply.ioctl(0, &step.encode_length_delimited_to_vec()));
     }
 
     async fn execute_ioctl(

@@ -3,7 +3,7 @@
 use crate::fuse::takeover::reader_gate::READERS;
 use crate::process::failure::Failure;
 use crate::process::options::Options;
-use dfs_client::ClientConfig;
+use dfs_client::{ClientConfig, DiskCacheConfig};
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_telemetry::Settings as Telemetry;
@@ -49,6 +49,22 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     config.flush_on_close = options.flush_on_close.unwrap_or(config.flush_on_close);
     config.sync_names |= options.sync || options.dirsync;
     Ok(config)
+}
+
+/// The disk cache's settings, from the same sources as [`settings`].
+///
+/// # Errors
+/// They are invalid. The state of the disk is never an error.
+pub fn disk_cache(env: &Env, options: &Options, place: &Path) -> Result<Option<DiskCacheConfig>, Failure> {
+    let file =
+        dfs_client::settings::load_disk_cache(env, options.config.as_deref()).map_err(Failure::usage)?;
+    if options.cache_size.is_some() && options.cache_dir.is_none() && file.dir.is_none() {
+        return Err(Failure::usage("option 'cache_size' needs cache_dir=DIR"));
+    }
+
+    let dir = options.cache_dir.clone().unwrap_or(file.dir);
+    let config = dir.map(|dir| DiskCacheConfig::new(dir, options.cache_size.or(file.size))?.outside(place));
+    config.transpose().map_err(Failure::usage)
 }
 
 /// The telemetry settings, from the same sources as [`settings`].

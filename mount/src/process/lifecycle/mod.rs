@@ -5,7 +5,7 @@ mod config;
 mod recover;
 mod succeed;
 
-pub use config::{settings, telemetry};
+pub use config::{disk_cache, settings, telemetry};
 pub use recover::recover;
 pub use succeed::{adopt, succeed};
 
@@ -26,7 +26,7 @@ use crate::fuse::metrics::Metrics;
 use crate::fuse::{AtimePolicy, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use config::{kernel_config, source};
-use dfs_client::{Client, ClientConfig};
+use dfs_client::{Client, ClientConfig, DiskCacheConfig};
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -60,12 +60,13 @@ pub struct Launch<'r> {
     pub namespace: MountNamespace,
     pub place: PathBuf,
     pub config: ClientConfig,
+    pub disk_cache: Option<DiskCacheConfig>,
     pub telemetry: &'r Telemetry,
 }
 
 /// Serves a mount until it is unmounted or a signal asks for its end. Returns the exit status.
 pub fn serve(launch: Launch<'_>, startup: StartupNotifier) -> u8 {
-    let Launch { request, namespace, place, config, telemetry } = launch;
+    let Launch { request, namespace, place, config, disk_cache, telemetry } = launch;
     let runtime = match dfs_env::runtime::build("dfs") {
         Ok(runtime) => runtime,
         Err(error) => return fail(startup, &Failure::operation(error)),
@@ -74,7 +75,7 @@ pub fn serve(launch: Launch<'_>, startup: StartupNotifier) -> u8 {
         Ok(client) => client,
         Err(error) => return fail(startup, &Failure::operation(error)),
     };
-    let process = MountProcess::new(namespace, place, client, runtime, config);
+    let process = MountProcess::new(namespace, place, client, runtime, config, disk_cache);
 
     // Install the handlers before mounting, so that a signal cannot leave a dead mount.
     let mut shutdown_requests = match ShutdownRequests::listen(&process.runtime) {
@@ -243,7 +244,12 @@ impl MountProcess {
         client: Client,
         runtime: Runtime,
         config: ClientConfig,
+        disk_cache: Option<DiskCacheConfig>,
     ) -> Self {
+        if let Some(Err(error)) = disk_cache.map(|config| client.use_disk_cache(config)) {
+            tracing::warn!(%error, "cannot use the disk cache");
+        }
+
         let ClientConfig { operation_timeout, authority_file, .. } = config;
         let request_timeout =
             operation_timeout.map(|timeout| timeout + Duration::from_millis(limits::OPERATION_SLACK_MS));
@@ -458,6 +464,7 @@ impl MountProcess {
     /// Ends the session unless another process continues it. Returns the exit status.
     fn finish(self, outcome: Outcome, shutdown_requests: &mut ShutdownRequests) -> u8 {
         let Outcome::Ended { status, flush_timeout } = outcome else {
+            self.runtime.block_on(self.client.close_disk_cache());
             // Dropping the runtime would answer the blocked lock requests with EIO.
             std::mem::forget(self);
             return 0;

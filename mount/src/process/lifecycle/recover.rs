@@ -151,7 +151,7 @@ fn resume(
     mount: &Mount,
     held: Held,
 ) -> io::Result<(MountProcess, ActiveMount, ShutdownRequests)> {
-    let Launch { request, namespace, place, mut config, telemetry } = launch;
+    let Launch { request, namespace, place, mut config, disk_cache, telemetry } = launch;
     held.table.claim()?;
     if control_socket::connect(nix::unistd::geteuid().as_raw(), mount).is_some() {
         return Err(io::Error::other("another process has recovered it"));
@@ -167,7 +167,7 @@ fn resume(
         }
         io::Error::other(error)
     })?;
-    let process = MountProcess::new(namespace, place, client, runtime, config);
+    let process = MountProcess::new(namespace, place, client, runtime, config, disk_cache);
 
     let fs = process.file_system(InodeNo(held.header.root), &request.options);
     let state = fs.shared();

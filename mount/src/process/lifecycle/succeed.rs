@@ -55,11 +55,18 @@ fn serve_as_child(mut request: MountRequest, predecessor: &Channel) -> Result<u8
     // The environment has its absolute path.
     request.options.credential = None;
     let config = config::settings(&Env::real(), &request.options, &request.place)?;
+    let disk_cache = config::disk_cache(&Env::real(), &request.options, &request.place)?;
     let telemetry = config::telemetry(&Env::real(), &request.options)?;
     let _drain_log = logging::start(&request, &request.place, &telemetry, logging::filter(&request)?)?;
 
-    let launch =
-        Launch { request: &request, namespace, place: request.place.clone(), config, telemetry: &telemetry };
+    let launch = Launch {
+        request: &request,
+        namespace,
+        place: request.place.clone(),
+        config,
+        disk_cache,
+        telemetry: &telemetry,
+    };
     let (process, mut running, mut shutdown_requests) =
         take_over(launch, successor).map_err(Failure::operation)?;
     running.pid_file = request.pid_file.clone().map(PidFile::adopt);
@@ -106,7 +113,7 @@ fn take_over(
     launch: Launch<'_>,
     mut successor: Successor<'_>,
 ) -> io::Result<(MountProcess, ActiveMount, ShutdownRequests)> {
-    let Launch { request, namespace, place, mut config, telemetry } = launch;
+    let Launch { request, namespace, place, mut config, disk_cache, telemetry } = launch;
     config.cluster_id.clone_from(&successor.setup.cluster_id);
     let runtime = dfs_env::runtime::build("dfs")?;
     let (major, minor) = successor.device_number();
@@ -120,7 +127,7 @@ fn take_over(
     let shutdown_requests = ShutdownRequests::listen(&runtime)?;
     let client = Client::restore(Env::real(), config.clone(), snapshot.client.take().unwrap_or_default());
     let client = runtime.block_on(client).map_err(io::Error::other)?;
-    let process = MountProcess::new(namespace, place, client, runtime, config);
+    let process = MountProcess::new(namespace, place, client, runtime, config, disk_cache);
 
     let fs = process.file_system(InodeNo(snapshot.root), &request.options);
     let state = fs.shared();
