@@ -7,6 +7,7 @@ mod attributes;
 mod audit;
 mod backup;
 mod bench;
+mod cache;
 mod cat;
 mod cd;
 mod chmod;
@@ -137,6 +138,9 @@ enum Command {
     Tier(tier::Command),
     /// Bring tiered data back to the chunk daemons for a while
     Warm(warm::Args),
+    /// Fill a mount's disk cache
+    #[command(subcommand)]
+    Cache(cache::Command),
     /// Show used and free space
     Df(df::Args),
     /// Show the size of directory trees at once
@@ -254,6 +258,7 @@ pub async fn run(cli: Cli) -> Result {
         }
         Command::Pwd => context.with_remote(async |remote| cd::pwd(&context, remote)).await,
         Command::Local(command) => return local::run(output, command),
+        Command::Cache(command) => return cache::run(output, command),
         Command::Doctor => doctor::run(&context).await,
         Command::Bench(args) => bench::run(&context, args).await,
         Command::Completions { shell } => return completions::script(output, Cli::command(), shell),

@@ -33,6 +33,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("backup status", one::<AutomaticBackups>),
     ("backup verify", one::<BackupVerified>),
     ("bench", one::<Vec<Measurement>>),
+    ("cache warm", one::<CacheWarmed>),
     ("cat", |_| Printed::Contents),
     ("cd", one::<Directory>),
     ("chmod", one::<Changed>),

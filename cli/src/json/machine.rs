@@ -107,3 +107,18 @@ pub struct Completions {
     /// The script for the shell.
     pub script: String,
 }
+
+/// The result of `dfs cache warm`.
+#[derive(Serialize, JsonSchema)]
+pub struct CacheWarmed {
+    /// The number of files that could be read.
+    pub files: u64,
+    /// Their data, without holes.
+    pub bytes: u64,
+    /// How much of it is in the disk cache now.
+    pub cached_bytes: u64,
+    /// How much was fetched from the cluster.
+    pub fetched_bytes: u64,
+    /// The mount's `cache_size`, in bytes.
+    pub cache_size: u64,
+}

@@ -26,6 +26,8 @@ ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", 
 ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
 # They need two clusters, so mirror/passes checks them.
 MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "verify")}
+# This one needs a mount, so disk_cache/reads checks it.
+CHECKED_ELSEWHERE = {*MIRROR_COMMANDS, "cache warm"}
 ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
 ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
 ADDED_FIELDS |= {f"Usage.{key}" for key in ("used_bytes", "used_files", "uid", "user", "gid", "group")}
@@ -136,7 +138,7 @@ def test_newer_commands_print_what_is_documented(sandbox):
 def test_every_command_is_recorded_with_a_success_and_a_failure():
     catalog = read_catalog()
     steps = recorded_steps(*TOURS)
-    expected = catalog.commands.keys() - ADDED_COMMANDS - MIRROR_COMMANDS
+    expected = catalog.commands.keys() - ADDED_COMMANDS - CHECKED_ELSEWHERE
 
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] == 0} == expected
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] != 0} == expected
@@ -149,5 +151,5 @@ def test_every_key_is_recorded_with_a_value_and_every_list_with_an_item():
         fields = catalog.check(catalog.command_of(step["line"]), step["shape"])
         seen |= {field for path, field in fields.items() if step["shape"][path] != "null"}
 
-    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS - MIRROR_COMMANDS)
+    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS - CHECKED_ELSEWHERE)
     assert documented - seen == ADDED_FIELDS | WITHOUT_VALUE

@@ -1,0 +1,75 @@
+//! `dfs cache warm`: has a mount copy files to its disk cache. It needs no session of its own, and has the
+//! rights that its user has in the mount.
+
+mod pass;
+mod walk;
+
+use crate::error::{About, CliError};
+use crate::output::Output;
+use crate::{Result, format, json, mount_table};
+use dfs_client::mount_ioctl::CacheAction;
+use pass::Target;
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Copy files to the disk cache of their mount (see dfs-mount -o cache_dir)
+    Warm {
+        /// A file in a mount, or a directory with everything below it
+        path: PathBuf,
+    },
+}
+
+pub fn run(output: Output, command: Command) -> Result {
+    let Command::Warm { path } = command;
+    warm(output, &path)
+}
+
+fn warm(output: Output, typed: &Path) -> Result {
+    let name = walk::name(typed);
+    let path = typed.canonicalize().about(&name)?;
+    if mount_table::dfs_mount_of(&path).is_none() {
+        return Err(CliError::Usage(format!("{name}: not in a dfs mount")));
+    }
+    if !path.is_file() && !path.is_dir() {
+        return Err(CliError::Usage(format!("{name}: neither a file nor a directory")));
+    }
+
+    let target = Target::new(path, output);
+    let before = target.status()?;
+    let cache_size = before.cache_size;
+    let loaded = target.pass(CacheAction::Load)?;
+    let mut fetched_bytes = loaded.missing_bytes;
+
+    let is_all_kept = target.status()?.losses == before.losses && fetched_bytes <= cache_size;
+    let mut found = if is_all_kept {
+        pass::Totals { missing_bytes: 0, ..loaded }
+    } else {
+        target.pass(CacheAction::Count)?
+    };
+
+    // What was cached before has kept its segments, with all other data in them. Stored anew, it is dense.
+    let was_partly_cached = loaded.missing_bytes < loaded.bytes;
+    if found.missing_bytes > 0 && was_partly_cached && found.bytes < cache_size {
+        target.pass(CacheAction::Forget)?;
+        fetched_bytes += target.pass(CacheAction::Load)?.missing_bytes;
+        found = target.pass(CacheAction::Count)?;
+    }
+
+    let cached_bytes = found.bytes - found.missing_bytes;
+    let result =
+        json::CacheWarmed { files: found.files, bytes: found.bytes, cached_bytes, fetched_bytes, cache_size };
+    let [all, cached, fetched, size] =
+        [found.bytes, cached_bytes, fetched_bytes, cache_size].map(format::size);
+    output
+        .summary(&result, &format!("{} files: {cached} in the disk cache, {fetched} fetched", found.files))?;
+
+    if found.missing_bytes > 0 {
+        let remedy = format!("raise cache_size ({size}), or free space on its disk");
+        return Err(CliError::failed(
+            name,
+            format!("{all} does not fit in the disk cache, which kept {cached}: {remedy}"),
+        ));
+    }
+    target.finish()
+}
