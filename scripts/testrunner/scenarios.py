@@ -117,6 +117,7 @@ CONDA_PACKAGES = {
     ],
 }
 NEED_S3_SERVER = {"backups/verify", "compatibility/json", "compatibility/stored_data", "tier"}
+NEED_S3_SERVER |= {"disk_cache/clusters"}
 CRATES = {
     "posix/pjdfstest": "pjdfstest",
     "posix/fsx": "fsx",
