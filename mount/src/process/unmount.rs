@@ -8,6 +8,7 @@ use super::failure::Failure;
 use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
 use super::recovery::holder;
 use crate::fuse::SERVER_PID;
+use crate::procfs;
 use dfs_proto::limits;
 use std::fs::File;
 use std::io::{self, Write};
@@ -18,6 +19,8 @@ use std::time::{Duration, Instant};
 /// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation
 /// time-out.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long its other threads are waited for after its main thread.
+const THREADS_WAIT: Duration = Duration::from_secs(2);
 /// How long an unmount waits for the flush, also of a hard mount. The mount and its data then stay.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(limits::OPERATION_MS + limits::OPERATION_SLACK_MS);
 /// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
@@ -85,13 +88,26 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
         return Ok(());
     }
 
-    match wait_for_end(process, EXIT_TIMEOUT) {
+    match wait_for_exit(process) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure::operation(format!(
             "{shown}: process {process} has not ended after {EXIT_TIMEOUT:?}"
         ))),
         Err(error) => Err(Failure::operation(format!("{shown}: process {process}: {error}"))),
     }
+}
+
+/// False: the process still runs. The kernel may hold one of its threads on a hung cache disk for ever, but
+/// its work is done once its main thread has exited.
+fn wait_for_exit(process: u32) -> io::Result<bool> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    while Instant::now() < deadline {
+        let has_finished = procfs::is_zombie(process);
+        if wait_for_end(process, THREADS_WAIT)? || has_finished {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn unmount_when_idle(place: &Path, how: UnmountMode) -> io::Result<()> {

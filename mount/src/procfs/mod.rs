@@ -157,6 +157,12 @@ pub fn is_killed(thread: u32) -> bool {
     status(thread).is_some_and(|status| parse_killed(&status))
 }
 
+/// Whether the main thread of a process has exited. Its other threads may still exist.
+#[must_use]
+pub fn is_zombie(process: u32) -> bool {
+    status(process).is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('Z')))
+}
+
 /// Whether the main thread of this process's parent has exited. Its other threads may still exist.
 #[must_use]
 pub fn is_parent_zombie() -> bool {

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.basics import MIB, run
+from harness.basics import MIB, PATIENCE, run
 
 
 def flip(paths):
@@ -125,3 +125,20 @@ def test_a_hung_disk_holds_up_no_read_mount_or_unmount(cluster, cache):
     hang.unlink()
     cache.wait_up()
     assert cache.read("data/0") == 0
+
+
+@pytest.mark.needs("mkfs.ext4", "fsfreeze")
+def test_an_unmount_does_not_wait_for_a_thread_that_the_kernel_holds(cluster, cache):
+    image = cluster.home / "image"
+    run("mkfs.ext4", "-q", image, "32M")
+    cache.directory.mkdir()
+    run("mount", "-o", "loop", image, cache.directory)
+    cache.mount()
+
+    try:
+        run("fsfreeze", "--freeze", cache.directory)
+        assert cache.read("data/1") > 0
+        cluster.run("dfs-mount", "--unmount", cache.top, timeout=PATIENCE)
+        assert cluster.processes[cache.name].poll() is None
+    finally:
+        run("fsfreeze", "--unfreeze", cache.directory)
