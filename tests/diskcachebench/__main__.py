@@ -123,9 +123,7 @@ def measure(sandbox: Sandbox, options: argparse.Namespace) -> None:
             ours, theirs = (
                 median(amount / MIB / one[kind] for one in passes[source, state]) for source in fetched
             )
-            print(
-                f"{state}, {kind} files: {ours:.0f} MiB/s, short-circuit {theirs:.0f}, ratio {ours / theirs:.2f}"
-            )
+            print(f"{state}, {kind}: {ours:.0f} MiB/s, short-circuit {theirs:.0f}, ratio {ours / theirs:.2f}")
 
 
 def main() -> None:
