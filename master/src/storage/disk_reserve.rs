@@ -224,6 +224,16 @@ impl DiskReserve {
         place.hold(file, bytes, remains)
     }
 
+    /// [`Self::hold`] for the whole file and `bytes` beyond its end.
+    ///
+    /// # Errors
+    /// As that.
+    pub fn hold_ahead(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        let there = file.metadata()?;
+        let wanted = there.len() + bytes;
+        if missing(&there, wanted) == 0 { Ok(()) } else { self.hold(file, wanted, remains) }
+    }
+
     /// Checks that writing `bytes` would leave enough free space for the level `remains`.
     ///
     /// # Errors

@@ -29,6 +29,8 @@ use tokio::sync::oneshot;
 const FILE_BYTES: usize = 32 << 20;
 /// How many bytes are preallocated beyond the end of the last file.
 const AHEAD_BYTES: u64 = 1 << 20;
+/// The preallocation is checked once for so many bytes, because each check is a system call.
+const HOLD_STEP: u64 = 16 << 10;
 /// An upper bound for the size of a record without its payload, and of a commit record.
 const SMALL_BYTES: u64 = 128;
 /// Memory for entries of closed files.
@@ -76,6 +78,8 @@ struct Open {
     end: u64,
     /// The last file and its start offset; None: not looked up yet.
     last: Option<(fs::File, u64)>,
+    /// The offset up to which the last file is known to have blocks.
+    held_to: u64,
     disk_reserve: Arc<DiskReserve>,
 }
 
@@ -108,6 +112,7 @@ impl Open {
         let (file, begin) = match self.last.take().filter(|(_, begin)| self.end < begin + FILE_BYTES as u64) {
             Some(last) => last,
             None => {
+                self.held_to = 0;
                 let stat = self.log.stat().open_chunk;
                 let path = self.log.config().wal.chunk_path(stat.chunk_id);
                 (fs::OpenOptions::new().append(true).open(path)?, stat.global_start)
@@ -121,9 +126,13 @@ impl Open {
             self.disk_reserve.look();
         }
 
-        let held = self.disk_reserve.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
-        self.last = Some((file, begin));
-        held
+        let (file, _) = self.last.insert((file, begin));
+        let wanted = (upto + AHEAD_BYTES).next_multiple_of(HOLD_STEP);
+        if wanted > self.held_to {
+            self.disk_reserve.hold(file, wanted, SpaceLevel::None)?;
+            self.held_to = wanted;
+        }
+        Ok(())
     }
 }
 
@@ -184,7 +193,7 @@ impl DiskLog {
         })?;
 
         let end = log.stat().open_chunk.global_end;
-        let open = Open { log, end, last: None, disk_reserve: Arc::clone(disk_reserve) };
+        let open = Open { log, end, last: None, held_to: 0, disk_reserve: Arc::clone(disk_reserve) };
         Ok(Self { open: Arc::new(Mutex::new(Some(open))), committed: Arc::default() })
     }
 

@@ -392,13 +392,9 @@ impl SledKv {
     /// `StorageFull` when there is no space for them.
     pub fn hold(&self, disk_reserve: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
         self.with_opened(|opened| {
-            let written = opened.file.metadata()?.len();
+            let growth = OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE;
             // Leave some free space for the log.
-            disk_reserve.hold(
-                &opened.file,
-                written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE,
-                SpaceLevel::Short,
-            )
+            disk_reserve.hold_ahead(&opened.file, growth, SpaceLevel::Short)
         })
     }
 
