@@ -1,0 +1,1 @@
+"""What each operation costs the masters: `scripts/bench --commit`."""
