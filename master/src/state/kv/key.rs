@@ -32,17 +32,25 @@ impl Key {
     pub fn as_slice(&self) -> &[u8] {
         self.long.as_deref().map_or(&self.head[..self.head[INLINE].into()], Vec::as_slice)
     }
+
+    #[inline]
+    fn word(&self, at: usize) -> u64 {
+        u64::from_be_bytes(*self.head[at..].first_chunk().expect("the head consists of whole words"))
+    }
 }
 
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for (ours, theirs) in self.head.as_chunks().0.iter().zip(other.head.as_chunks().0) {
-            let ours = u64::from_be_bytes(*ours);
-            let theirs = u64::from_be_bytes(*theirs);
+        // No iterator: builds that inline little would make calls in the master's hottest loop.
+        let mut at = 0;
+        while at < INLINE {
+            let ours = self.word(at);
+            let theirs = other.word(at);
             if ours != theirs {
                 return ours.cmp(&theirs);
             }
+            at += size_of::<u64>();
         }
         self.long.cmp(&other.long)
     }
