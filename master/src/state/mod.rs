@@ -120,7 +120,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
 fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
     let tracks_replication = version >= REPLICATION_CHANGES_SINCE;
     let takes_steps = version >= STEPS_SINCE;
-    let tx = kv::Tx::new(kv);
+    let tx = kv::Tx::cached(kv);
     let key = keys::cluster();
     let (mut cluster, fresh) = match (tx.row::<v1::ClusterRow>(&key)?, init_of(command)) {
         (Some(cluster), _) => (cluster, false),

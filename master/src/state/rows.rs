@@ -112,12 +112,21 @@ impl Tx<'_> {
         failure.map_or(Ok(rows), Err)
     }
 
+    /// An inode as it is stored in `value`.
+    pub fn decode_inode(&self, key: &[u8], value: &[u8]) -> io::Result<Inode> {
+        let row = match &self.cache {
+            Some(cache) => cache.inodes.decode(value),
+            None => v1::InodeRow::decode(value),
+        };
+        Inode::from_row(key, row.map_err(|error| corrupt(key, error))?)
+    }
+
     /// The inode, or None where there is none of this number.
     pub fn find_inode(&self, ino: InodeNo) -> io::Result<Option<Inode>> {
         let key = keys::inode(ino);
-        let Some(row) = self.row::<v1::InodeRow>(&key)? else { return Ok(None) };
+        let Some(inode) = self.read(&key, |value| self.decode_inode(&key, value))? else { return Ok(None) };
 
-        let mut inode = Inode::from_row(&key, row)?;
+        let mut inode = inode?;
         inode.ignores_flags = self.is_mirroring && inode.file_lock().is_none();
         if let Some(limit) = self.ctime_limit
             && inode.attr.ctime.is_some_and(|ctime| ctime.key() > limit.latest.key())
@@ -137,7 +146,11 @@ impl Tx<'_> {
     }
 
     pub fn put_inode(&mut self, inode: &Inode) {
-        self.put_row(keys::inode(inode.ino()), &inode.to_row());
+        let value = match &self.cache {
+            Some(cache) => cache.inodes.encode(inode.to_row()),
+            None => inode.to_row().encode_to_vec(),
+        };
+        self.put(keys::inode(inode.ino()), value);
     }
 
     pub fn find_chunk(&self, chunk: ChunkId) -> io::Result<Option<v1::ChunkState>> {
@@ -149,7 +162,18 @@ impl Tx<'_> {
     }
 
     pub fn find_session(&self, session: SessionId) -> io::Result<Option<v1::SessionRow>> {
-        self.row(&keys::session(session))
+        let key = keys::session(session);
+        let Some(cache) = &self.cache else { return self.row(&key) };
+        let row = self.read(&key, |value| cache.sessions.decode(value))?;
+        row.transpose().map_err(|error| corrupt(&key, error))
+    }
+
+    pub fn put_session(&mut self, session: SessionId, row: v1::SessionRow) {
+        let value = match &self.cache {
+            Some(cache) => cache.sessions.encode(row),
+            None => row.encode_to_vec(),
+        };
+        self.put(keys::session(session), value);
     }
 
     /// The whole value of an xattr.

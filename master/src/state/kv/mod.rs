@@ -2,9 +2,11 @@
 //! transaction over either.
 
 mod key;
+mod recent;
 
 pub use key::Key;
 use parking_lot::RwLock;
+use recent::RowCache;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -157,12 +159,23 @@ pub type Changes = BTreeMap<Key, Option<Vec<u8>>>;
 pub struct Tx<'k> {
     base: &'k dyn Kv,
     writes: WriteSet,
-    /// What `writes` held before each write of this command, oldest first.
-    undo: Vec<(Key, Option<Write>)>,
+    /// One item for each write of this command, oldest first.
+    undo: Vec<(Key, Previous)>,
+    pub(super) cache: Option<RowCache>,
     /// Applies to the inodes that are read.
     pub(super) ctime_limit: Option<CtimeLimit>,
     /// A mirror is changing its own target.
     pub(super) is_mirroring: bool,
+}
+
+/// A row before a write.
+enum Previous {
+    /// The transaction had written it.
+    Written(Write),
+    /// It had not, and the store has this value.
+    Stored(Option<Vec<u8>>),
+    /// It had not, and the store's value is not at hand.
+    Unread,
 }
 
 /// An inode's times never fall below its ctime. One from before a rewind would keep them in the future.
@@ -176,7 +189,19 @@ pub struct CtimeLimit {
 impl<'k> Tx<'k> {
     /// A transaction without writes.
     pub fn new(base: &'k dyn Kv) -> Self {
-        Self { base, writes: WriteSet::new(), undo: Vec::new(), ctime_limit: None, is_mirroring: false }
+        Self {
+            base,
+            writes: WriteSet::new(),
+            undo: Vec::new(),
+            cache: None,
+            ctime_limit: None,
+            is_mirroring: false,
+        }
+    }
+
+    /// The same for a store that does not change meanwhile. It fetches and decodes a recent row once.
+    pub fn cached(base: &'k dyn Kv) -> Self {
+        Self { cache: Some(RowCache::default()), ..Self::new(base) }
     }
 
     /// The key's value, as this transaction sees it.
@@ -186,10 +211,20 @@ impl<'k> Tx<'k> {
 
     /// The same, but reads in place: a value that this transaction wrote is not copied.
     pub fn read<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> io::Result<Option<T>> {
-        match self.writes.get(&Key::from_slice(key)) {
-            Some(value) => Ok(value.as_deref().map(read)),
-            None => Ok(self.base.get(key)?.as_deref().map(read)),
+        let key = Key::from_slice(key);
+        if let Some(value) = self.writes.get(&key) {
+            return Ok(value.as_deref().map(read));
         }
+        if let Some(value) = self.cache.as_ref().and_then(|cache| cache.stored.get(&key)) {
+            return Ok(value.as_deref().map(read));
+        }
+
+        let value = self.base.get(&key)?;
+        let result = value.as_deref().map(read);
+        if let Some(cache) = &self.cache {
+            cache.stored.insert(key, value);
+        }
+        Ok(result)
     }
 
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -202,7 +237,12 @@ impl<'k> Tx<'k> {
 
     fn write(&mut self, key: Vec<u8>, value: Write) {
         let key = Key::from(key);
-        let before = self.writes.insert(key.clone(), value);
+        let before = if let Some(written) = self.writes.insert(key.clone(), value) {
+            Previous::Written(written)
+        } else {
+            let stored = self.cache.as_mut().and_then(|cache| cache.stored.take(&key));
+            stored.map_or(Previous::Unread, Previous::Stored)
+        };
         self.undo.push((key, before));
     }
 
@@ -226,7 +266,11 @@ impl<'k> Tx<'k> {
         let mut changes = Changes::new();
         for (key, before) in self.undo[point.0..].iter().filter(|(key, _)| wanted(key)) {
             if !changes.contains_key(key) {
-                changes.insert(key.clone(), before.clone().map_or_else(|| self.base.get(key), Ok)?);
+                let before = match before {
+                    Previous::Written(value) | Previous::Stored(value) => value.clone(),
+                    Previous::Unread => self.base.get(key)?,
+                };
+                changes.insert(key.clone(), before);
             }
         }
         changes.retain(|key, before| self.writes.get(key) != Some(before));
@@ -237,8 +281,8 @@ impl<'k> Tx<'k> {
     pub fn rollback_to(&mut self, point: Savepoint) {
         for (key, before) in self.undo.drain(point.0..).rev() {
             match before {
-                Some(value) => self.writes.insert(key, value),
-                None => self.writes.remove(&key),
+                Previous::Written(value) => self.writes.insert(key, value),
+                Previous::Stored(_) | Previous::Unread => self.writes.remove(&key),
             };
         }
     }
@@ -325,12 +369,15 @@ impl<'a> Over<'a> {
     /// As [`Kv::last`].
     pub fn last(self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some((writes, below)) = self.split() else { return self.base.last(from, to, skip) };
-        let Some(bounds) = range(from, to) else { return Ok(None) };
-        let mut ours = writes.range::<[u8], _>(bounds).rev().filter(|(key, _)| !skip(key));
+        if from >= to {
+            return Ok(None);
+        }
+
+        let mut ours = writes.range(Key::from(from)..Key::from(to)).rev().filter(|(key, _)| !skip(key));
         let ours = ours.find_map(|(key, value)| Some((key, value.as_ref()?)));
         // This layer's writes and deletions shadow the layers below, but those may hold a greater key.
         let from = ours.map_or(from, |(key, _)| key);
-        let theirs = below.last(from, to, &|key| skip(key) || writes.contains_key(key))?;
+        let theirs = below.last(from, to, &|key| skip(key) || writes.contains_key(&Key::from(key)))?;
         Ok(theirs.or_else(|| ours.map(|(key, value)| (key.to_vec(), value.clone()))))
     }
 }
@@ -344,6 +391,7 @@ mod tests {
     enum Step {
         Put(u8, u8),
         Delete(u8),
+        Read(u8),
         Keep,
         Rollback,
     }
@@ -352,6 +400,7 @@ mod tests {
         prop_oneof![
             4 => (0_u8..16, any::<u8>()).prop_map(|(key, value)| Step::Put(key, value)),
             3 => (0_u8..16).prop_map(Step::Delete),
+            6 => (0_u8..16).prop_map(Step::Read),
             1 => Just(Step::Keep),
             1 => Just(Step::Rollback),
         ]
@@ -363,10 +412,11 @@ mod tests {
             base in prop::collection::btree_map(0_u8..16, any::<u8>(), 0..10),
             steps in prop::collection::vec(step(), 0..40),
             from in 0_u8..17, to in 0_u8..17, take in 1_usize..20,
+            is_cached: bool,
         ) {
             let kv = MemKv::new();
             kv.apply(&write_set(base.iter().map(|(k, v)| (vec![*k], Some(vec![*v]))))).unwrap();
-            let mut tx = Tx::new(&kv);
+            let mut tx = if is_cached { Tx::cached(&kv) } else { Tx::new(&kv) };
             let mut model: BTreeMap<u8, u8> = base;
             let mut kept = model.clone();
             for step in steps {
@@ -379,6 +429,9 @@ mod tests {
                         tx.delete(vec![k]);
                         model.remove(&k);
                     }
+                    Step::Read(k) => {
+                        prop_assert_eq!(tx.read(&[k], |value| value[0]).unwrap(), model.get(&k).copied());
+                    }
                     Step::Keep => {
                         tx.keep();
                         kept = model.clone();
@@ -389,6 +442,10 @@ mod tests {
                     }
                 }
             }
+            let changed = (0..16).filter(|k| kept.get(k) != model.get(k));
+            let before = write_set(changed.map(|k| (vec![k], kept.get(&k).map(|v| vec![*v]))));
+            prop_assert_eq!(tx.changes_since(Savepoint(0), |_| true).unwrap(), before);
+
             let mut seen = Vec::new();
             tx.scan(&[from], &[to], &mut |key, value| {
                 seen.push((key[0], value[0]));

@@ -191,7 +191,7 @@ pub fn number_for(s: &mut ApplyContext<'_>, by: &Caller<'_>) -> OpResult<InodeNo
     if let Some(mut row) = s.tx.find_session(by.session)?
         && take(&mut row.inos, ino)
     {
-        s.tx.put_row(keys::session(by.session), &row);
+        s.tx.put_session(by.session, row);
         return Ok(InodeNo(ino));
     }
 

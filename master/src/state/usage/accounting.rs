@@ -8,7 +8,7 @@ use super::{charges, depth, policy};
 use crate::state::context::ApplyContext;
 use crate::state::keys::{self, NO_PARENT, tag};
 use crate::state::kv::{Changes, Key};
-use crate::state::rows::{Inode, OpResult, decode, number, refused};
+use crate::state::rows::{Inode, OpResult, number, refused};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, ErrorCode, ParentIndex, TreeState, command, mutation};
@@ -144,7 +144,7 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, command: &v1::Comman
     for (key, before) in changes {
         if key[0] == tag::INODE {
             let ino = InodeNo(number(key, 0)?);
-            let old = before.as_ref().map(|row| Inode::from_row(key, decode(key, row)?)).transpose()?;
+            let old = before.as_ref().map(|row| s.tx.decode_inode(key, row)).transpose()?;
             let mut new = s.tx.find_inode(ino)?;
             if let Some((inode, growth)) = new.as_mut().zip(xattr_growth.remove(&ino)) {
                 resize_xattrs(s, inode, growth, rule)?;
