@@ -4,7 +4,7 @@ use super::*;
 use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
 
 impl World {
-    fn reserve(&self, buckets: u32) -> v1::InoRange {
+    pub(super) fn reserve(&self, buckets: u32) -> v1::InoRange {
         match self.mutate(&root(), mutation::Op::ReserveInos(v1::ReserveInos { buckets })).unwrap() {
             answer::Body::Inos(range) => range,
             other => panic!("{other:?}"),

@@ -1,5 +1,7 @@
 //! Tests of the depth limit, and of the work of log entries by the rows that they read.
 
+mod row_counts;
+
 use super::*;
 use crate::state::work::{ENTRY, Estimator};
 use dfs_proto::limits::DEPTH_MAX;
@@ -41,10 +43,16 @@ impl Kv for Counting<'_> {
 
 /// Applies one entry, and returns its results and the number of its reads.
 fn run_entry(w: &World, version: u32, commands: Vec<v1::Command>) -> (Vec<FsResult<answer::Body>>, usize) {
+    let (results, reads, _) = run_counted(w, &v1::Batch { version, commands });
+    (results.into_iter().map(body).collect(), reads)
+}
+
+/// The results of an entry, its reads of the store, and the rows that it writes or deletes.
+fn run_counted(w: &World, batch: &v1::Batch) -> (Vec<Applied>, usize, usize) {
     let kv = Counting(&w.kv, AtomicUsize::new(0));
-    let (writes, results) = apply(&kv, &v1::Batch { version, commands }).unwrap();
+    let (writes, results) = apply(&kv, batch).unwrap();
     kv.apply(&writes).unwrap();
-    (results.into_iter().map(body).collect(), kv.1.into_inner())
+    (results, kv.1.into_inner(), writes.len())
 }
 
 fn count_usage(w: &World) {
