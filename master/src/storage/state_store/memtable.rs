@@ -13,8 +13,8 @@ use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, is_full};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -68,8 +68,8 @@ struct MemtableCore {
     taken: Condvar,
     /// While the store waits for free space, unflushed rows stay in memory. The log has them too.
     disk_reserve: Arc<DiskReserve>,
-    /// A write to the store failed: all further writes are refused.
-    failed: AtomicBool,
+    /// Why the store has failed. All further writes are then refused.
+    failure: OnceLock<String>,
     stop: AtomicBool,
 }
 
@@ -112,7 +112,7 @@ impl Memtable {
             flush_progress: Mutex::new(None),
             taken: Condvar::new(),
             disk_reserve,
-            failed: AtomicBool::new(false),
+            failure: OnceLock::new(),
             stop: AtomicBool::new(false),
         });
 
@@ -289,10 +289,10 @@ impl MemtableCore {
         let rows = flushing.len() as u64;
         self.publish_progress(Some(0));
         // sled may panic. Whatever goes wrong, `flushing` stays where readers see it.
-        let fails = FailOnDrop(&self.failed);
+        let fails = FailOnDrop(&self.failure);
         let mut begun = Instant::now();
 
-        self.store.apply_in_parts(&flushing, &mut |taken| {
+        let applied = self.store.apply_in_parts(&flushing, &mut |taken| {
             let flush_progress = Some(bytes * taken as u64 / rows);
             self.publish_progress(flush_progress);
             // sled may have released the preallocated blocks, because it truncates unused space at the end of
@@ -307,7 +307,8 @@ impl MemtableCore {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }
             begun = Instant::now();
-        })?;
+        });
+        applied.inspect_err(|error| drop(self.failure.set(error.to_string())))?;
 
         std::mem::forget(fails);
         {
@@ -364,8 +365,8 @@ impl MemtableCore {
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.failed.load(Ordering::Acquire) {
-            return Err(io::Error::other("the state store could not be written"));
+        if let Some(cause) = self.failure.get() {
+            return Err(io::Error::other(format!("the state store could not be written: {cause}")));
         }
         Ok(())
     }
@@ -389,7 +390,7 @@ impl Frozen<'_> {
         let result = read(Over { layers: self.layers, base: &self.inner.store });
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::InvalidData
-            && !self.inner.failed.swap(true, Ordering::AcqRel)
+            && self.inner.failure.set(error.to_string()).is_ok()
         {
             tracing::error!(
                 %error,
@@ -426,11 +427,11 @@ impl Kv for Frozen<'_> {
     }
 }
 
-struct FailOnDrop<'f>(&'f AtomicBool);
+struct FailOnDrop<'f>(&'f OnceLock<String>);
 
 impl Drop for FailOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
+        self.0.get_or_init(|| "its writer has panicked".to_owned());
     }
 }
 
@@ -803,7 +804,8 @@ mod tests {
         kv.apply(&write_set([(vec![1], Some(vec![1]))])).unwrap();
         kv.inner.store.close().unwrap();
         assert!(kv.flush().unwrap_err().to_string().contains("closed"));
-        assert!(kv.apply(&WriteSet::new()).unwrap_err().to_string().contains("could not be written"));
+        let refusal = kv.apply(&WriteSet::new()).unwrap_err().to_string();
+        assert_eq!(refusal, "the state store could not be written: the state store is closed");
         assert!(kv.close().is_err());
     }
 }
