@@ -111,6 +111,7 @@ impl Node {
 
         let level = KnownLevel::open(dir.as_deref());
         let level = Arc::new(level.map_err(|error| failed(&error))?);
+        log.follow_level(Arc::clone(&level));
         let group = Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level));
         let shared = ReplicaState::new(
             env.clone(),

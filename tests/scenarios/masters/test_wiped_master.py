@@ -71,6 +71,8 @@ def test_a_damaged_log_is_refused_with_the_remedy(group):
         group.settle()
     group.kill(*group.masters)
 
+    # The journal's copy would repair the damage.
+    (group.data("master-1") / "log/JOURNAL").unlink()
     segment = max(group.data("master-1").glob("log/*.wal"))
     with open(segment, "r+b") as file:
         file.seek(segment.stat().st_size // 2)

@@ -1,32 +1,36 @@
 //! The write-ahead log on disk, built on the `raft-log` library.
 //!
 //! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and
-//! fsyncs the directory when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds three
+//! fsyncs the directory when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds four
 //! things:
 //!
 //! * a checksum on each payload's length (`storage/log_record.rs`);
 //! * detection of torn writes before the log is opened (`torn_tail.rs`);
+//! * a journal in which small appends are synced, from level 7 on (`journal/`);
 //! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another
 //!   process fills the disk.
 
+use super::journal::{self, Extent, Journal};
 use super::torn_tail::cut_torn_tail;
 use crate::raft::startup::REMEDY;
 use crate::raft::types::{self, StorageIOError};
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
 use crate::storage::files::{drop_from_page_cache, invalid};
+use crate::storage::identity::KnownLevel;
 use crate::storage::log_record::{NoUserData, StoredId, StoredPayload, StoredVote};
 use crate::storage::raft_meta::{LogId, Vote};
+use dfs_proto::FeatureLevel;
 use openraft::storage::LogFlushed;
 use parking_lot::{Mutex, MutexGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
-use raft_log::{RaftLog, Segment, Types};
+use raft_log::{ChunkId, RaftLog, Segment, Types};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 use tokio::sync::oneshot;
 
 /// A log file is closed at this size; entries of the open one are also kept in memory.
-const FILE_BYTES: usize = 32 << 20;
+pub(super) const FILE_BYTES: usize = 32 << 20;
 /// How many bytes are preallocated beyond the end of the last file.
 const AHEAD_BYTES: u64 = 1 << 20;
 /// The preallocation is checked once for so many bytes, because each check is a system call.
@@ -45,6 +49,35 @@ pub enum Flushed {
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
+/// What the library's thread does after a write, and before the next.
+pub struct AfterWrite {
+    /// None: the library has synced the write.
+    unsynced: Option<Unsynced>,
+    done: Flushed,
+}
+
+/// A write that the journal makes durable.
+struct Unsynced {
+    journal: Arc<Mutex<Journal>>,
+    file: Arc<fs::File>,
+    extent: Extent,
+}
+
+impl raft_log::Callback for AfterWrite {
+    fn send(self, written: io::Result<()>) {
+        let sync = |write: Unsynced| write.journal.lock().sync(&write.file, write.extent);
+        self.done.send(written.and_then(|()| self.unsynced.map_or(Ok(()), sync)));
+    }
+}
+
+/// Where a write may be synced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SyncIn {
+    /// Only after such a sync does the library remove purged files.
+    LogFile,
+    Journal,
+}
+
 impl raft_log::Callback for Flushed {
     fn send(self, result: io::Result<()>) {
         match self {
@@ -59,7 +92,7 @@ impl Types for LogTypes {
     type LogId = StoredId;
     type LogPayload = StoredPayload;
     type Vote = StoredVote;
-    type Callback = Flushed;
+    type Callback = AfterWrite;
     type UserData = NoUserData;
 
     fn log_index(id: &StoredId) -> u64 {
@@ -77,9 +110,12 @@ struct Open {
     /// The end offset, in bytes since the start of the log.
     end: u64,
     /// The last file and its start offset; None: not looked up yet.
-    last: Option<(fs::File, u64)>,
+    last: Option<(Arc<fs::File>, u64)>,
     /// The offset up to which the last file is known to have blocks.
     held_to: u64,
+    /// Held during its syncs, and locked before the disk reserve.
+    journal: Arc<Mutex<Journal>>,
+    level: Arc<KnownLevel>,
     disk_reserve: Arc<DiskReserve>,
 }
 
@@ -88,17 +124,40 @@ impl Open {
     fn write(
         &mut self,
         bytes: u64,
+        sync_in: SyncIn,
         done: Flushed,
         encode: impl FnOnce(&mut RaftLog<LogTypes>) -> io::Result<Segment>,
     ) -> io::Result<()> {
         self.try_to_hold(bytes);
         let written = encode(&mut self.log)?;
-        self.end = written.offset + written.size;
+        let from = std::mem::replace(&mut self.end, written.offset + written.size);
         if self.last.as_ref().is_some_and(|(_, begin)| self.end >= begin + FILE_BYTES as u64) {
             // A new file has begun, and is not written before the old one is synced.
             self.try_to_hold(0);
         }
-        self.log.flush(true, Some(done))
+
+        // Releases below level 7 would ignore the journal.
+        let may_journal = sync_in == SyncIn::Journal && self.level.recorded() >= FeatureLevel::V7;
+        let unsynced = if may_journal { self.for_journal(from) } else { None };
+        self.log.flush(unsynced.is_none(), Some(AfterWrite { unsynced, done }))
+    }
+
+    /// The bytes from `from` on, unless they are many or have begun a new file.
+    fn for_journal(&self, from: u64) -> Option<Unsynced> {
+        let (file, begin) = self.last.as_ref()?;
+        let offset = from.checked_sub(*begin)?.try_into().ok()?;
+        let length = (self.end - from).try_into().ok()?;
+        (length <= journal::WRITE_BYTES_MAX).then(|| Unsynced {
+            journal: Arc::clone(&self.journal),
+            file: Arc::clone(file),
+            extent: Extent { file: *begin, offset, length },
+        })
+    }
+
+    fn close(mut self) -> io::Result<()> {
+        self.log.flush(true, None)?;
+        self.log.wait_worker_idle()?;
+        self.journal.lock().close()
     }
 
     fn try_to_hold(&mut self, bytes: u64) {
@@ -115,7 +174,7 @@ impl Open {
                 self.held_to = 0;
                 let stat = self.log.stat().open_chunk;
                 let path = self.log.config().wal.chunk_path(stat.chunk_id);
-                (fs::OpenOptions::new().append(true).open(path)?, stat.global_start)
+                (Arc::new(fs::OpenOptions::new().read(true).append(true).open(path)?), stat.global_start)
             }
         };
 
@@ -167,6 +226,10 @@ impl DiskLog {
         }
 
         fs::File::open(dir)?.sync_all()?;
+        let mut config =
+            raft_log::Config::new(dir.to_str().ok_or_else(|| invalid("a path that is not UTF-8"))?);
+        journal::recover(dir, |begin| config.wal.chunk_path(ChunkId(begin)).into())?;
+
         // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So
         // the last write went to the last file that is not empty.
         for path in files.iter().rev() {
@@ -176,8 +239,6 @@ impl DiskLog {
             }
         }
 
-        let mut config =
-            raft_log::Config::new(dir.to_str().ok_or_else(|| invalid("a path that is not UTF-8"))?);
         config.log_cache_capacity = Some(CACHE_BYTES);
         config.wal.read_buffer_size = Some(1 << 20);
         config.wal.chunk_max_size = Some(FILE_BYTES);
@@ -193,8 +254,23 @@ impl DiskLog {
         })?;
 
         let end = log.stat().open_chunk.global_end;
-        let open = Open { log, end, last: None, held_to: 0, disk_reserve: Arc::clone(disk_reserve) };
+        let open = Open {
+            log,
+            end,
+            last: None,
+            held_to: 0,
+            journal: Arc::new(Mutex::new(Journal::new(dir, Arc::clone(disk_reserve)))),
+            level: Arc::default(),
+            disk_reserve: Arc::clone(disk_reserve),
+        };
         Ok(Self { open: Arc::new(Mutex::new(Some(open))), committed: Arc::default() })
+    }
+
+    /// Lets the log use the formats that the data directory's feature level allows.
+    pub fn follow_level(&self, level: Arc<KnownLevel>) {
+        if let Some(open) = self.open.lock().as_mut() {
+            open.level = level;
+        }
     }
 
     fn with_open<T>(&self, act: impl FnOnce(&mut Open) -> io::Result<T>) -> io::Result<T> {
@@ -240,7 +316,7 @@ impl DiskLog {
         act: impl FnOnce(&mut RaftLog<LogTypes>) -> io::Result<Segment>,
     ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        self.with_open(|open| open.write(SMALL_BYTES, Flushed::Caller(sender), act))?;
+        self.with_open(|open| open.write(SMALL_BYTES, SyncIn::LogFile, Flushed::Caller(sender), act))?;
         receiver.await.map_err(|_| closed())?
     }
 
@@ -263,7 +339,7 @@ impl DiskLog {
         let committed = *self.committed.lock();
         let bytes = entries.iter().map(|(_, payload)| SMALL_BYTES + payload.data.len() as u64).sum();
         self.with_open(|open| {
-            open.write(bytes, done, |log| {
+            open.write(bytes, SyncIn::Journal, done, |log| {
                 let mut end = log.append(entries)?;
                 // After the entries: if it came first, a power loss could tear it and leave complete entries
                 // after the damage.
@@ -297,7 +373,9 @@ impl DiskLog {
 
     /// Syncs what is left and releases the directory.
     pub fn close(&self) {
-        drop(self.open.lock().take());
+        if let Some(Err(error)) = self.open.lock().take().map(Open::close) {
+            tracing::warn!(%error, "cannot close the Raft log cleanly; the next start recovers it");
+        }
     }
 }
 
@@ -311,7 +389,7 @@ pub fn write_error(error: &io::Error) -> types::StorageError {
     StorageIOError::write_logs(openraft::AnyError::new(error)).into()
 }
 
-fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files: Vec<PathBuf> = fs::read_dir(dir)?
         .map(|entry| entry.map(|entry| entry.path()))
         .filter(|path| path.as_ref().is_ok_and(|path| path.extension().is_some_and(|e| e == "wal")))
@@ -321,21 +399,21 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::raft::log::torn_tail::SECTOR;
     use proptest::prelude::*;
     use raft_log::codeq::{Decode, Encode};
 
-    fn open(dir: &Path) -> io::Result<DiskLog> {
+    pub fn open(dir: &Path) -> io::Result<DiskLog> {
         DiskLog::open(dir, &Arc::new(DiskReserve::unlimited()))
     }
 
-    fn id(index: u64) -> StoredId {
+    pub fn id(index: u64) -> StoredId {
         StoredId(1, 1, index)
     }
 
-    async fn append(log: &DiskLog, indices: std::ops::Range<u64>, size: usize) {
+    pub async fn append(log: &DiskLog, indices: std::ops::Range<u64>, size: usize) {
         for index in indices {
             let (sender, receiver) = oneshot::channel();
             let data = vec![u8::try_from(index % 250).unwrap() + 1; size].into();
@@ -344,7 +422,7 @@ mod tests {
         }
     }
 
-    fn indices(log: &DiskLog) -> Vec<u64> {
+    pub fn indices(log: &DiskLog) -> Vec<u64> {
         log.read(0, u64::MAX, usize::MAX).unwrap().iter().map(|(id, _)| id.index).collect()
     }
 

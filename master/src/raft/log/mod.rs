@@ -1,12 +1,14 @@
 //! The Raft log: openraft's log storage traits, over a directory or over simulated storage.
 
 pub(crate) mod disk;
+mod journal;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim;
 mod torn_tail;
 
 use super::codec;
 use super::types::{Entry, StorageError, StorageIOError, TypeConfig};
+use crate::storage::identity::KnownLevel;
 use crate::storage::log_record::{StoredId, StoredPayload};
 use crate::storage::raft_meta::{LogId, Vote};
 use disk::{DiskLog, Flushed, read_error, write_error};
@@ -17,6 +19,7 @@ use sim::SimLog;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 /// The size limit of one message to a follower, which must fit into a gRPC message.
 const READ_BYTES: usize = 2 << 20;
@@ -63,6 +66,15 @@ impl LogStore {
             Self::Disk(log) => log.committed(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => Ok(log.committed()),
+        }
+    }
+
+    /// See [`DiskLog::follow_level`].
+    pub fn follow_level(&self, level: Arc<KnownLevel>) {
+        match self {
+            Self::Disk(log) => log.follow_level(level),
+            #[cfg(any(test, feature = "sim"))]
+            Self::Sim(_) => {}
         }
     }
 
