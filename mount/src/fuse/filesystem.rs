@@ -4,7 +4,8 @@
 use super::caller::Caller;
 use super::convert::{file_lock, flock, kind_of_mode, name, time_change};
 use super::interrupt::InterruptPolicy;
-use super::metrics::measure;
+use super::metrics::{Measured, measure};
+use super::ops::direct_io::arrival::Arrival;
 use super::ops::dirs::Dir;
 use super::ops::files::WriteTo;
 use super::ops::locks::LockKind;
@@ -22,6 +23,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+impl Dfs {
+    /// Records a request's arrival, and measures it. The result must live until the callback returns.
+    fn begin(&self, request: &Request, name: &'static str) -> (Arrival<'_>, Measured) {
+        (self.0.arrivals.record(request.request_id().0), measure(name))
+    }
+}
+
 impl Filesystem for Dfs {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         negotiate(&self.0, config);
@@ -34,7 +42,7 @@ impl Filesystem for Dfs {
     }
 
     fn lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
-        let _measured = measure("lookup");
+        let _callback = self.begin(request, "lookup");
         self.serve_lookup(request, parent, child, reply);
     }
 
@@ -43,7 +51,7 @@ impl Filesystem for Dfs {
     }
 
     fn getattr(&self, request: &Request, node: fuser::INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        let _measured = measure("getattr");
+        let _callback = self.begin(request, "getattr");
         // A read at the end of the file asks only for the size.
         if handle.is_some_and(|handle| self.0.is_fenced(handle)) {
             return reply.error(Errno::EIO);
@@ -60,7 +68,7 @@ impl Filesystem for Dfs {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
-        let _measured = measure("statx");
+        let _callback = self.begin(request, "statx");
         self.serve_getattr(request, node, reply);
     }
 
@@ -83,7 +91,8 @@ impl Filesystem for Dfs {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let _measured = measure("setattr");
+        let _callback = self.begin(request, "setattr");
+        let earlier = self.0.writes_before(request, self.inode(node));
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
@@ -117,7 +126,7 @@ impl Filesystem for Dfs {
                 Some(file) => file.open.fence().clone(),
                 None => fs.fence_for(caller, fs.inodes.inode(node)),
             };
-            match fence.guard(std::pin::pin!(fs.setattr(caller, change, file.as_deref()))).await {
+            match fence.guard(std::pin::pin!(fs.setattr(caller, change, file.as_deref(), earlier))).await {
                 Ok(attr) => answer.attr_set(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }
@@ -125,7 +134,7 @@ impl Filesystem for Dfs {
     }
 
     fn readlink(&self, request: &Request, node: fuser::INodeNo, reply: ReplyData) {
-        let _measured = measure("readlink");
+        let _callback = self.begin(request, "readlink");
         let ino = self.inode(node);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             answer.send_result(fs.client.readlink(ino).await, |reply, target| reply.data(&target));
@@ -143,7 +152,7 @@ impl Filesystem for Dfs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let _measured = measure("mknod");
+        let _callback = self.begin(request, "mknod");
         let create = kind_of_mode(mode).map(|kind| v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -167,7 +176,7 @@ impl Filesystem for Dfs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let _measured = measure("mkdir");
+        let _callback = self.begin(request, "mkdir");
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -181,12 +190,12 @@ impl Filesystem for Dfs {
     }
 
     fn unlink(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        let _measured = measure("unlink");
+        let _callback = self.begin(request, "unlink");
         self.remove(request, self.inode(parent), child.as_bytes(), false, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        let _measured = measure("rmdir");
+        let _callback = self.begin(request, "rmdir");
         self.remove(request, self.inode(parent), child.as_bytes(), true, reply);
     }
 
@@ -199,7 +208,7 @@ impl Filesystem for Dfs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let _measured = measure("symlink");
+        let _callback = self.begin(request, "symlink");
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -223,7 +232,7 @@ impl Filesystem for Dfs {
         owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("rename");
+        let _callback = self.begin(request, "rename");
         self.serve_rename(request, (parent, child), (new_parent, new_child), flags, owner, reply);
     }
 
@@ -235,7 +244,7 @@ impl Filesystem for Dfs {
         new_child: &OsStr,
         reply: ReplyEntry,
     ) {
-        let _measured = measure("link");
+        let _callback = self.begin(request, "link");
         self.serve_link(request, node, new_parent, new_child, reply);
     }
 
@@ -247,11 +256,12 @@ impl Filesystem for Dfs {
         _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        let _measured = measure("open");
+        let _callback = self.begin(request, "open");
+        let earlier = self.0.writes_before(request, self.inode(node));
         let ino = self.inode(node);
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            fs.open(caller, ino, flags.0, answer).await;
+            fs.open(caller, ino, flags.0, earlier, answer).await;
         });
     }
 
@@ -267,7 +277,7 @@ impl Filesystem for Dfs {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let _measured = measure("create");
+        let _callback = self.begin(request, "create");
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -292,7 +302,7 @@ impl Filesystem for Dfs {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let _measured = measure("tmpfile");
+        let _callback = self.begin(request, "tmpfile");
         // With O_EXCL the kernel itself refuses a later link.
         let create = v1::Create {
             parent: self.inode(parent).get(),
@@ -317,7 +327,7 @@ impl Filesystem for Dfs {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let _measured = measure("read");
+        let _callback = self.begin(request, "read");
         // The next stat must see the new access time.
         self.0.inodes.attr_dropped(self.inode(node));
 
@@ -335,7 +345,7 @@ impl Filesystem for Dfs {
         }
 
         let id = request.request_id().0;
-        let policy = if direct { InterruptPolicy::Killed } else { InterruptPolicy::KilledInBackground };
+        let policy = if direct { InterruptPolicy::ProcessEnds } else { InterruptPolicy::KilledInBackground };
         self.0.serve(request, reply, policy, move |fs, answer| async move {
             if direct {
                 fs.read_directly(&file, offset, size, answer).await;
@@ -362,7 +372,13 @@ impl Filesystem for Dfs {
         // It grows, perhaps.
         self.0.inodes.attr_dropped(self.inode(node));
         let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
-        self.0.write(request, to, data, reply);
+
+        let queued = self.0.queue_write(request, to, data.len());
+        let _arrival = self.0.arrivals.record(request.request_id().0);
+        match queued {
+            Some(write) => self.0.serve_queued_write(request, write, data, reply),
+            None => self.0.write(request, to, data, reply),
+        }
     }
 
     fn flush(
@@ -373,13 +389,14 @@ impl Filesystem for Dfs {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("flush");
+        let _callback = self.begin(request, "flush");
+        let earlier = self.0.writes_before(request, self.inode(node));
         let thread = request.pid();
         if let Some(file) = self.0.files.get(handle) {
             file.lockers.closed_by(owner);
         }
         self.0.serve(request, reply, InterruptPolicy::KilledOrDying, move |fs, answer| async move {
-            fs.flush(thread, fs.inodes.inode(node), handle, owner.0, answer).await;
+            fs.flush(thread, fs.inodes.inode(node), handle, owner.0, earlier, answer).await;
         });
     }
 
@@ -393,7 +410,7 @@ impl Filesystem for Dfs {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("release");
+        let _callback = self.begin(request, "release");
         self.0.crash.released(self.inode(node), handle);
         // Before the next request is read, which may be for the same lock.
         let owners = self.0.files.get(handle).map(|file| file.lockers.take()).unwrap_or_default();
@@ -413,16 +430,18 @@ impl Filesystem for Dfs {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("fsync");
+        let _callback = self.begin(request, "fsync");
+        let earlier = self.0.writes_before(request, self.inode(node));
         let ino = self.inode(node);
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            earlier.wait().await;
             fs.fsync(caller, ino, handle, answer).await;
         });
     }
 
     fn opendir(&self, request: &Request, node: fuser::INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let _measured = measure("opendir");
+        let _callback = self.begin(request, "opendir");
         // The kernel has checked the right to read it, and the master will with every page.
         let ino = self.inode(node);
         let fs = &self.0;
@@ -449,7 +468,7 @@ impl Filesystem for Dfs {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        let _measured = measure("readdir");
+        let _callback = self.begin(request, "readdir");
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -470,7 +489,7 @@ impl Filesystem for Dfs {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let _measured = measure("readdirplus");
+        let _callback = self.begin(request, "readdirplus");
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -485,13 +504,13 @@ impl Filesystem for Dfs {
 
     fn releasedir(
         &self,
-        _request: &Request,
+        request: &Request,
         _node: fuser::INodeNo,
         handle: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("releasedir");
+        let _callback = self.begin(request, "releasedir");
         if let Some(dir) = self.0.dirs.remove(handle) {
             dir.record_close(&self.0.listings);
             self.0.client.close_dir(dir.ino);
@@ -509,7 +528,7 @@ impl Filesystem for Dfs {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("fsyncdir");
+        let _callback = self.begin(request, "fsyncdir");
         // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces
         // them (`dfs sync`, umount.fuse.dfs).
         let ino = self.inode(node);
@@ -524,7 +543,7 @@ impl Filesystem for Dfs {
     }
 
     fn statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {
-        let _measured = measure("statfs");
+        let _callback = self.begin(request, "statfs");
         self.serve_statfs(request, node, reply);
     }
 
@@ -538,7 +557,7 @@ impl Filesystem for Dfs {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("setxattr");
+        let _callback = self.begin(request, "setxattr");
         self.serve_setxattr(request, node, key, value, flags, reply);
     }
 
@@ -550,24 +569,24 @@ impl Filesystem for Dfs {
         buffer_size: u32,
         reply: ReplyXattr,
     ) {
-        let _measured = measure("getxattr");
+        let _callback = self.begin(request, "getxattr");
         self.serve_getxattr(request, node, key, buffer_size, reply);
     }
 
     fn listxattr(&self, request: &Request, node: fuser::INodeNo, buffer_size: u32, reply: ReplyXattr) {
-        let _measured = measure("listxattr");
+        let _callback = self.begin(request, "listxattr");
         self.serve_listxattr(request, node, buffer_size, reply);
     }
 
     fn removexattr(&self, request: &Request, node: fuser::INodeNo, key: &OsStr, reply: ReplyEmpty) {
-        let _measured = measure("removexattr");
+        let _callback = self.begin(request, "removexattr");
         let ino = self.inode(node);
         let key = name(key);
         self.change(request, reply, move |fs, caller| async move { fs.removexattr(caller, ino, &key).await });
     }
 
     fn access(&self, request: &Request, node: fuser::INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let _measured = measure("access");
+        let _callback = self.begin(request, "access");
         let ino = self.inode(node);
         let mask = mask.bits().unsigned_abs();
         self.change(request, reply, move |fs, caller| async move {
@@ -587,7 +606,7 @@ impl Filesystem for Dfs {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let _measured = measure("getlk");
+        let _callback = self.begin(request, "getlk");
         if self.0.is_fenced(handle) {
             return reply.error(Errno::EIO);
         }
@@ -613,7 +632,7 @@ impl Filesystem for Dfs {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("setlk");
+        let _callback = self.begin(request, "setlk");
         let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
@@ -631,7 +650,7 @@ impl Filesystem for Dfs {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("flock");
+        let _callback = self.begin(request, "flock");
         let Some(lock) = flock(owner, typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
@@ -649,7 +668,7 @@ impl Filesystem for Dfs {
         buffer_size: u32,
         reply: ReplyIoctl,
     ) {
-        let _measured = measure("ioctl");
+        let _callback = self.begin(request, "ioctl");
         let ino = self.inode(node);
         let caller = Caller::of(request);
         let input = input.to_vec();
@@ -664,15 +683,17 @@ impl Filesystem for Dfs {
     fn fallocate(
         &self,
         request: &Request,
-        _node: fuser::INodeNo,
+        node: fuser::INodeNo,
         handle: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let _measured = measure("fallocate");
+        let _callback = self.begin(request, "fallocate");
+        let earlier = self.0.writes_before(request, self.inode(node));
         self.change(request, reply, move |fs, caller| async move {
+            earlier.wait().await;
             fs.fallocate(caller, handle, offset, length, mode).await
         });
     }
@@ -686,7 +707,7 @@ impl Filesystem for Dfs {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let _measured = measure("lseek");
+        let _callback = self.begin(request, "lseek");
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.lseek(handle, offset, whence, answer).await;
         });
@@ -695,19 +716,23 @@ impl Filesystem for Dfs {
     fn copy_file_range(
         &self,
         request: &Request,
-        _node: fuser::INodeNo,
+        node: fuser::INodeNo,
         handle: FileHandle,
         offset: u64,
-        _to_node: fuser::INodeNo,
+        to_node: fuser::INodeNo,
         to_handle: FileHandle,
         to_offset: u64,
         length: u64,
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let _measured = measure("copy_file_range");
+        let _callback = self.begin(request, "copy_file_range");
+        let earlier = [node, to_node].map(|node| self.0.writes_before(request, self.inode(node)));
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            for writes in earlier {
+                writes.wait().await;
+            }
             fs.copy_file_range(caller, (handle, offset), (to_handle, to_offset), length, answer).await;
         });
     }

@@ -10,7 +10,8 @@
 //! * Any other request must survive a handled signal. The watcher polls the marked request's thread in
 //!   `/proc` until SIGKILL is pending, and then replies EINTR. The operation runs to its end and finds the
 //!   reply already used.
-//! * Readahead and the closes of an exiting thread get no FUSE_INTERRUPT, so they are polled without a mark.
+//! * Readahead, direct I/O and the closes of an exiting thread get no FUSE_INTERRUPT, so they are polled
+//!   without a mark.
 //!
 //! One operation may make several calls to the cluster, each with its own timeout. To keep the total near one
 //! timeout, the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the
@@ -20,6 +21,7 @@ use crate::id_map::IdMap;
 use crate::procfs;
 use fuser::Errno;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -34,6 +36,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_WAIT: Duration = Duration::from_secs(5);
 /// A check that is later than this means that the watcher was not scheduled.
 const LATE: Duration = Duration::from_secs(1);
+/// How long the process of a thread is cached. Thread ids are reused.
+const PROCESS_TTL: Duration = Duration::from_secs(1);
 
 /// What may interrupt a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,8 @@ pub enum InterruptPolicy {
     KilledInBackground,
     /// SIGKILL; and an exit or execve(2) that closes the file, as [`procfs::is_dying`] decides.
     KilledOrDying,
+    /// As `KilledOrDying`, and the death of the thread's process: its last thread waits for the AIO of all.
+    ProcessEnds,
     /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply
     /// itself.
     AnySignal,
@@ -150,6 +156,8 @@ impl<R: ErrorReply> Interrupt for ReplySlot<R> {
 #[derive(Clone)]
 struct PendingRequest {
     thread: u32,
+    /// Only for [`InterruptPolicy::ProcessEnds`].
+    main_thread: Option<u32>,
     since: Instant,
     policy: InterruptPolicy,
     /// The kernel has sent FUSE_INTERRUPT for it.
@@ -171,6 +179,8 @@ pub struct PendingRequests {
     limit: Option<Duration>,
     table: Mutex<PendingTable>,
     changed: Condvar,
+    /// The main thread for each recent caller, and when that was read.
+    main_threads: Mutex<IdMap<u32, (u32, Instant)>>,
 }
 
 impl PendingRequests {
@@ -198,11 +208,13 @@ impl PendingRequests {
             return None;
         }
 
+        let main_thread =
+            if policy == InterruptPolicy::ProcessEnds { self.main_thread(thread) } else { None };
         let mut table = self.lock();
         let first = table.waiting.is_empty();
         table.waiting.insert(
             unique,
-            PendingRequest { thread, since: Instant::now(), policy, signalled: false, request },
+            PendingRequest { thread, main_thread, since: Instant::now(), policy, signalled: false, request },
         );
         drop(table);
 
@@ -210,6 +222,19 @@ impl PendingRequests {
             self.changed.notify_one();
         }
         Some(PendingGuard { registry: Arc::clone(self), unique })
+    }
+
+    fn main_thread(&self, thread: u32) -> Option<u32> {
+        let is_fresh = |(_, read_at): &(u32, Instant)| read_at.elapsed() < PROCESS_TTL;
+        if let Some((main, _)) = self.main_threads.lock().get(&thread).copied().filter(is_fresh) {
+            return Some(main);
+        }
+
+        let main = procfs::main_thread(thread)?;
+        let mut known = self.main_threads.lock();
+        known.retain(|_, entry| is_fresh(entry));
+        known.insert(thread, (main, Instant::now()));
+        Some(main)
     }
 
     /// Records a FUSE_INTERRUPT. An unknown request was answered already or is not registered yet. In the
@@ -263,15 +288,26 @@ impl PendingRequests {
     /// Applies the timeout and the interrupt policy to every request that is at least [`AGE`] old.
     fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, is_dying: impl Fn(u32, bool) -> bool) {
         let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
-        let old: Vec<_> =
-            self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
+        // In the kernel's order, so that the parts of a direct write fail from the first one on.
+        let old: BTreeMap<u64, PendingRequest> = self
+            .lock()
+            .waiting
+            .iter()
+            .filter(|(_, waiting)| age(waiting) >= AGE)
+            .map(|(id, waiting)| (*id, waiting.clone()))
+            .collect();
 
         // One thread may have many requests in flight (readahead): it is looked up once.
         let mut seen: IdMap<u32, bool> = IdMap::default();
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
-        for waiting in old {
+        let mut seen_dying = HashMap::new();
+        let mut dying = |thread, is_overdue| {
+            *seen_dying.entry((thread, is_overdue)).or_insert_with(|| is_dying(thread, is_overdue))
+        };
+
+        for waiting in old.into_values() {
             let age = age(&waiting);
-            let PendingRequest { thread, policy, signalled, request, .. } = waiting;
+            let PendingRequest { thread, main_thread, policy, signalled, request, .. } = waiting;
             let is_overdue = self.limit.is_none() && age >= EXIT_WAIT;
             match policy {
                 InterruptPolicy::AnySignal if signalled => request.cancel(),
@@ -284,8 +320,13 @@ impl PendingRequests {
                 }
                 InterruptPolicy::Killed if signalled && killed(thread) => request.interrupt(),
                 InterruptPolicy::KilledInBackground if killed(thread) => request.interrupt(),
-                InterruptPolicy::KilledOrDying if killed(thread) || is_dying(thread, is_overdue) => {
+                InterruptPolicy::KilledOrDying | InterruptPolicy::ProcessEnds
+                    if killed(thread) || dying(thread, is_overdue) =>
+                {
                     request.interrupt();
+                }
+                _ if main_thread.is_some_and(|main| killed(main) || dying(main, false)) => {
+                    request.interrupt()
                 }
                 _ => {}
             }

@@ -72,6 +72,11 @@ impl<R: ErrorReply> Responder<R> {
         self.send_error(error, R::refuse);
     }
 
+    /// As [`Responder::fail`]. Returns whether the caller got this error or a timeout.
+    pub fn deliver_error(&self, error: &FsError) -> bool {
+        self.send_error(error, R::refuse) || self.slot.timed_out()
+    }
+
     fn send_error(&self, error: &FsError, refuse: impl FnOnce(R, Errno)) -> bool {
         Span::current().fail(error.code);
         if is_fault(error.code) {

@@ -9,6 +9,8 @@ use super::interrupt::{InterruptPolicy, PendingRequests};
 use super::invalidation::Invalidator;
 use super::invalidation::relocation::Relocations;
 use super::invalidation::shared_dirs::SharedDirs;
+use super::ops::direct_io::arrival::Arrivals;
+use super::ops::direct_io::table::DirectFiles;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::takeover::lock_waits::LockWaits;
@@ -34,9 +36,12 @@ use tokio::runtime::Handle;
 const REQUEST_MAX: u32 = 1 << 20;
 /// How many readahead and write-back requests may be under way; beyond three quarters the kernel holds back.
 const BACKGROUND_MAX: u16 = 128;
+/// With FUSE_ASYNC_DIO, direct requests count too. They may wait for a lease whose recall waits for
+/// write-back, so they must not take all slots.
+const BACKGROUND_MAX_WITH_DIO: u16 = 4096;
 
 /// The capabilities to request, if the kernel offers them. Never WRITEBACK_CACHE (the kernel would trust its
-/// own sizes) or ASYNC_DIO (parts of a direct write would fail independently).
+/// own sizes).
 const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -107,6 +112,10 @@ pub struct MountState {
     pub has_selinux: bool,
     /// Reads and writes in flight, for which the kernel may keep pages locked.
     pub requests: InflightIo,
+    /// The requests that the reader threads have begun.
+    pub arrivals: Arrivals,
+    /// The files with asynchronous direct I/O.
+    pub direct_files: DirectFiles,
     /// Threads that may still zero the end of a file's last page.
     pub size_recipients: SizeRecipients,
     /// The recent lookups of each thread, to detect rename races.
@@ -129,6 +138,8 @@ pub struct MountState {
     pub atime: AtimePolicy,
     /// The `idmap` option.
     pub idmap: bool,
+    /// The `sync_dio` option.
+    pub sync_dio: bool,
     /// Parks the reader threads for a takeover.
     pub readers: ReaderGate,
     /// Blocked lock requests, which a takeover passes on.
@@ -154,6 +165,7 @@ impl Dfs {
         runtime: Handle,
         atime: AtimePolicy,
         idmap: bool,
+        sync_dio: bool,
     ) -> Self {
         Self(Arc::new(MountState {
             client,
@@ -166,6 +178,8 @@ impl Dfs {
             runtime,
             has_selinux: procfs::has_selinux(),
             requests: InflightIo::default(),
+            arrivals: Arrivals::default(),
+            direct_files: DirectFiles::default(),
             size_recipients: SizeRecipients::default(),
             walks: Walks::default(),
             removals: RemovalTracker::default(),
@@ -177,6 +191,7 @@ impl Dfs {
             mounts: procfs::MountTable::default(),
             atime,
             idmap,
+            sync_dio,
             readers: ReaderGate::default(),
             lock_waits: LockWaits::default(),
             crash: CrashTracker::default(),
@@ -213,6 +228,17 @@ impl Dfs {
 }
 
 impl MountState {
+    /// Whether the connection has all of these. One that an earlier release made may lack some.
+    pub fn has_capabilities(&self, flags: InitFlags) -> bool {
+        self.connection
+            .get()
+            .is_some_and(|connection| InitFlags::from_bits_retain(connection.enabled).contains(flags))
+    }
+
+    pub fn has_async_dio(&self) -> bool {
+        self.has_capabilities(InitFlags::FUSE_ASYNC_DIO)
+    }
+
     /// Enables kernel cache invalidation, once the mount exists.
     pub fn mounted(self: &Arc<Self>, kernel: KernelNotifier) {
         // A second time cannot be: one mount a process.
@@ -223,14 +249,17 @@ impl MountState {
 }
 
 pub fn wanted_capabilities(fs: &MountState) -> InitFlags {
-    WANTED.into_iter().chain(fs.idmap.then_some(InitFlags::FUSE_ALLOW_IDMAP)).collect()
+    let mut wanted: InitFlags = WANTED.into_iter().collect();
+    wanted.set(InitFlags::FUSE_ALLOW_IDMAP, fs.idmap);
+    wanted.set(InitFlags::FUSE_ASYNC_DIO, !fs.sync_dio);
+    wanted
 }
 
 /// Negotiates capabilities and limits with the kernel.
 pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
     fs.has_expire_only
         .store(config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY), Ordering::Relaxed);
-    for flag in WANTED {
+    for flag in wanted_capabilities(fs) - InitFlags::FUSE_ALLOW_IDMAP {
         if config.add_capabilities(flag).is_err() {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
@@ -253,6 +282,7 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
         let _ = config.set_max_readahead(most);
     }
 
-    let _ = config.set_max_background(BACKGROUND_MAX);
+    let _ =
+        config.set_max_background(if fs.has_async_dio() { BACKGROUND_MAX_WITH_DIO } else { BACKGROUND_MAX });
     let _ = config.set_congestion_threshold(BACKGROUND_MAX / 4 * 3);
 }

@@ -282,6 +282,12 @@ impl InodeTable {
         self.shard(ino).get(&ino).map(|known| known.size)
     }
 
+    /// Whether the kernel has ever been shown this file with set-user-id or set-group-id.
+    #[must_use]
+    pub fn gave_rights(&self, ino: InodeNo) -> bool {
+        self.shard(ino).get(&ino).is_some_and(|known| known.gives_rights)
+    }
+
     /// Records attributes that the kernel must not cache. It still uses them to execute the file.
     pub fn attr_shown(&self, reported: &Attr) {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {

@@ -3,14 +3,17 @@
 //! They are written directly to the device (see fs/fuse/dev.c). The FUSE library's notifier does not report
 //! whether the kernel knew the inode.
 
+use nix::errno::Errno;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 /// `FUSE_NOTIFY_INVAL_INODE`, `FUSE_NOTIFY_INVAL_ENTRY` and the flag `FUSE_EXPIRE_ONLY` of linux/fuse.h.
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
 const EXPIRE_ONLY: u32 = 1;
+/// `FUSE_NOTIFY_STORE`.
+const STORE: i32 = 4;
 /// `struct fuse_out_header`: length, code, and 0 for the request that it answers none of.
 const HEADER: usize = 16;
 
@@ -85,6 +88,32 @@ impl KernelNotifier {
     ) -> io::Result<NotifyOutcome> {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         self.invalidate_inode(node, signed(offset), signed(length))
+    }
+
+    /// Raises the kernel's size of a file, if that is smaller. Waits for the lock of the last page.
+    ///
+    /// Only a store of data does that (`fuse_notify_store`), and it sets the size before it copies. Real data
+    /// could overwrite a newer write in the page cache, so the one byte comes from a null pointer.
+    ///
+    /// # Errors
+    /// The mount or the inode is gone.
+    pub fn raise_size(&self, node: fuser::INodeNo, size: u64) -> io::Result<()> {
+        let Some(last) = size.checked_sub(1) else { return Ok(()) };
+        // `struct fuse_notify_store_out`, and the byte.
+        let payload =
+            [&node.0.to_ne_bytes()[..], &last.to_ne_bytes(), &1_u32.to_ne_bytes(), &[0; 4], &[0]].concat();
+        let mut message = message(STORE, &payload);
+        let pieces = [
+            libc::iovec { iov_base: message.as_mut_ptr().cast(), iov_len: message.len() - 1 },
+            libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+        ];
+
+        // SAFETY: both arrays outlive the call. The kernel only reads them, and checks each address.
+        let written = unsafe { libc::writev(self.device.as_raw_fd(), pieces.as_ptr(), 2) };
+        match Errno::result(written) {
+            Ok(_) | Err(Errno::EFAULT) => Ok(()),
+            Err(errno) => Err(errno.into()),
+        }
     }
 
     fn invalidate_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<NotifyOutcome> {

@@ -53,6 +53,7 @@ Options of -o (separated by commas):
   snapshot_times         Show snapshots under their times in .snapshots, for Samba
   metrics=[IP:]PORT      Serve Prometheus metrics there; without IP, on 127.0.0.1
   idmap                  Allow idmapped mounts (Linux 6.12). Only the kernel checks their permissions
+  sync_dio               Serve direct I/O one request at a time, whatever the queue depth
   nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)
   context=LABEL          The SELinux label of all files; also fscontext, defcontext and rootcontext.
                          Put a value that contains commas in double quotes

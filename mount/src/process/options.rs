@@ -65,6 +65,8 @@ pub struct Options {
     pub noexpire: bool,
     /// Idmapped mounts of this mount can be made.
     pub idmap: bool,
+    /// The kernel sends direct I/O one request at a time.
+    pub sync_dio: bool,
     /// The mount outlasts a crash of its process.
     pub recover: bool,
     /// Addresses, separated by commas.
@@ -235,6 +237,7 @@ impl Options {
             "noexpire" => self.noexpire = true,
             "snapshot_times" => self.snapshot_times = true,
             "idmap" => self.idmap = true,
+            "sync_dio" => self.sync_dio = true,
             "recover" => self.recover = true,
             "norecover" => self.recover = false,
             "nocache_dir" => self.cache_dir = Some(None),
@@ -361,7 +364,7 @@ mod tests {
     fn every_option_is_read() {
         let options = parsed(
             "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,credential=/k,\
-             overlay,noexpire,snapshot_times,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
+             overlay,noexpire,snapshot_times,idmap,sync_dio,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
 
@@ -382,6 +385,7 @@ mod tests {
             noexpire: true,
             snapshot_times: true,
             idmap: true,
+            sync_dio: true,
             masters: Some("h:1,[::1]:2".to_owned()),
             config: Some(PathBuf::from("/c")),
             credential: Some(PathBuf::from("/k")),

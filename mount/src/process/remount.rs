@@ -71,6 +71,7 @@ fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'
         (options.noexpire, "noexpire"),
         (options.snapshot_times, "snapshot_times"),
         (options.idmap, "idmap"),
+        (options.sync_dio, "sync_dio"),
         (!options.contexts.is_empty(), "SELinux labels"),
         (options.dirsync && !has_flag("dirsync"), "dirsync"),
         (options.allow_other.is_some_and(|wanted| wanted != has_flag("allow_other")), "allow_other"),

@@ -267,6 +267,19 @@ pub fn in_call(thread: u32, calls: &[libc::c_long]) -> Option<bool> {
     syscall(thread).map_or(Some(false), |text| parse_in_call(&text, calls))
 }
 
+/// Whether a thread waits in read(2) for something to read, and not for a page fault. None: unknown.
+#[must_use]
+pub fn sleeps_in_read(thread: u32) -> Option<bool> {
+    let is_in_read = parse_in_call(&syscall(thread)?, &[libc::SYS_read]) == Some(true);
+    Some(is_in_read && field(&status(thread)?, "State:")?.starts_with('S'))
+}
+
+/// The main thread of a thread's process. It stays in `/proc` until all threads have ended.
+#[must_use]
+pub fn main_thread(thread: u32) -> Option<u32> {
+    field(&status(thread)?, "Tgid:")?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

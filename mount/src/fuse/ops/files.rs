@@ -1,7 +1,9 @@
 //! File operations: open, create, read, write, flush, release, and the other requests that take a file
 //! handle.
 
-use super::direct_io::{FailedDirectWrite, WriteReply};
+use super::direct_io::failure::{FailedDirectWrite, WriteReply};
+use super::direct_io::queue::EarlierWrites;
+use super::direct_io::table::DirectFile;
 use super::lock_owners::LockOwners;
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
@@ -18,13 +20,13 @@ use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{
-    Errno, FileHandle, FopenFlags, Generation, Owner, ReplyCreate, ReplyData, ReplyEmpty, ReplyLseek,
-    ReplyOpen, ReplyWrite, Request, WriteFlags,
+    Errno, FileHandle, FopenFlags, Generation, InitFlags, Owner, ReplyCreate, ReplyData, ReplyEmpty,
+    ReplyLseek, ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The most one copy_file_range answers for; the kernel takes 32 bits and asks again for the rest.
@@ -39,13 +41,15 @@ pub struct File {
     /// The thread that opened it; 0 if that is unknown.
     pub opener: u32,
     /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it
-    /// was opened beside a fenced descriptor, and so must bypass the page cache in the same way.
+    /// bypasses the page cache in the same way: beside a fenced descriptor, or with O_WRONLY and O_DIRECT.
     pub append: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
     pub lockers: LockOwners,
     /// Of the last direct write through it.
     pub refusal: FailedDirectWrite,
+    /// See [`MountState::direct_file`].
+    pub direct: OnceLock<Arc<DirectFile>>,
 }
 
 /// Keeps a request registered as in flight until this is dropped, however the request ends.
@@ -81,7 +85,7 @@ impl File {
         let lockers = LockOwners::default();
         let refusal = FailedDirectWrite::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
-        Self { open, opener, append, writes_directly, lockers, refusal }
+        Self { open, opener, append, writes_directly, lockers, refusal, direct: OnceLock::new() }
     }
 
     /// Opened for direct I/O: nothing that is read or written stays in the kernel.
@@ -113,18 +117,31 @@ impl MountState {
         self.files.get(handle).ok_or_else(bad_handle)
     }
 
+    /// The state of asynchronous direct I/O, which lasts as long as this descriptor. None without
+    /// FUSE_ASYNC_DIO.
+    pub fn direct_file<'f>(&self, file: &'f File) -> Option<&'f Arc<DirectFile>> {
+        self.has_async_dio()
+            .then(|| file.direct.get_or_init(|| self.direct_files.get_or_insert(file.open.ino)))
+    }
+
     pub async fn open(
         self: &Arc<Self>,
         caller: Caller,
         ino: InodeNo,
         flags: i32,
+        earlier: EarlierWrites,
         answer: Responder<ReplyOpen>,
     ) {
         let wanted = open_flags(flags);
         let only_reads = !wanted.write && !wanted.truncate && !wanted.exec;
         // Before any wait: the thread id of a killed caller can pass to another program.
         let cred = if only_reads { caller.reader(self) } else { caller.cred(self) };
+        if wanted.exec && self.may_keep_privileges(ino).await {
+            return answer.refuse(Errno::ETXTBSY);
+        }
+
         if flags & libc::O_TRUNC != 0 {
+            earlier.wait().await;
             // Else the kernel could bring them back into the emptied file.
             self.write_back_mapped_pages(ino).await;
         }
@@ -197,8 +214,14 @@ impl MountState {
     }
 
     fn opened(&self, open: Arc<OpenFile>, flags: i32, caller: Caller) -> (FileHandle, FopenFlags) {
-        let append =
-            flags & libc::O_APPEND != 0 || open.fence().is_raised() || self.has_fenced_descriptors(open.ino);
+        // FOPEN_DIRECT_IO keeps the parts of a long write(2) sequential, so they need no memory here. Only
+        // kernels with this capability write mapped pages back before such a write.
+        let streams = flags & (libc::O_ACCMODE | libc::O_DIRECT) == libc::O_WRONLY | libc::O_DIRECT
+            && self.has_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+        let append = flags & libc::O_APPEND != 0
+            || streams
+            || open.fence().is_raised()
+            || self.has_fenced_descriptors(open.ino);
 
         // An append-only open adds no pages to the kernel's cache.
         let has_pages = !append || open.flags.read;
@@ -218,7 +241,13 @@ impl MountState {
         };
 
         let ino = open.ino;
-        let handle = self.files.insert(File::new(open, flags, append, caller.thread));
+        let file = File::new(open, flags, append, caller.thread);
+        if flags & libc::O_DIRECT != 0 {
+            // Now, or a request could overtake the first write.
+            self.direct_file(&file);
+        }
+
+        let handle = self.files.insert(file);
         self.crash.file_opened(ino, handle, flags, append, caller);
         (handle, open_mode)
     }
@@ -253,7 +282,8 @@ impl MountState {
         let direct = file.is_direct() && !write_back;
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
 
-        if !direct {
+        let earlier = if write_back { EarlierWrites::default() } else { self.writes_before(request, ino) };
+        if !direct && earlier.are_done() {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
             let privileges = ended_by(&|| caller.without_groups());
@@ -313,6 +343,7 @@ impl MountState {
             let before = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
             let write = async {
+                earlier.wait().await;
                 if direct {
                     fs.write_directly(&file, to, &data, &privileges).await
                 } else if write_back {
@@ -393,12 +424,6 @@ impl MountState {
         }
     }
 
-    /// Reads what does not stay in the kernel, which holds no pages for it.
-    pub async fn read_directly(&self, file: &File, offset: u64, size: u32, answer: Responder<ReplyData>) {
-        let read = self.client.read(&file.open, offset, size as usize).await;
-        answer.send_result(read, |reply, bytes| reply.data(&bytes));
-    }
-
     async fn read_under_lease(
         self: &Arc<Self>,
         waiting: InflightGuard,
@@ -429,16 +454,45 @@ impl MountState {
         self.drop_pages_of(ino, range).await;
     }
 
-    async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
+    pub(super) async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
         if let Ok(node) = self.inodes.node(ino) {
             self.requests.pages_dropped(ino);
             self.drop_pages(node, range.start, range.end.saturating_sub(range.start).max(1)).await;
         }
     }
 
+    /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
+    /// FOPEN_DIRECT_IO.
+    pub(super) fn must_end_capability(&self, file: &File) -> bool {
+        file.is_direct()
+            && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
+    }
+
+    /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
+    pub(super) async fn prepare_uncached_write(
+        &self,
+        file: &File,
+        to: WriteTo,
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = file.open.ino;
+        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
+        if keeps && self.must_end_capability(file) {
+            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
+                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
+                _ => {}
+            }
+        }
+
+        if to.open_flags & libc::O_APPEND == 0 && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
+        }
+        Ok(())
+    }
+
     /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless
     /// fcntl(2) has taken O_APPEND away.
-    async fn write_directly(
+    pub(super) async fn write_directly(
         self: &Arc<Self>,
         file: &File,
         to: WriteTo,
@@ -446,20 +500,9 @@ impl MountState {
         privileges: &Privileges,
     ) -> FsResult<()> {
         let ino = file.open.ino;
-        // Before a write through its pages the kernel ends a capability by itself, root's, too; not before
-        // these.
-        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
-        if keeps && self.client.cached_attr(ino).is_some_and(|(attr, _)| attr.has_capability) {
-            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
-                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
-                _ => {}
-            }
-        }
+        self.prepare_uncached_write(file, to, privileges).await?;
 
         let (offset, mut growth_guard) = if to.open_flags & libc::O_APPEND == 0 {
-            if self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
-                return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
-            }
             self.client.write(&file.open, to.offset, data, privileges).await?;
             (to.offset, None)
         } else {
@@ -504,8 +547,14 @@ impl MountState {
         ino: InodeNo,
         handle: FileHandle,
         owner: u64,
+        earlier: EarlierWrites,
         answer: Responder<ReplyEmpty>,
     ) {
+        let is_writable = || self.files.get(handle).is_some_and(|file| file.open.flags.write);
+        if !earlier.are_done() && (is_writable() || self.client.may_have_locks(ino, owner)) {
+            earlier.wait().await;
+        }
+
         let mut unlocked = self.client.release_locks(ino, owner).await;
         let Ok(file) = self.file(handle) else {
             // Not logged: each child of a shell closes the shell's descriptors.
@@ -552,14 +601,25 @@ impl MountState {
             return answer.empty(self.report_crash_to_sync(ino).and(Err(bad_handle())));
         };
 
+        self.sync_file(caller, &file, |synced| answer.deliver(self, ino, synced)).await;
+    }
+
+    /// `deliver` returns false for an error that no program saw.
+    pub(super) async fn sync_file(
+        &self,
+        caller: Caller,
+        file: &File,
+        deliver: impl FnOnce(FsResult<()>) -> bool,
+    ) {
+        let ino = file.open.ino;
         let began = self.crash.begin_sync(ino);
         // A former holder may have opened the file once more, as sync(1) does.
         let check_fences = |file: &File| file.open.fence().check().and(self.fence_for(caller, ino).check());
         let respond = |synced: DataResult<()>| {
             file.open.errors().catch_up(&self.client, ino).report_fsync(synced, |synced| {
                 let synced = synced.inspect(|()| self.record_sync(ino, began));
-                let checked = synced.and(check_fences(&file)).and_then(|()| self.report_crash_to_sync(ino));
-                answer.deliver(self, ino, checked)
+                let checked = synced.and(check_fences(file)).and_then(|()| self.report_crash_to_sync(ino));
+                deliver(checked)
             })
         };
         self.client.fsync_classified_for(ino, respond).await;
@@ -570,6 +630,8 @@ impl MountState {
         let Some(file) = self.files.remove(handle) else {
             return answer.refuse(Errno::EBADF);
         };
+        self.remember_direct_reads(&file);
+
         let mut unlocked = Ok(());
         for closing in locks {
             unlocked = unlocked.and(self.client.close_locks(closing).await);

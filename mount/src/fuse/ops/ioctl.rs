@@ -1,5 +1,6 @@
 //! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process's pid, and the disk cache.
 
+use super::direct_io::queue::EarlierWrites;
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
@@ -150,7 +151,7 @@ impl MountState {
                 }
 
                 let change = v1::SetAttr { ino: ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
-                self.setattr(caller, change, None).await?;
+                self.setattr(caller, change, None, EarlierWrites::default()).await?;
                 // The kernel does not know that this changes ctime.
                 self.invalidate_attr(ino);
                 Ok(Vec::new())

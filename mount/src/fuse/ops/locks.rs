@@ -3,6 +3,7 @@
 //! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
 //! differ only in how a blocking request converts an existing lock.
 
+use super::direct_io::queue::EarlierWrites;
 use crate::fuse::convert::{kernel_lock_end, lock_number};
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
@@ -58,7 +59,9 @@ impl Dfs {
             flock: kind == LockKind::Flock,
         });
 
+        let earlier = if acquires { EarlierWrites::default() } else { self.0.writes_before(request, ino) };
         self.0.serve(request, reply, policy, move |fs, answer| async move {
+            earlier.wait().await;
             let acquire = fs.take_unless_interrupted(ino, lock, kind, &answer);
             let taken = match wait {
                 Some(wait) => fs.lock_waits.run(wait, acquire).await,

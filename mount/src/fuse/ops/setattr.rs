@@ -1,6 +1,7 @@
 //! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses
 //! `/proc` to distinguish them.
 
+use super::direct_io::queue::EarlierWrites;
 use super::files::File;
 use super::locks::in_call;
 use crate::fuse::caller::Caller;
@@ -60,6 +61,7 @@ impl MountState {
         caller: Caller,
         change: v1::SetAttr,
         file: Option<&File>,
+        earlier: EarlierWrites,
     ) -> FsResult<Attr> {
         // Before any wait: the thread id of a killed caller can pass to another program.
         let cred = self.setattr_cred(caller, &change)?;
@@ -72,6 +74,8 @@ impl MountState {
         if change.kill_priv && self.precedes_write(caller, &change).await? {
             return self.client.getattr(InodeNo(change.ino)).await;
         }
+
+        earlier.wait().await;
 
         // The kernel holds pages back as long as a size is being set.
         let must_follow_writes = change.mtime.is_some() || change.flags.is_some_and(|flags| flags != 0);

@@ -1,7 +1,7 @@
 //! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new
 //! one.
 
-use crate::fuse::ops::direct_io::FailedDirectWrite;
+use crate::fuse::ops::direct_io::failure::FailedDirectWrite;
 use crate::fuse::ops::dirs::Dir;
 use crate::fuse::ops::files::File;
 use crate::fuse::ops::lock_owners::LockOwners;
@@ -10,7 +10,7 @@ use crate::kernel_cache::dir_cache::DirReader;
 use crate::kernel_cache::inodes::{SavedInode, SavedName};
 use dfs_proto::InodeNo;
 use dfs_proto::takeover::{self, ClientSnapshot, LockWait, MountSnapshot};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The references to the state of an idle mount: the FUSE session's and the process's.
@@ -120,6 +120,7 @@ impl MountState {
             writes_directly: saved.writes_directly,
             lockers: LockOwners::restore(saved.lock_owners),
             refusal: FailedDirectWrite::restore(saved.failed_write),
+            direct: OnceLock::new(),
         }
     }
 

@@ -285,6 +285,7 @@ impl MountProcess {
             self.runtime.handle().clone(),
             atime,
             options.idmap,
+            options.sync_dio,
         );
 
         let resolver = Resolver { namespace: Arc::clone(&self.namespace), place: self.place.clone() };

@@ -1,0 +1,52 @@
+//! The files that have descriptors for asynchronous direct I/O.
+
+use super::queue::WriteQueue;
+use crate::id_map::IdMap;
+use dfs_client::leases::Term;
+use dfs_proto::InodeNo;
+use parking_lot::{Mutex, RwLock};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+use tokio::sync::Semaphore;
+
+/// How many direct reads of one file run at once. Each may hold 1 MiB.
+const READS_MAX: usize = 128;
+
+/// What the descriptors of one file share.
+pub struct DirectFile {
+    pub writes: WriteQueue,
+    pub read_slots: Semaphore,
+    pub is_read: AtomicBool,
+    /// The lease under which the kernel's size was last raised.
+    pub size_term: Mutex<Option<Term>>,
+}
+
+#[derive(Default)]
+pub struct DirectFiles(RwLock<IdMap<InodeNo, Weak<DirectFile>>>);
+
+impl DirectFiles {
+    pub fn get(&self, ino: InodeNo) -> Option<Arc<DirectFile>> {
+        self.0.read().get(&ino)?.upgrade()
+    }
+
+    pub fn get_or_insert(&self, ino: InodeNo) -> Arc<DirectFile> {
+        let mut files = self.0.write();
+        if let Some(file) = files.get(&ino).and_then(Weak::upgrade) {
+            return file;
+        }
+
+        // Closed files go when the table would have to grow.
+        if files.len() == files.capacity() {
+            files.retain(|_, file| file.strong_count() > 0);
+        }
+
+        let file = Arc::new(DirectFile {
+            writes: WriteQueue::default(),
+            read_slots: Semaphore::new(READS_MAX),
+            is_read: AtomicBool::new(false),
+            size_term: Mutex::default(),
+        });
+        files.insert(ino, Arc::downgrade(&file));
+        file
+    }
+}
