@@ -7,8 +7,7 @@
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Threads that read requests: two nearly double small operations, more cost more than they bring.
-pub const READERS: usize = 2;
+pub use crate::fuse::ops::direct_io::arrival::READERS;
 
 #[derive(Default)]
 struct GateState {

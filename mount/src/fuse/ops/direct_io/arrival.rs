@@ -7,12 +7,14 @@
 //! * This thread has read all ids since the other's last one.
 //! * It sleeps in read(2). Only a gap in the ids, as FUSE_FORGET leaves it, needs this look at `/proc`.
 
-use crate::fuse::takeover::reader_gate::READERS;
 use crate::procfs;
 use std::cell::OnceCell;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
+
+/// Threads that read requests: two nearly double small operations, more cost more than they bring.
+pub const READERS: usize = 2;
 
 /// `FUSE_REQ_ID_STEP`. It leaves the lowest bit free.
 const ID_STEP: u64 = 2;
