@@ -94,7 +94,8 @@ async fn handshake(
     let mut keys = tls.keys.subscribe();
     let current = Arc::clone(&keys.borrow_and_update());
     let (stream, chain): (Box<dyn Stream>, _) = if is_tls {
-        let stream = current.acceptor.accept(stream).await.inspect_err(|error| {
+        let accept = current.acceptor.accept_with(stream, super::send_in_bulk);
+        let stream = accept.await.inspect_err(|error| {
             static FAILED: LogRateLimit = LogRateLimit::new();
             if error.kind() == io::ErrorKind::InvalidData
                 && let Some(unsaid) = FAILED.now()

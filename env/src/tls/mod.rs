@@ -68,7 +68,7 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, version::TLS13};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, ServerConnection, version::TLS13};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 /// The name in every certificate: the authority signs for one cluster only, whatever its machines are called.
@@ -188,6 +188,14 @@ impl Net for Tls {
     }
 }
 
+/// How much a server encrypts for one write to its socket. The default of rustls, 64 KiB, becomes a little
+/// more than TCP's largest packet, so every second packet would be tiny.
+const SEND_BUFFER: usize = 256 << 10;
+
+fn send_in_bulk(connection: &mut ServerConnection) {
+    connection.set_buffer_limit(Some(SEND_BUFFER));
+}
+
 struct Accepting {
     listener: Box<dyn Listener>,
     acceptor: TlsAcceptor,
@@ -197,7 +205,7 @@ struct Accepting {
 impl Listener for Accepting {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, peer) = self.listener.accept().await?;
-        let accept = self.acceptor.accept(buffered(stream));
+        let accept = self.acceptor.accept_with(buffered(stream), send_in_bulk);
         let from = peer.clone();
 
         // The handshake runs when the stream is read, so a slow peer delays no other connection.
