@@ -84,7 +84,12 @@ impl Cache {
         self.entries().changed(dir, None, Some((name, created.into())), version);
     }
 
-    /// Invalidates a directory's cached entries after this client changed them other than by a create.
+    /// Records a name that this client removed.
+    pub(crate) fn removed_name(&self, ticket: &Ticket, dir: InodeNo, name: &[u8]) {
+        self.entries().removed(dir, name, self.term_of(ticket, dir));
+    }
+
+    /// Invalidates a directory's cached entries after this client changed them in another way.
     pub fn changed_names(&self, dir: InodeNo) {
         self.entries().invalidate(dir);
     }

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import sqlite3
 import subprocess
 
 import pytest
@@ -123,3 +124,11 @@ def test_an_updated_listing_follows_a_chmod(a, b):
     a.chmod(0o700)
     assert len(os.listdir(b)) == 3
     assert list_as_user() == 0
+
+
+def test_a_transaction_does_not_list_its_directory(cluster, a):
+    with contextlib.closing(sqlite3.connect(a / "db", isolation_level=None)) as database, requests(cluster) as made:
+        for number in range(30):
+            database.execute(f"create table t{number} (x)")
+
+    assert made["readdir"] + made["lookup"] < 8, made

@@ -167,6 +167,14 @@ impl DirEntries {
         self.evict();
     }
 
+    /// Applies a removal that the master has made for this client in a lease term.
+    pub fn removed(&mut self, dir: InodeNo, name: &[u8], term: Option<LeaseTerm>) {
+        match self.dirs.peek(&dir).filter(|known| Some(known.term) == term) {
+            Some(known) => self.changed(dir, Some(name), None, known.version + 1),
+            None => self.invalidate(dir),
+        }
+    }
+
     /// Drops a directory's cached entries.
     pub fn forget(&mut self, dir: InodeNo) {
         self.weight -= self.dirs.pop(&dir).map_or(0, |known| known.weight());

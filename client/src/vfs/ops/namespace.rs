@@ -463,7 +463,9 @@ impl ClientState {
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
         let (finished, answer) = self.change(cred, mutation::Op::Unlink(change), touched).await;
-        self.cache.changed_names(parent);
+        if answer.is_ok() {
+            self.cache.removed_name(&finished.ticket, parent, name);
+        }
 
         match answer {
             Ok(answer::Body::Unlinked(v1::Unlinked { attr })) => {
