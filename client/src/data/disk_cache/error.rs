@@ -1,5 +1,6 @@
 //! Why the disk cache does not work. These reach the log and `dfs cache warm`, and never a read.
 
+use rustix::io::Errno;
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,8 +33,16 @@ pub(crate) enum CacheError {
     Io(#[from] io::Error),
 }
 
-impl From<rustix::io::Errno> for CacheError {
-    fn from(errno: rustix::io::Errno) -> Self {
+impl CacheError {
+    /// Whether the process lacks descriptors or memory, which says nothing about a file.
+    pub(super) fn is_shortage(&self) -> bool {
+        let Self::Io(error) = self else { return false };
+        matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+    }
+}
+
+impl From<Errno> for CacheError {
+    fn from(errno: Errno) -> Self {
         Self::Io(errno.into())
     }
 }

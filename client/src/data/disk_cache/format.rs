@@ -51,6 +51,11 @@ pub(crate) fn scope(cluster_id: &str, history: &str) -> u64 {
     u64::from(crc32c(cluster_id.as_bytes())) << 32 | u64::from(crc32c(history.as_bytes()))
 }
 
+/// Whether two scopes are histories of one cluster.
+pub(super) const fn is_same_cluster(one: u64, other: u64) -> bool {
+    one >> 32 == other >> 32
+}
+
 /// What the names of a segment's two files say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentName {

@@ -62,6 +62,24 @@ fn every_range_reads_back_after_a_restart() {
 }
 
 #[test]
+fn encryption_removes_the_plaintext_of_all_histories_of_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = |cluster, history| {
+        let directory = Directory::open(&DiskCacheConfig::new(dir.path(), None).unwrap()).unwrap();
+        let limits = Limits { bytes: 1 << 30, records: 128 };
+        Writer::load(directory, format::scope(cluster, history), limits, Arc::default()).unwrap()
+    };
+    for cluster in ["ours", "theirs"] {
+        load(cluster, "old").write(key(&chunk(0), 0), b"x", false).unwrap();
+    }
+
+    let mut writer = load("ours", "new");
+    writer.evict_plaintext().unwrap();
+    let left: Vec<_> = writer.store.index.lock().segments().map(|name| name.scope).collect();
+    assert_eq!(left, [format::scope("theirs", "old")]);
+}
+
+#[test]
 fn tiny_records_do_not_grow_the_index_beyond_its_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = writer(dir.path(), 128);

@@ -4,7 +4,7 @@
 
 use super::directory::Directory;
 use super::error::CacheError;
-use super::format::{DATA, ENTRY_LEN, Entry, INDEX, Key, SegmentName, checksums_len};
+use super::format::{DATA, ENTRY_LEN, Entry, INDEX, Key, SegmentName, checksums_len, is_same_cluster};
 use super::index::Index;
 use super::metrics::{Metrics, count};
 use super::store::Store;
@@ -65,6 +65,9 @@ impl Writer {
             if is_duplicate {
                 writer.store.directory.remove(name)?;
             } else if let Err(error) = writer.load_segment(name) {
+                if error.is_shortage() {
+                    return Err(error);
+                }
                 writer.metrics.report(&error);
                 writer.evict(name)?;
             }
@@ -202,7 +205,7 @@ impl Writer {
 
     /// Removes what was cached before this cluster's encryption was switched on.
     pub(super) fn evict_plaintext(&mut self) -> Result<(), CacheError> {
-        let is_plaintext = |name: &SegmentName| name.scope == self.scope && !name.is_encrypted;
+        let is_plaintext = |name: &SegmentName| is_same_cluster(name.scope, self.scope) && !name.is_encrypted;
         let names: Vec<_> = self.store.index.lock().segments().filter(is_plaintext).collect();
         names.into_iter().try_for_each(|name| self.evict(name))
     }
