@@ -39,7 +39,7 @@ enum State {
         file: File,
         next_sector: usize,
     },
-    /// It could not be created. The log file is synced instead.
+    /// It could not be created or overwritten. The log file is synced instead.
     Unavailable,
     /// A write or a sync failed. The kernel reports that only once, so no later sync proves anything.
     Failed,
@@ -67,9 +67,14 @@ impl Journal {
             State::Open { file, next_sector } if *next_sector + extent.sectors() <= SECTORS => {
                 let mut data = vec![0; extent.length as usize];
                 log_file.read_exact_at(&mut data, extent.offset.into())?;
-                file.write_all_at(&frame::encode(extent, &data), (*next_sector * SECTOR) as u64)?;
+                let written =
+                    file.write_all_at(&frame::encode(extent, &data), (*next_sector * SECTOR) as u64);
                 *next_sector += extent.sectors();
-                return file.sync_data();
+                return match written.and_then(|()| file.sync_data()) {
+                    // A copy-on-write file system needs space to overwrite. The log file has its own.
+                    Err(error) if is_full(&error) => self.give_up(log_file),
+                    synced => synced,
+                };
             }
             State::Open { next_sector, .. } => *next_sector = 0,
             State::Absent if self.disk_reserve.has((SECTORS * SECTOR) as u64) => {
@@ -82,6 +87,16 @@ impl Journal {
             State::Failed => return Err(io::Error::other("an earlier sync of the Raft log has failed")),
         }
         log_file.sync_data()
+    }
+
+    fn give_up(&mut self, log_file: &File) -> io::Result<()> {
+        tracing::warn!("no space for the sync journal: commits are slower until a restart");
+        log_file.sync_data()?;
+        if let Err(error) = self.close() {
+            tracing::debug!(%error, "the next start removes the sync journal");
+        }
+        self.state = State::Unavailable;
+        Ok(())
     }
 
     fn create(&self) -> io::Result<State> {
@@ -117,9 +132,14 @@ pub(super) fn recover(dir: &Path, path_of: impl Fn(u64) -> PathBuf) -> io::Resul
     let frames = frame::decode(bytes.as_chunks().0).map_err(|error| damaged(&error))?;
 
     for run in frames.chunk_by(|(one, _), (other, _)| one.file == other.file) {
-        // The file of an old frame may have been purged.
-        let opened = File::options().write(true).open(path_of(run[0].0.file));
-        let Some(log_file) = if_exists(opened)? else { continue };
+        let log_path = path_of(run[0].0.file);
+        let Some(log_file) = if_exists(File::options().write(true).open(&log_path))? else {
+            let is_purged = super::disk::log_files(dir)?.last().is_some_and(|last| *last > log_path);
+            if is_purged {
+                continue;
+            }
+            return Err(damaged(&"it has entries of a log file that is missing"));
+        };
         for (extent, data) in run {
             log_file.write_all_at(data, extent.offset.into())?;
         }
@@ -128,6 +148,10 @@ pub(super) fn recover(dir: &Path, path_of: impl Fn(u64) -> PathBuf) -> io::Resul
 
     fs::remove_file(&path)?;
     sync_dir(dir)
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {

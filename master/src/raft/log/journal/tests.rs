@@ -172,3 +172,13 @@ fn without_a_journal_the_log_file_is_synced() {
         assert!(journal.sync(&unsyncable(), Extent::default()).is_err());
     }
 }
+
+#[tokio::test]
+async fn the_loss_of_the_last_log_file_is_refused() {
+    let run = Running::at(FeatureLevel::V7).await;
+    append(&run.log, 1..3, 100).await;
+
+    let copy = tempfile::tempdir().unwrap();
+    fs::write(copy.path().join(FILE), run.journal().unwrap()).unwrap();
+    assert!(open(copy.path()).is_err_and(|error| error.to_string().contains("is missing")));
+}
