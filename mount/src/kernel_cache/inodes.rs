@@ -42,6 +42,8 @@ struct InodeEntry {
     is_dir: bool,
     /// The kernel has seen it as set-user-id or set-group-id.
     gives_rights: bool,
+    /// What it granted whenever the kernel saw it so. None: that has varied, or is unknown after a takeover.
+    sole_rights: Option<Box<GrantedRights>>,
     /// It was opened here: pages of it may be in the kernel.
     has_pages: bool,
     /// It has read some since this was last asked.
@@ -68,6 +70,19 @@ struct InodeEntry {
 }
 
 impl InodeEntry {
+    fn report_rights(&mut self, reported: &Attr) {
+        if !gives_rights(reported) {
+            return;
+        }
+
+        let rights = GrantedRights::of(reported);
+        if std::mem::replace(&mut self.gives_rights, true) {
+            self.sole_rights.take_if(|sole| **sole != rights);
+        } else {
+            self.sole_rights = Some(Box::new(rights));
+        }
+    }
+
     fn report_owner(&mut self, uid: u32, now: u32) {
         match self.owner {
             None => self.owner = Some((uid, 0)),
@@ -255,7 +270,7 @@ impl InodeTable {
         let name = seconds(passed + name);
         let attr = seconds(passed + attr);
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
-            known.gives_rights |= gives_rights(reported);
+            known.report_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
             // Another name of the inode may be cached for longer.
             known.name = name.max(known.name);
@@ -268,7 +283,7 @@ impl InodeTable {
     pub fn record_attr(&self, reported: &Attr, attr: Duration) {
         let passed = self.began.elapsed();
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
-            known.gives_rights |= gives_rights(reported);
+            known.report_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
             known.is_dir = reported.kind() == Kind::Dir;
             known.attr = seconds(passed + attr);
@@ -288,10 +303,19 @@ impl InodeTable {
         self.shard(ino).get(&ino).is_some_and(|known| known.gives_rights)
     }
 
+    /// Whether the kernel has ever been shown privileges of this file that it does not grant now.
+    #[must_use]
+    pub fn gave_other_rights(&self, now: &Attr) -> bool {
+        let ino = InodeNo(now.ino);
+        self.shard(ino).get(&ino).is_some_and(|known| {
+            known.gives_rights && known.sole_rights.as_deref() != Some(&GrantedRights::of(now))
+        })
+    }
+
     /// Records attributes that the kernel must not cache. It still uses them to execute the file.
     pub fn attr_shown(&self, reported: &Attr) {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
-            known.gives_rights |= gives_rights(reported);
+            known.report_rights(reported);
             known.report_owner(reported.uid, self.now());
         }
     }
@@ -479,6 +503,20 @@ fn gives_rights(attr: &Attr) -> bool {
 
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+}
+
+/// As whom a set-id program runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct GrantedRights {
+    bits: u32,
+    uid: u32,
+    gid: u32,
+}
+
+impl GrantedRights {
+    const fn of(attr: &Attr) -> Self {
+        Self { bits: attr.mode & PRIVILEGED, uid: attr.uid, gid: attr.gid }
+    }
 }
 
 #[cfg(test)]

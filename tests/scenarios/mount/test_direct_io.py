@@ -190,13 +190,14 @@ def test_reads_in_flight_do_not_hide_a_new_end(cluster, file, program, peer):
     peer.result()
 
 
-def test_a_program_that_may_still_seem_setuid_is_not_run(file, program):
-    run("install", "-m", "4755", shutil.which("true"), file.other)
+@pytest.mark.parametrize("mode", [0o755, 0o2755])
+def test_a_program_that_may_still_seem_setuid_is_not_run(file, program, mode):
+    run("install", "-m", "6755", shutil.which("true"), file.other)
     fd = program(os.open, file.own, os.O_RDONLY | os.O_DIRECT)
     program(os.pread, fd, PAGE, 0)
     run("env", file.own)
 
-    program(os.chmod, file.other, 0o755)
+    program(os.chmod, file.other, mode)
     assert "Text file busy" in run("env", file.own, check=False).stderr
     program(os.close, fd)
     wait_for("it runs again", lambda: run("env", file.own, check=False).returncode == 0)

@@ -59,7 +59,10 @@ impl Dfs {
             flock: kind == LockKind::Flock,
         });
 
-        let earlier = if acquires { EarlierWrites::default() } else { self.0.writes_before(request, ino) };
+        // A read lock may replace a write lock.
+        let only_acquires = lock.r#type() == lock::Type::Write;
+        let earlier =
+            if only_acquires { EarlierWrites::default() } else { self.0.writes_before(request, ino) };
         self.0.serve(request, reply, policy, move |fs, answer| async move {
             earlier.wait().await;
             let acquire = fs.take_unless_interrupted(ino, lock, kind, &answer);

@@ -9,7 +9,6 @@ use crate::fuse::ops::files::File;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use dfs_proto::InodeNo;
-use dfs_proto::cred::PRIVILEGED;
 use fuser::ReplyData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -77,7 +76,7 @@ impl MountState {
     pub async fn may_keep_privileges(&self, ino: InodeNo) -> bool {
         self.directly_read(ino).is_some()
             && self.inodes.gave_rights(ino)
-            && self.client.getattr(ino).await.is_ok_and(|attr| attr.mode & PRIVILEGED == 0)
+            && self.client.getattr(ino).await.is_ok_and(|attr| self.inodes.gave_other_rights(&attr))
     }
 
     /// Call at the last close, so that [`MountState::may_keep_privileges`] covers an execve(2) in progress.
