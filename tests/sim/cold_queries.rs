@@ -49,7 +49,7 @@ async fn open_cold(client: &Client, name: &str) -> Outcome<u128> {
 
 /// Cuts the reader and its leader off. Returns the other masters.
 fn isolate(leader: &str) -> Vec<String> {
-    let host = |address: &str| address.split(':').next().unwrap().to_owned();
+    let host = |address: &str| address.split(':').next().expect("a host").to_owned();
     let others: Vec<_> = world::addresses().into_iter().filter(|address| address != leader).collect();
     for other in &others {
         turmoil::partition(host(leader), host(other));
@@ -75,7 +75,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
         sleep(Duration::from_millis(500)).await;
         assert_eq!(open_cold(&client, "near6").await?, 1);
 
-        start.send((isolate(&client.leader()), [far[FILES - 1], near[5]])).unwrap();
+        start.send((isolate(&client.leader()), [far[FILES - 1], near[5]])).expect("the writer waits");
         while let Some(ino) = changed.recv().await {
             assert_eq!(client.getattr(ino).await?.mode & 0o777, 0o600, "I5: inode {ino} is stale");
         }

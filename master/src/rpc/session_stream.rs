@@ -320,16 +320,16 @@ impl Connection {
         for read in reads {
             match &read.op {
                 ReadOp::Query(query) if queries::surveys_tree(query) => {
-                    self.running.push(queries::survey(link(), read).boxed())
+                    self.running.push(queries::survey(link(), read).boxed());
                 }
                 ReadOp::Query(query) if lease_requests::recalls_entries(query) => {
-                    self.running.push(lease_requests::take_entries(link(), read).boxed())
+                    self.running.push(lease_requests::take_entries(link(), read).boxed());
                 }
                 _ if read.compound.listing.is_some() => {
-                    self.running.push(compound::update_listing(link(), read).boxed())
+                    self.running.push(compound::update_listing(link(), read).boxed());
                 }
                 _ if read.compound.write_lease => {
-                    self.running.push(compound::open_exclusively(link(), read).boxed())
+                    self.running.push(compound::open_exclusively(link(), read).boxed());
                 }
                 _ if read.confirmation == Confirmation::Required => after_round.push(read),
                 _ => at_once.push(read),

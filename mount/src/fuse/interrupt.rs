@@ -326,7 +326,7 @@ impl PendingRequests {
                     request.interrupt();
                 }
                 _ if main_thread.is_some_and(|main| killed(main) || dying(main, false)) => {
-                    request.interrupt()
+                    request.interrupt();
                 }
                 _ => {}
             }

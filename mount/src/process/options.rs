@@ -279,7 +279,9 @@ impl Options {
                 let path = value.trim_end_matches('/');
                 self.subdir = (!path.is_empty()).then(|| path.to_owned());
             }
-            "snapshot" if value.is_empty() => return Err(OptionError::MissingValue(key.to_owned())),
+            "snapshot" | "cache_dir" if value.is_empty() => {
+                return Err(OptionError::MissingValue(key.to_owned()));
+            }
             "snapshot" => self.snapshot = Some(value.to_owned()),
             // fstab separates options by commas, so addresses are separated by '+' here.
             "masters" => self.masters = Some(value.replace('+', ",")),
@@ -296,7 +298,6 @@ impl Options {
                 self.write_memory = Some(bytes);
             }
             "read_cache" => self.read_cache = Some(bytes()?),
-            "cache_dir" if value.is_empty() => return Err(OptionError::MissingValue(key.to_owned())),
             "cache_dir" => self.cache_dir = Some(Some(PathBuf::from(value))),
             "cache_size" => self.cache_size = Some(bytes()?),
             "timeout" | "operation_timeout" => {

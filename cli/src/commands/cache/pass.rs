@@ -132,7 +132,7 @@ fn send(file: &File, action: CacheAction, offset: u64) -> io::Result<CacheReply>
     buffer.resize(CACHE_LEN, 0);
 
     // SAFETY: the buffer has the length that the request's number states, and outlives the call.
-    if unsafe { libc::ioctl(file.as_raw_fd(), CACHE as _, buffer.as_mut_ptr()) } < 0 {
+    if unsafe { libc::ioctl(file.as_raw_fd(), CACHE.into(), buffer.as_mut_ptr()) } < 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(CacheReply::decode_length_delimited(&buffer[..])?)
