@@ -313,8 +313,9 @@ fn accept(shared: &Arc<Shared>, address: &str, first: MasterFrame) -> Result<(),
         return Err(End::Refused { error: FsError::new(ErrorCode::ErrorVersion, text), leader: None });
     }
 
-    shared.take_welcome(address, welcome).map_err(|error| End::Refused { error, leader: None })?;
-    shared.adopt_history(&first);
+    shared
+        .take_welcome(address, welcome, history_of(&first))
+        .map_err(|error| End::Refused { error, leader: None })?;
     shared.received(first);
     Ok(())
 }

@@ -389,16 +389,8 @@ impl Shared {
         }
     }
 
-    /// Remembers the history of the first leader that has welcomed this client.
-    pub fn adopt_history(&self, first: &MasterFrame) {
-        let mut state = self.state();
-        if state.identity.history.is_empty() {
-            state.identity.history = history_of(first);
-        }
-    }
-
-    /// The session is connected.
-    pub fn take_welcome(&self, address: &str, welcome: &Welcome) -> FsResult<()> {
+    /// The session is connected. The first `history` is recorded before `connect` can return.
+    pub fn take_welcome(&self, address: &str, welcome: &Welcome, history: String) -> FsResult<()> {
         let mut freed = 0;
         {
             let mut state = self.state();
@@ -418,6 +410,9 @@ impl Shared {
                 return Err(ErrorCode::ErrorSessionExpired.into());
             }
 
+            if state.identity.history.is_empty() {
+                state.identity.history = history;
+            }
             address.clone_into(&mut state.connection.leader);
             state.welcome(welcome, &mut freed);
         }
