@@ -103,7 +103,8 @@ def test_a_watcher_gets_the_changes_and_does_not_list_again(cluster, a, b, count
         return made
 
     rounds = [change_and_compare(number) for number in range(12)]
-    assert rounds[0]["readdir"] > 0
+    # The first update has all names of a small directory.
+    assert rounds[0]["readdir" if count > 256 else "getattr"] > 0
     # The median: on a busy machine, a prefetch or a recall may not end in time.
     assert sorted(made["readdir"] for made in rounds)[6] == 0, rounds
     assert sorted(sum(made.values()) for made in rounds)[6] < 30, rounds
