@@ -152,9 +152,11 @@ impl DirEntries {
         let removed = removed.map(|name| (self.cookie(name), name));
         let created = created.map(|(name, named)| ((self.cookie(name), name.clone()), named));
         let Some(known) = self.dirs.get_mut(&dir) else { return };
-        if version != known.version + 1 || known.entries.len() >= ENTRIES_OF_ONE_MAX {
-            self.invalidate(dir);
-            return;
+        if known.entries.len() >= ENTRIES_OF_ONE_MAX {
+            return self.forget(dir);
+        }
+        if version != known.version + 1 {
+            return self.invalidate(dir);
         }
 
         known.version = version;
