@@ -100,16 +100,16 @@ async fn bytes_beyond_the_committed_length_are_not_stored() {
 }
 
 #[tokio::test]
-async fn another_history_neither_reads_nor_purges_a_chunk_without_a_nonce() {
+async fn another_history_reads_no_chunk_and_another_cluster_purges_none() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path(), scope("a", "h"), PLAIN).await;
     cache.offer(&chunk(4), 0, &"data".into()).await;
     cache.close().await;
 
-    for (history, encrypts, is_cached) in
-        [("i", false, false), ("i", true, false), ("h", false, true), ("h", true, false)]
+    for (cluster, history, encrypts, is_cached) in
+        [("a", "i", false, false), ("b", "h", true, false), ("a", "h", false, true), ("a", "h", true, false)]
     {
-        let cache = open(dir.path(), scope("a", history), Facts { encrypts, ..PLAIN }).await;
+        let cache = open(dir.path(), scope(cluster, history), Facts { encrypts, ..PLAIN }).await;
         assert_eq!(cache.lists(&chunk(4), &(0..4)), is_cached, "{history} {encrypts}");
         cache.close().await;
     }
