@@ -44,8 +44,7 @@ pub async fn take_lease(
     if is_dir && kind == Kind::Write {
         let is_crowded =
             link.namespace.tables().leases.has_more_contenders(link.session, ino, CONTENDERS_MAX);
-        let is_regular = link.namespace.tables().shared.is_regular(ino, link.namespace.now());
-        if is_crowded || is_regular || !write_grants::may_lease_directory(&link, ino) {
+        if is_crowded || !write_grants::may_lease_directory(&link, ino) {
             return refused(ErrorCode::ErrorBusy.into());
         }
     }

@@ -61,16 +61,6 @@ impl SharedDirectories {
         *others_length > 0 && *length == (*own_length).max(1) && *length <= REGULAR_MAX
     }
 
-    /// Whether sessions take short turns without meeting. Each then waits for the other's work, so a write
-    /// lease would serve only one turn.
-    #[must_use]
-    pub fn is_regular(&self, dir: InodeNo, now: Duration) -> bool {
-        self.0.get(&dir).is_some_and(|turns| {
-            let are_short = turns.lengths.iter().all(|length| (1..=REGULAR_MAX).contains(length));
-            are_short && turns.count == 0 && now <= turns.since + PAUSE
-        })
-    }
-
     #[must_use]
     pub fn is_shared(&self, dir: InodeNo, now: Duration) -> bool {
         self.0.get(&dir).is_some_and(|turns| turns.count >= TURNS && now <= turns.since + PAUSE)
@@ -111,7 +101,6 @@ mod tests {
             .map(|session| directories.changed(DIR, SessionId(session), false, Duration::ZERO));
         assert_eq!(ends.map(u8::from), [0, 0, 1, 0, 1, 1, 0, 1, 0]);
         assert!(!directories.is_shared(DIR, Duration::ZERO));
-        assert!(directories.is_regular(DIR, Duration::ZERO));
     }
 
     #[test]
