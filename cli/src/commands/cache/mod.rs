@@ -48,7 +48,7 @@ fn warm(output: Output, typed: &Path) -> Result {
         target.pass(CacheAction::Count)?
     };
 
-    // What was cached before has kept its segments, with all other data in them. Stored anew, it is dense.
+    // Cache hits keep whole segments from eviction, with unrelated data. A reload packs this data densely.
     let was_partly_cached = loaded.missing_bytes < loaded.bytes;
     if found.missing_bytes > 0 && was_partly_cached && found.bytes < cache_size {
         target.pass(CacheAction::Forget)?;
