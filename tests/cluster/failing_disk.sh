@@ -54,7 +54,8 @@ wait "$master" || status=$?
 ((status == 1)) || fail "the master ended with $status instead of 1"
 (($(grep -c '^dfs-master: ' "$WORK/first") == 1)) || { cat "$WORK/first"; fail "not one line"; }
 grep '^dfs-master: ' "$WORK/first" | tee "$WORK/line"
-grep -qE 'No space left|Input/output error' "$WORK/line" || fail "the line does not say why"
+# ext4 turns read-only when its own journal is the first to fail.
+grep -qE 'No space left|Input/output error|Read-only file system' "$WORK/line" || fail "the line does not say why"
 
 # The disk that works is a copy of what the other one has taken. The old mount is of no use: ext4 answers EIO to whoever reads a block that
 # it could not write (Linux 7.3), and somebody's mount namespace may keep it alive.
