@@ -151,7 +151,16 @@ impl LeaseTable {
         }
 
         let obstacle = match self.predecessor(id, session, intent, ino) {
-            Some(claim) => Some(Obstacle::Claim(claim)),
+            Some(claim) => {
+                // A busy writer always has a change in progress, so its recall cannot wait for a gap.
+                let is_behind_writer = self.claims.get(&claim).is_some_and(|earlier| {
+                    earlier.intent.is_change() && self.writer(ino) == Some(earlier.session)
+                });
+                if is_behind_writer {
+                    self.recall_others(session, intent, ino, now);
+                }
+                Some(Obstacle::Claim(claim))
+            }
             None => {
                 let lease = self.recall_others(session, intent, ino, now).map(Obstacle::Lease);
                 let unreclaimed =

@@ -70,6 +70,26 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
 }
 
 #[test]
+fn a_writer_is_recalled_while_its_changes_are_in_progress() {
+    for (wanted, keep) in [(Kind::Read, Some(Kind::Read)), (Kind::Write, None)] {
+        let mut leases = table();
+        let [writer, other, _] = SESSIONS;
+        let [ino, _] = INOS;
+        assert!(leases.grant(writer, ino, Kind::Write, leases.clock()));
+        let (grant, _) = leases.sent(writer, &[ino]);
+        let (change, _) = leases.claim(writer, Intent::Change, vec![ino], NOW);
+
+        let (take, _) = leases.claim(other, Intent::Take(wanted), vec![ino], NOW);
+        assert_eq!(leases.take_actions().recalls, [Recall { session: writer, ino, grant, keep }]);
+        leases.returned(writer, ino, grant, keep, NOW);
+        assert_eq!(leases.take_actions(), Actions::default());
+
+        leases.end(change, NOW);
+        assert_eq!(leases.take_actions().passed, [take]);
+    }
+}
+
+#[test]
 fn no_return_examines_all_holders_of_an_inode() {
     let sessions = (10..5_010).map(SessionId);
     let [ino, _] = INOS;
