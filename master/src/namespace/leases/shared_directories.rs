@@ -30,7 +30,7 @@ struct Turns {
     lengths: [u32; 3],
 }
 
-/// The recent synchronous changes of directories. No I/O.
+/// The recent changes of directories. No I/O.
 #[derive(Debug, Default)]
 pub struct SharedDirectories(HashMap<InodeNo, Turns>);
 
@@ -58,7 +58,16 @@ impl SharedDirectories {
 
         let [length, others_length, own_length] = &mut turns.lengths;
         *length = length.saturating_add(1);
-        *others_length > 0 && *length == (*own_length).max(1) && *length <= REGULAR_MAX
+        // A consumer's first turn usually matches the producer's.
+        let expected = if *own_length > 0 { *own_length } else { *others_length };
+        *length == expected && *length <= REGULAR_MAX
+    }
+
+    /// Records a change under the write lease. Any other inode than a tracked directory is ignored.
+    pub fn changed_asynchronously(&mut self, ino: InodeNo, session: SessionId) {
+        if let Some(turns) = self.0.get_mut(&ino).filter(|turns| turns.session == session) {
+            turns.lengths[0] = turns.lengths[0].saturating_add(1);
+        }
     }
 
     #[must_use]
@@ -99,7 +108,7 @@ mod tests {
         let mut directories = SharedDirectories::default();
         let ends = [1, 1, 2, 1, 1, 2, 1, 1, 1]
             .map(|session| directories.changed(DIR, SessionId(session), false, Duration::ZERO));
-        assert_eq!(ends.map(u8::from), [0, 0, 1, 0, 1, 1, 0, 1, 0]);
+        assert_eq!(ends.map(u8::from), [0, 0, 0, 0, 1, 1, 0, 1, 0]);
         assert!(!directories.is_shared(DIR, Duration::ZERO));
     }
 
@@ -112,5 +121,15 @@ mod tests {
             }
             assert_eq!(directories.is_shared(DIR, Duration::ZERO), is_contended);
         }
+    }
+
+    #[test]
+    fn a_first_turn_is_expected_to_match_the_one_before() {
+        let mut directories = SharedDirectories::default();
+        directories.changed(DIR, SessionId(1), false, Duration::ZERO);
+        directories.changed_asynchronously(DIR, SessionId(1));
+
+        let mut ends_turn = || directories.changed(DIR, SessionId(2), true, Duration::ZERO);
+        assert_eq!([ends_turn(), ends_turn()], [false, true]);
     }
 }

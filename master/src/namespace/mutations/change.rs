@@ -63,6 +63,10 @@ impl Change {
             return None;
         }
 
+        for ino in &inos {
+            tables.shared.changed_asynchronously(*ino, link.session);
+        }
+
         let seen = tables.leases.clock();
         let (claim, waiting) = tables.claim(link.session, Intent::Change, inos, now);
         if waiting.is_some() {
@@ -116,6 +120,10 @@ impl Change {
             admission,
         };
 
+        if is_contended && names_wanted == Names::Wanted {
+            change.request_write_hints();
+        }
+
         if !names.is_empty() {
             let async_session = behind.map(|_| link.session);
             let (turn, waiting) = link.namespace.tables().names.take_names(names, async_session);
@@ -164,6 +172,18 @@ impl Change {
                 return Ok(change);
             }
         }
+    }
+
+    /// The hints are logged during the recalls, so that the response can grant the parents' write leases.
+    fn request_write_hints(&self) {
+        let link = &*self.link;
+        let mut tables = link.namespace.tables();
+        for &parent in &self.parents {
+            if !tables.shared.is_shared(parent, link.namespace.now()) {
+                tables.leases.is_hinted(link.session, parent, Kind::Write);
+            }
+        }
+        tables.dispatch();
     }
 
     /// Claims these inodes, in place of what was claimed before.
