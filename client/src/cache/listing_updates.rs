@@ -92,6 +92,10 @@ impl Cache {
         entries.watch(dir, self.leases.now());
     }
 
+    pub(crate) fn is_watched(&self, dir: InodeNo) -> bool {
+        self.entries().is_watched(dir, self.leases.now())
+    }
+
     pub(crate) fn set_dir_open(&self, dir: InodeNo, is_open: bool) {
         self.entries().set_open(dir, is_open, self.leases.now());
     }

@@ -148,7 +148,7 @@ impl Session {
 
     /// Whether new chunks get a nonce.
     pub(crate) fn has_chunk_nonces(&self) -> bool {
-        self.shared.level.load(Ordering::Relaxed) >= dfs_proto::FeatureLevel::V7.get()
+        self.level() >= dfs_proto::FeatureLevel::V7
     }
 
     /// The identity of the cluster's history.
@@ -550,7 +550,8 @@ impl Session {
     }
 
     async fn call_with(&self, cred: &Cred, op: request::Op, more: v1::Compound) -> Response {
-        let call = async { self.send(cred, op, Some(more), SessionState::before).await?.answer().await };
+        let more = (more != v1::Compound::default()).then_some(more);
+        let call = async { self.send(cred, op, more, SessionState::before).await?.answer().await };
         call.await.unwrap_or_else(Response::nothing)
     }
 

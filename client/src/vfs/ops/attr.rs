@@ -4,7 +4,7 @@ use crate::cache::Touched;
 use crate::data::AttrSet;
 use crate::data::read::layout::LayoutTicket;
 use crate::leases::{Kind, LeaseTerm, Seen};
-use crate::vfs::{Client, ClientState, attr_of, check_name, entry, own_cred};
+use crate::vfs::{Client, ClientState, attr_of, check_name, entry};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
 use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
@@ -508,20 +508,9 @@ impl ClientState {
     }
 
     pub async fn fetch_attr(&self, ino: InodeNo) -> FsResult<Attr> {
-        if let Some(attr) = self.update_listing(ino, self.cache.update_for_getattr(ino)).await? {
-            return Ok(attr);
-        }
-
-        let ticket = self.cache.ticket();
-        let query = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
-        let response = self.session.ask(&own_cred(), query).await;
-        match response.result? {
-            v1::answer::Body::Entry(answer) => {
-                let attr = attr_of(answer.attr)?;
-                self.cache.put_attr(&ticket.at(response.seen), &attr);
-                Ok(self.overlaid(attr))
-            }
-            other => Err(crate::vfs::unexpected(&other)),
+        match self.update_listing(ino, self.cache.update_for_getattr(ino)).await? {
+            Some(attr) => Ok(attr),
+            None => self.query_attr(ino, None).await,
         }
     }
 

@@ -21,6 +21,12 @@ impl Client {
         self.inner.cache.has_updated_listing(dir)
     }
 
+    /// Whether a program has just listed a directory, and may be looking its entries up.
+    #[must_use]
+    pub fn is_being_listed(&self, dir: InodeNo) -> bool {
+        self.inner.cache.is_watched(dir)
+    }
+
     /// A program is reading a directory, and may look its entries up until [`Client::close_dir`].
     pub fn hold_dir(&self, dir: InodeNo) {
         self.inner.cache.set_dir_open(dir, true);
@@ -44,9 +50,18 @@ impl ClientState {
         let is_supported =
             self.session.level() >= dfs_proto::FeatureLevel::V7 && !self.session.squashes_root();
         let Some(request) = request.filter(|_| is_supported) else { return Ok(None) };
+        self.query_attr(dir, Some(request)).await.map(Some)
+    }
+
+    /// Fetches and caches an inode's attributes, and the update of its listing if one is requested.
+    pub(in crate::vfs) async fn query_attr(
+        &self,
+        ino: InodeNo,
+        request: Option<UpdateRequest>,
+    ) -> FsResult<Attr> {
         let ticket = self.cache.ticket();
-        let query = query::Op::GetAttr(v1::GetAttr { ino: dir.get(), generation: 0 });
-        let more = v1::Compound { listing: Some(request.to_proto()), ..v1::Compound::default() };
+        let query = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
+        let more = v1::Compound { listing: request.map(UpdateRequest::to_proto), ..v1::Compound::default() };
         let response = Box::pin(self.session.ask_with(&own_cred(), query, more)).await;
 
         let (attr, update) = match response.result? {
@@ -55,8 +70,10 @@ impl ClientState {
         };
         let ticket = ticket.at(response.seen);
         self.cache.put_attr(&ticket, &attr);
-        self.cache.put_update(&ticket, request, &attr, update.as_ref());
-        Ok(Some(self.overlaid(attr)))
+        if let Some(request) = request {
+            self.cache.put_update(&ticket, request, &attr, update.as_ref());
+        }
+        Ok(self.overlaid(attr))
     }
 
     /// Fills the cache for a lookup that it could not answer, where that also serves later ones.
