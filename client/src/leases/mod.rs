@@ -516,9 +516,9 @@ impl Leases {
         }
     }
 
-    /// Ends a time slice, and returns how often the lease was used in it.
+    /// Ends a time slice, and returns how many synchronous changes it has saved.
     pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
-        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.uses)
+        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.worth())
     }
 
     /// How much longer a recall has to wait for a time slice.

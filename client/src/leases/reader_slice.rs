@@ -12,10 +12,10 @@ impl HeldLease {
 }
 
 impl Leases {
-    pub(crate) fn begin_reader_slice(&self, dir: InodeNo) {
+    pub(crate) fn begin_reader_slice(&self, dir: InodeNo, entries: u64) {
         let is_idle = |held: &&mut HeldLease| held.kind == Kind::Read && held.returning_to.is_none();
         if let Some(held) = self.shard(dir).peek_mut(&dir).filter(is_idle) {
-            held.slice = Some(TimeSlice::for_reader(self.now()));
+            held.slice = Some(TimeSlice::for_reader(self.now(), entries));
         }
     }
 

@@ -10,7 +10,7 @@ pub(super) struct Limits {
     pub first_use: Duration,
     /// The length from the first use, if the other client wants to write.
     pub length: Duration,
-    /// The same if it wants to read.
+    /// If it wants to read, the slice lasts as long as the wait for it did, from this up to `length`.
     length_for_reader: Duration,
     /// The slice ends early when the lease is not used for this long.
     idle: Duration,
@@ -29,12 +29,16 @@ pub(super) const FILE: Limits = limits(20, 20, 20, 2);
 /// A directory costs more to hand over: its next holder lists it and acquires its entries.
 pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
 /// For the read lease of a directory that a program lists while another client changes it.
-pub(super) const READER: Limits = limits(0, 100, 100, 10);
+pub(super) const READER: Limits = limits(0, 60, 60, 10);
 /// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many
 /// writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// After fewer uses, the program is more likely waiting for the other client than competing with it.
 const BUSY: u32 = 4;
+/// About what `ls -l` takes for a file that the kernel has cached.
+const CACHED_LOOKUP: Duration = Duration::from_micros(20);
+/// About what a synchronous change costs if it waits for no time slice.
+const PLAIN_WAIT: Duration = Duration::from_millis(10);
 
 impl Limits {
     /// How often a deferred recall looks at the slice. A reader can end it at any time.
@@ -47,24 +51,31 @@ impl Limits {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeSlice {
     pub limits: &'static Limits,
+    waited: Duration,
     first_use: Duration,
+    idle: Duration,
     last_use: Duration,
-    pub uses: u32,
+    uses: u32,
 }
 
 impl TimeSlice {
     pub fn after_waiting(waited: Duration, limits: &'static Limits) -> Option<Self> {
         (waited <= WAIT_MAX).then_some(Self {
             limits,
+            waited,
+            idle: limits.idle,
             first_use: Duration::ZERO,
             last_use: Duration::ZERO,
             uses: 0,
         })
     }
 
-    /// A reader's slice. It counts as busy, because the recall usually arrives together with the lease.
-    pub const fn for_reader(now: Duration) -> Self {
-        Self { limits: &READER, first_use: now, last_use: now, uses: BUSY }
+    /// A reader's slice. It counts as busy, because the recall usually arrives together with the lease. Lookups
+    /// that the kernel answers look like a pause, so a larger directory is allowed a longer one.
+    pub fn for_reader(now: Duration, entries: u64) -> Self {
+        let lookups = CACHED_LOOKUP.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
+        let idle = lookups.clamp(READER.idle, READER.length);
+        Self { limits: &READER, waited: Duration::ZERO, idle, first_use: now, last_use: now, uses: BUSY }
     }
 
     pub fn is_for_reader(&self) -> bool {
@@ -81,14 +92,23 @@ impl TimeSlice {
 
     /// How long the slice lasts without a further use. None: it is over.
     pub fn left(&self, now: Duration, for_reader: bool) -> Option<Duration> {
-        let length = if for_reader { self.limits.length_for_reader } else { self.limits.length };
-        let end = (self.first_use + length).min(self.last_use + self.limits.idle);
+        let Limits { length, length_for_reader, .. } = *self.limits;
+        let length = if for_reader { self.waited.clamp(length_for_reader, length) } else { length };
+        let end = (self.first_use + length).min(self.last_use + self.idle);
         (self.uses > 0 && now < end).then(|| end - now)
+    }
+
+    /// How many synchronous changes it has saved. After a long wait, each of those would have waited as long.
+    pub fn worth(&self) -> u32 {
+        let waits = u32::try_from(self.waited.as_millis() / PLAIN_WAIT.as_millis()).unwrap_or(u32::MAX);
+        if self.uses >= BUSY { self.uses.saturating_mul(waits.max(1)) } else { self.uses }
     }
 
     /// Whether a recall that arrives now has to wait.
     pub fn defers_recall(&self, now: Duration) -> bool {
-        self.uses >= BUSY && self.left(now, false).is_some()
+        // A client asks for a directory's lease only after a streak of changes.
+        let is_busy = self.uses >= BUSY || *self.limits == DIRECTORY;
+        is_busy && self.left(now, false).is_some()
     }
 }
 
@@ -107,5 +127,29 @@ mod tests {
         (110..=120).for_each(|now| slice.record_use(at(now)));
         assert_eq!(slice.left(at(120), false), None);
         assert!(TimeSlice::after_waiting(2 * WAIT_MAX, &FILE).is_none());
+    }
+
+    #[test]
+    fn a_writer_gets_as_much_time_as_a_reader_has_taken() {
+        let at = Duration::from_millis;
+        for (waited, length, worth) in [(1, 10, 10), (30, 30, 90), (100, 60, 600)] {
+            let mut slice = TimeSlice::after_waiting(at(waited), &DIRECTORY).expect("a slice");
+            (0..length).for_each(|now| slice.record_use(at(now)));
+            assert_eq!(slice.left(at(length - 1), true), Some(at(1)));
+            assert_eq!(slice.worth(), worth);
+        }
+    }
+
+    #[test]
+    fn the_reader_of_a_larger_directory_may_pause_longer() {
+        let left = |entries| TimeSlice::for_reader(Duration::ZERO, entries).left(Duration::ZERO, false);
+        assert_eq!([1, 1000, u64::MAX].map(left), [10, 20, 60].map(Duration::from_millis).map(Some));
+    }
+
+    #[test]
+    fn a_directory_is_kept_from_its_first_use() {
+        let mut slice = TimeSlice::after_waiting(Duration::ZERO, &DIRECTORY).expect("a slice");
+        slice.record_use(Duration::ZERO);
+        assert!(slice.defers_recall(Duration::ZERO));
     }
 }

@@ -464,7 +464,7 @@ impl SessionState {
                         .and_then(|compound| compound.listing)
                         .is_some_and(|update| update.is_watched)
                 {
-                    self.leasing.leases.begin_reader_slice(InodeNo(dir.ino));
+                    self.leasing.leases.begin_reader_slice(InodeNo(dir.ino), dir.size);
                 }
 
                 let seen =

@@ -50,12 +50,12 @@ impl ClientState {
     /// it too.
     pub(in crate::vfs) async fn lease_contended_dir(&self, cred: &Cred, dir: InodeNo) {
         let leases = self.session.leases();
-        let is_small_and_writable =
-            |attr: v1::Attr| attr.size <= super::FEW_NAMES && attr.surely_lets_change_names(cred);
+        let is_cheap_to_list =
+            |attr: &v1::Attr| attr.size <= super::FEW_NAMES || self.cache.unknown_after(dir).is_none();
+        let is_suitable = |attr: v1::Attr| is_cheap_to_list(&attr) && attr.surely_lets_change_names(cred);
         let wants_lease =
             !leases.may_write(dir) && self.async_meta.order().0.contended.wants_lease(dir, leases.now());
-        let can_use_lease =
-            || self.allows_async(cred) && self.cache.last_attr(dir).is_none_or(is_small_and_writable);
+        let can_use_lease = || self.allows_async(cred) && self.cache.last_attr(dir).is_none_or(is_suitable);
         if !wants_lease || !can_use_lease() {
             return;
         }
