@@ -437,12 +437,16 @@ impl NameTable {
         mark(&mut self.lock().contended_files, dir);
     }
 
-    /// Whether another client has recently used an inode, or the files of this directory.
+    /// Whether another client has recently used an inode.
     #[must_use]
-    pub fn is_contended(&self, ino: InodeNo, dir: Option<InodeNo>) -> bool {
-        let state = self.lock();
-        let marks = [state.contended.get(&ino), dir.and_then(|dir| state.contended_files.get(&dir))];
-        marks.into_iter().flatten().any(|until| *until > Instant::now())
+    pub fn is_contended(&self, ino: InodeNo) -> bool {
+        self.lock().contended.get(&ino).is_some_and(|until| *until > Instant::now())
+    }
+
+    /// The same for the files of a directory.
+    #[must_use]
+    pub fn has_contended_files(&self, dir: InodeNo) -> bool {
+        self.lock().contended_files.get(&dir).is_some_and(|until| *until > Instant::now())
     }
 
     /// The cached names of an inode, with the time that each has left.

@@ -110,6 +110,42 @@ def test_a_watcher_gets_the_changes_and_does_not_list_again(cluster, a, b, count
     assert sorted(sum(made.values()) for made in rounds)[6] < 30, rounds
 
 
+def test_a_long_listing_keeps_what_the_kernel_has_cached(cluster, a, b):
+    def answered():
+        samples = [f'dfs_mount_request_duration_seconds_count{{op="{op}"}}' for op in ("lookup", "getxattr")]
+        return sum(cluster.metric("b", sample) for sample in samples)
+
+    def add_and_list(number):
+        for letter in "abcdefgh":
+            (a / f"{letter}{number}").touch()
+        before = answered()
+        assert run("ls", "-li", b).stdout == run("ls", "-li", a).stdout
+        return answered() - before
+
+    fill(a, 2500)
+    rounds = [add_and_list(number) for number in range(7)]
+    # Cached names also expire with time.
+    assert 0 < min(rounds) < 250, rounds
+
+
+def test_the_first_removal_brings_the_lease_of_the_directory(cluster, a):
+    def asks_for_the_entries(name):
+        (a / name).mkdir()
+        fill(a / name, 6)
+        # A new session has no lease hints.
+        remover = cluster.mount(name) / a.name / name
+        (remover / "0").unlink()
+        os.listdir(remover)
+
+        with requests(cluster) as made:
+            (remover / "1").unlink()
+        cluster.stop(name)
+        return made["readdir"] == 1
+
+    # The response does not wait for a hint that is late.
+    assert any(asks_for_the_entries(f"remover{number}") for number in range(8))
+
+
 def test_an_updated_listing_follows_a_chmod(a, b):
     def list_as_user():
         directory = os.open(b, os.O_PATH)

@@ -81,7 +81,10 @@ impl MountState {
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy
         // directory.
         let is_on_paths = attr.kind() == Kind::Dir && can_expire;
-        if names.is_contended(ino, (!is_on_paths).then_some(dir)) {
+        // A program that keeps listing a busy directory walks through it to each file.
+        let is_listed = |dir| can_expire && self.client.is_being_listed(dir);
+        let is_busy = |ino| names.is_contended(ino) && !is_listed(ino);
+        if is_busy(ino) || (!is_on_paths && (is_busy(dir) || names.has_contended_files(dir))) {
             return Duration::ZERO;
         }
         let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
@@ -112,10 +115,6 @@ impl MountState {
     pub(super) fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
         if is_dir {
             self.inodes.names.mark_contended(ino);
-            // A program that keeps listing it needs the names of the files that stay.
-            if !(self.can_expire() && self.client.has_updated_listing(ino)) {
-                self.inodes.names.mark_files_contended(ino);
-            }
         }
         for dir in self.recall_names(ino).into_iter().filter(|_| !is_dir) {
             self.inodes.names.mark_contended(dir);

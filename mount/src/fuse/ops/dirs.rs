@@ -6,7 +6,8 @@
 //!
 //! After opening a directory, the kernel requests attributes with the first entries even if it has them
 //! cached, and drops its cached ACLs for those that it receives. If it already has most of them, the first
-//! reply holds only `.` and `..`. The kernel then continues without requesting attributes.
+//! reply holds only `.` and `..`. The kernel then continues without requesting attributes. It requests them again
+//! after each lookup of a name that another client has added, and then gets one [bare entry](bare_attr).
 
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
@@ -64,6 +65,8 @@ struct Page {
     /// last piece, as `ls -l` does after every few hundred entries. What it does not ask for in between is
     /// looked up next.
     wants_attrs: bool,
+    /// Another client changes the directory, and the kernel has most of these entries.
+    is_known: bool,
 }
 
 impl Page {
@@ -178,9 +181,12 @@ impl MountState {
             return answer.fail(&error);
         }
 
-        // A page without attributes serves only plain READDIR.
-        let rest = if L::PLUS && !page.plus { &[] } else { &page.entries[page.next..] };
-        let looked_at = if L::PLUS { rest } else { &[] };
+        // A page without attributes is for plain READDIR. But an empty reply would end the listing.
+        let lacks_attrs = L::PLUS && !page.plus;
+        let most = if lacks_attrs { usize::from(dots.is_empty()) } else { usize::MAX };
+        let rest = &page.entries[page.next..];
+        let rest = &rest[..rest.len().min(most)];
+        let looked_at = if L::PLUS && page.plus { rest } else { &[] };
         let inos = looked_at.iter().take(REPLY_MAX).map(|entry| InodeNo(entry.ino));
         let open: Vec<InodeNo> = inos.filter(|ino| self.client.is_open(*ino)).collect();
         // Each may wait for what another mount has to store first.
@@ -235,14 +241,15 @@ impl MountState {
     async fn load_page<L: Listing>(&self, dir: &Dir, page: &mut Page, position: u64) -> FsResult<()> {
         // The dots stand before the first entry.
         let cookie = if position <= DOT_DOT { 0 } else { position };
-        // Rewinding shows what is there now, not what was.
-        page.wants_attrs |= L::PLUS && position != 0;
+        let needs_attrs = L::PLUS && (position == 0 || !page.is_known);
+        page.wants_attrs |= needs_attrs && position != 0;
 
         let caches = dir.reader().caches();
         // Entries that the kernel caches for other readers must not predate another client's change.
         let is_current =
             !caches || page.edition.is_some_and(|old| self.client.lease_term(dir.ino) == Some(old.term));
-        let has_needed_attrs = page.plus || !L::PLUS;
+        let has_needed_attrs = page.plus || !needs_attrs;
+        // Rewinding shows what is there now, not what was.
         if position != 0 && is_current && has_needed_attrs && page.seek(cookie) {
             return Ok(());
         }
@@ -258,7 +265,7 @@ impl MountState {
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
         // Attributes of files that another client is writing cost callbacks, and the reader may want none.
         let starts_with_names = position == 0 && self.client.has_updated_listing(dir.ino);
-        let plus = known.is_none() && !starts_with_names && (L::PLUS || page.wants_attrs);
+        let plus = known.is_none() && !starts_with_names && (needs_attrs || page.wants_attrs);
         let (mut fetched, edition) = match known {
             Some(known) => known,
             None => {
@@ -274,6 +281,9 @@ impl MountState {
         };
         self.show_snapshot_times(&dir.cred, dir.ino, &mut fetched.entries).await?;
 
+        let is_known = !plus
+            && self.client.has_updated_listing(dir.ino)
+            && self.seen_until(dir, &fetched.entries).is_some();
         *page = Page {
             // A page without entries that is not the end would be asked for again and again.
             end: fetched.end || fetched.entries.is_empty(),
@@ -284,6 +294,7 @@ impl MountState {
             plus,
             edition,
             wants_attrs: page.wants_attrs,
+            is_known,
         };
 
         Ok(())
@@ -382,7 +393,7 @@ impl MountState {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
             }
 
-            let attr = if L::PLUS { self.entry_attr(dir, entry, delivery) } else { None };
+            let attr = L::PLUS.then(|| self.entry_attr(dir, entry, delivery));
             let added = self.listed_entry(entry, attr.as_ref()).map(|line| {
                 let full = reply.add(&line);
                 if full && L::PLUS {
@@ -424,7 +435,8 @@ impl MountState {
 
     /// The attributes for an entry, and the cache lifetimes of its name and attributes, which equal the
     /// client's. An entry that the client no longer caches is listed, and looked up again on use.
-    fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> Option<(Attr, Duration)> {
+    fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> (Attr, Duration) {
+        let Some(listed) = entry.attr else { return (bare_attr(entry), Duration::ZERO) };
         let thread = delivery.thread();
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
@@ -432,16 +444,23 @@ impl MountState {
                 let left =
                     self.name_ttl(delivery, LeasedName { dir: dir.ino, name: &entry.name, left }, &attr);
                 self.record_entry_reply(thread, &attr, left, left);
-                Some((attr, left))
+                (attr, left)
             }
-            _ => entry.attr.map(|attr| {
-                let attr = self.client.listed(attr);
+            _ => {
+                let attr = self.client.listed(listed);
                 self.name_ttl(delivery, LeasedName::uncached(dir.ino, &entry.name), &attr);
                 self.record_uncached_attr_reply(thread, &attr);
                 (attr, Duration::ZERO)
-            }),
+            }
         }
     }
+}
+
+/// Attributes that the kernel rejects for their size. It lists the entry, leaves its caches alone and sends a
+/// FORGET (`parse_dirplusfile` in fs/fuse/readdir.c). The protocol has node id 0 for this, but fuser would also
+/// make that the inode number, and libc skips such entries.
+fn bare_attr(entry: &DirEntry) -> Attr {
+    Attr { ino: entry.ino, kind: entry.kind, size: u64::MAX, ..Attr::default() }
 }
 
 #[cfg(test)]
