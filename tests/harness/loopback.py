@@ -132,14 +132,14 @@ class Cluster(Commands):
         self.wait_ready()
         return self
 
-    def mount(self, name="mount", *, options="noatime", settings=None, programs=None):
+    def mount(self, name="mount", *, options="noatime", settings=None, programs=None, wrapper=()):
         place = self.place(name)
         place.mkdir(exist_ok=True)
         # The default name of a mount's session contains its path.
         config = write_settings(self.config(name), {"name": name} | (settings or {}))
 
         program = f"{programs or self.programs}/dfs-mount"
-        self.spawn(name, [program, "--foreground", "-o", f"{options},config={config}", place])
+        self.spawn(name, [*wrapper, program, "--foreground", "-o", f"{options},config={config}", place])
         self.wait_for(f"{name} is mounted", lambda: mounted(place))
         return place
 

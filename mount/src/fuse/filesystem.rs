@@ -336,9 +336,10 @@ impl Filesystem for Dfs {
         };
 
         self.0.check_atime_flags(request.pid(), node, &file.open);
+        let has_o_direct = flags.0 & libc::O_DIRECT != 0;
         // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no
         // lock owner.
-        let direct = owner.is_some() && (file.is_direct() || flags.0 & libc::O_DIRECT != 0);
+        let direct = owner.is_some() && (file.is_direct() || has_o_direct);
         if !direct {
             self.0.inodes.reads_pages(file.open.ino);
             self.0.size_recipients.saw_request(request.pid());
@@ -348,7 +349,7 @@ impl Filesystem for Dfs {
         let policy = if direct { InterruptPolicy::ProcessEnds } else { InterruptPolicy::KilledInBackground };
         self.0.serve(request, reply, policy, move |fs, answer| async move {
             if direct {
-                fs.read_directly(&file, offset, size, answer).await;
+                fs.read_directly(&file, offset, size, has_o_direct, answer).await;
             } else {
                 fs.read(id, &file, offset, size, answer).await;
             }

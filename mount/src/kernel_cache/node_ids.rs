@@ -157,6 +157,13 @@ impl NodeIds {
     }
 }
 
+/// What a file handle of the kernel holds.
+#[derive(Clone, Copy)]
+pub struct InodeHandle {
+    pub node: u64,
+    pub generation: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,10 +3,12 @@
 //! If a thread of dfs-mount made such a call, it could hang in the kernel with the FUSE device open. Not even
 //! SIGKILL could then end the mount.
 
+use super::forced_stat;
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;
 use crate::fuse::PathResolver;
 use crate::fuse::takeover::reader_gate::READERS;
+use crate::kernel_cache::node_ids::InodeHandle;
 use clap::ValueEnum;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -42,6 +44,10 @@ pub enum HelperTask {
     Statfs,
     /// Calls lstat(2) on a path in the mount.
     Resolve,
+    /// Makes the kernel request the attributes of a path in the mount.
+    Stat,
+    /// The same for a file handle.
+    StatHandle,
 }
 
 /// Resolves paths of a mount in helper processes.
@@ -54,6 +60,25 @@ impl PathResolver for Resolver {
     fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>> {
         async move { assist(HelperTask::Resolve, &self.namespace, &self.place.join(path), timeout).await }
             .boxed()
+    }
+
+    fn stat<'a>(
+        &'a self,
+        handle: InodeHandle,
+        path: Option<&'a Path>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        async move {
+            let handle_path = forced_stat::handle_path(&self.place, handle);
+            let by_handle = assist(HelperTask::StatHandle, &self.namespace, &handle_path, timeout).await;
+            match path.filter(|_| by_handle.is_err()) {
+                Some(path) => {
+                    assist(HelperTask::Stat, &self.namespace, &self.place.join(path), timeout).await
+                }
+                None => by_handle,
+            }
+        }
+        .boxed()
     }
 
     fn owns(&self, thread: u32) -> bool {
@@ -117,6 +142,8 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
         HelperTask::Unmount => mountpoint::unmount(place, UnmountMode::Now),
         HelperTask::Statfs => (0..READERS).try_for_each(|_| mountpoint::statfs(place)),
         HelperTask::Resolve => resolve(place),
+        HelperTask::Stat => forced_stat::by_path(place),
+        HelperTask::StatHandle => forced_stat::by_handle(place),
         HelperTask::Clear if !mountpoint::is_dead(place) => Ok(()),
         HelperTask::Abort | HelperTask::Clear => mountpoint::unmount(place, UnmountMode::Abort),
     };

@@ -35,6 +35,7 @@ def cluster(module_sandbox):
     cluster.up()
     cluster.mount("own", options="hard,noatime,suid", settings={"local_reads": False})
     cluster.mount("other", options="hard,noatime,sync_dio")
+    cluster.mount("confined", options="hard,noatime", wrapper=["setpriv", "--bounding-set=-dac_read_search"])
     return cluster
 
 
@@ -185,6 +186,33 @@ def test_reads_in_flight_do_not_hide_a_new_end(cluster, file, program, peer):
     for page in range(1, size(300, 30)):
         program(os.write, log, NEW)
         assert program(os.pread, fd, PAGE, page * PAGE) == NEW
+
+    stop.touch()
+    peer.result()
+
+
+@pytest.mark.parametrize("call", ["lseek", "read", "access"])
+@pytest.mark.parametrize("route", ["handle", "path"])
+def test_reads_in_flight_hide_no_truncation_and_no_chmod(cluster, file, program, peer, route, call):
+    rounds = size(200, 20)
+    path = file.own if route == "handle" else cluster.place("confined") / file.own.name
+    other = program(calls.create, file.other, OLD * (rounds + 1))
+    fd = program(os.open, path, os.O_RDONLY)
+    stop = cluster.home / f"stop-{route}-{call}"
+    peer.begin(aio.read_until, peer(os.open, path, os.O_RDONLY | os.O_DIRECT), stop)
+    if route == "handle":
+        program(os.unlink, file.other)
+
+    for page in range(rounds, 0, -1):
+        is_executable = page % 2 == 0
+        program(os.ftruncate, other, page * PAGE + 1)
+        program(os.fchmod, other, 0o755 if is_executable else 0o644)
+        if call == "lseek":
+            assert program(os.lseek, fd, 0, os.SEEK_END) == page * PAGE + 1
+        elif call == "read":
+            assert program(os.pread, fd, 2, page * PAGE) == b"o"
+        else:
+            assert program(os.access, f"/proc/self/fd/{fd}", os.X_OK) == is_executable
 
     stop.touch()
     peer.result()

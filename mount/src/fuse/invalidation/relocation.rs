@@ -13,6 +13,7 @@
 //! has no effect while a program has a file open there.
 
 use crate::fuse::state::MountState;
+use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::walks::{Lookup, WATCH};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
@@ -30,6 +31,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub trait PathResolver: Send + Sync {
     /// Resolves a path that is relative to the mount point.
     fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>>;
+    /// Makes the kernel request an inode's attributes. A process that may not open handles uses the path.
+    fn stat<'a>(
+        &'a self,
+        handle: InodeHandle,
+        path: Option<&'a Path>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<()>>;
     /// Whether a thread belongs to such a process.
     fn owns(&self, thread: u32) -> bool;
 }
@@ -51,6 +59,10 @@ pub struct Relocations {
 }
 
 impl Relocations {
+    pub fn is_helper(&self, thread: u32) -> bool {
+        self.resolver.get().is_some_and(|resolver| resolver.owns(thread))
+    }
+
     fn pending(&self) -> MutexGuard<'_, Vec<Relocation>> {
         // Every change is a single step.
         let mut pending = self.pending.lock();
@@ -69,8 +81,7 @@ impl MountState {
     /// Call before a lookup's reply. Arranges to see the caller's retry, if it may need one.
     pub fn prepare_relocation(&self, lookup: &Lookup, found: &Attr) {
         let Lookup { thread, dir: parent, .. } = *lookup;
-        let is_helper = || self.relocations.resolver.get().is_some_and(|resolver| resolver.owns(thread));
-        if !self.has_changed_parent(lookup, found) || is_helper() {
+        if !self.has_changed_parent(lookup, found) || self.relocations.is_helper(thread) {
             return;
         }
 

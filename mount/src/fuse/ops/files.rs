@@ -242,9 +242,13 @@ impl MountState {
 
         let ino = open.ino;
         let file = File::new(open, flags, append, caller.thread);
-        if flags & libc::O_DIRECT != 0 {
-            // Now, or a request could overtake the first write.
-            self.direct_file(&file);
+        // Now, or a request could overtake the first write.
+        if flags & libc::O_DIRECT != 0
+            && let Some(direct) = self.direct_file(&file)
+            && !self.needs_refresh(ino)
+        {
+            // The kernel has just fetched the attributes for its permission check.
+            direct.stored.lock().term = self.client.lease_term(ino);
         }
 
         let handle = self.files.insert(file);
@@ -443,6 +447,9 @@ impl MountState {
             self.client.has_read(ino);
             if stays || read.is_err() {
                 drop(waiting);
+                if read.as_ref().is_ok_and(|bytes| bytes.len() < length) && self.needs_refresh(ino) {
+                    Box::pin(self.refresh_before_end(ino)).await;
+                }
                 return answer.send_result(read, |reply, bytes| reply.data(&bytes));
             }
         }

@@ -22,7 +22,7 @@ impl Dfs {
         // The kernel asks for the directory's before almost every change in it.
         if !is_retry
             && !fs.has_barrier(ino)
-            && !fs.must_raise_size(ino)
+            && !fs.needs_refresh(ino)
             && let Some((attr, left)) =
                 fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.is_size_unsettled(attr))
             && let Ok(shown) = fs.kernel_attr(&attr)
@@ -60,13 +60,11 @@ impl Dfs {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
             };
-            if let Ok(attr) = &attr
-                && fs.must_raise_size(ino)
-            {
-                Box::pin(fs.raise_size(ino, attr.size)).await;
-            }
 
             match attr.inspect(|attr| fs.record_if_shared(attr)) {
+                Ok(attr) if fs.needs_refresh(ino) => {
+                    Box::pin(fs.reply_after_refresh(caller.thread, &attr, || answer.attr(&fs, &attr))).await;
+                }
                 Ok(attr) => answer.attr(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }

@@ -9,11 +9,12 @@
 //! | [`arrival`], [`queue`] | restore the order of writes |
 //! | [`mod@write`] | invalidate pages and attributes, and sync, after a write |
 //! | [`failure`] | stop a call at its first failed part; ignore the kernel's truncation |
-//! | [`read`] | make up for the attributes that the kernel discards during reads |
+//! | [`refresh`] | make up for the attributes that the kernel discards during reads |
 
 pub mod arrival;
 pub mod failure;
 pub mod queue;
 mod read;
+mod refresh;
 pub mod table;
 mod write;

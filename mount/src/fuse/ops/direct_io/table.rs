@@ -17,8 +17,19 @@ pub struct DirectFile {
     pub writes: WriteQueue,
     pub read_slots: Semaphore,
     pub is_read: AtomicBool,
-    /// The lease under which the kernel's size was last raised.
-    pub size_term: Mutex<Option<Term>>,
+    /// A refresh locks this, so that no read completes.
+    pub read_replies: tokio::sync::RwLock<()>,
+    pub stored: Mutex<StoredAttr>,
+    /// The helper of the current refresh, once it has its reply.
+    pub answered_helper: Mutex<Option<u32>>,
+}
+
+/// The attributes that the kernel is known to have stored.
+#[derive(Default)]
+pub struct StoredAttr {
+    /// The lease under which they were read.
+    pub term: Option<Term>,
+    pub version_and_size: Option<(u64, u64)>,
 }
 
 #[derive(Default)]
@@ -44,7 +55,9 @@ impl DirectFiles {
             writes: WriteQueue::default(),
             read_slots: Semaphore::new(READS_MAX),
             is_read: AtomicBool::new(false),
-            size_term: Mutex::default(),
+            read_replies: tokio::sync::RwLock::default(),
+            stored: Mutex::default(),
+            answered_helper: Mutex::default(),
         });
         files.insert(ino, Arc::downgrade(&file));
         file
