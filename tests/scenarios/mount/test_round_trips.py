@@ -124,8 +124,10 @@ def test_a_long_listing_keeps_what_the_kernel_has_cached(cluster, a, b):
 
     fill(a, 2500)
     rounds = [add_and_list(number) for number in range(7)]
-    # Cached names also expire with time.
-    assert 0 < min(rounds) < 250, rounds
+    # Older kernels cannot expire a name, so they cache none in a busy directory.
+    if tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 5):
+        # Cached names also expire with time.
+        assert 0 < min(rounds) < 250, rounds
 
 
 def test_the_first_removal_brings_the_lease_of_the_directory(cluster, a):

@@ -182,10 +182,7 @@ impl MountState {
         }
 
         // A page without attributes is for plain READDIR. But an empty reply would end the listing.
-        let lacks_attrs = L::PLUS && !page.plus;
-        let most = if lacks_attrs { usize::from(dots.is_empty()) } else { usize::MAX };
-        let rest = &page.entries[page.next..];
-        let rest = &rest[..rest.len().min(most)];
+        let rest = if L::PLUS && !page.plus && !dots.is_empty() { &[] } else { &page.entries[page.next..] };
         let looked_at = if L::PLUS && page.plus { rest } else { &[] };
         let inos = looked_at.iter().take(REPLY_MAX).map(|entry| InodeNo(entry.ino));
         let open: Vec<InodeNo> = inos.filter(|ino| self.client.is_open(*ino)).collect();
@@ -403,6 +400,7 @@ impl MountState {
             });
 
             match added {
+                Ok(false) if L::PLUS && entry.attr.is_none() => return count + 1,
                 Ok(false) => {}
                 Ok(true) => return count,
                 Err(error) => {
