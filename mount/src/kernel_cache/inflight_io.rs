@@ -230,7 +230,12 @@ impl InflightIo {
             |request: &mut InflightRequest| !request.is_write() && share_a_page(&request.range, &page);
         let is_being_read = !end.is_multiple_of(page_size()) && table.of(ino).any(reads);
         drop(table);
-        is_being_read || self.growing().contains(&ino)
+        is_being_read || self.is_growing(ino)
+    }
+
+    /// See [`InflightIo::begin_growth`].
+    pub fn is_growing(&self, ino: InodeNo) -> bool {
+        self.growing().contains(&ino)
     }
 
     /// Whether a read of a file is in flight.

@@ -157,9 +157,11 @@ impl NodeIds {
     }
 }
 
-/// What a file handle of the kernel holds.
+/// How the kernel identifies an inode.
 #[derive(Clone, Copy)]
 pub struct InodeHandle {
+    /// The major and minor number of the mount.
+    pub device: (u32, u32),
     pub node: u64,
     pub generation: u64,
 }

@@ -19,6 +19,7 @@ struct FileHandle {
 }
 
 const FILEID_INO64_GEN: i32 = 0x81;
+const ATTEMPTS: usize = 200;
 
 /// The argument for [`by_handle`]: `MOUNTPOINT/NODE.GENERATION`.
 pub fn handle_path(place: &Path, handle: InodeHandle) -> PathBuf {
@@ -46,24 +47,38 @@ pub fn by_handle(handle_path: &Path) -> io::Result<()> {
     let opened = RawFd::try_from(Errno::result(opened)?).map_err(io::Error::other)?;
     // SAFETY: the descriptor is new.
     let file = unsafe { OwnedFd::from_raw_fd(opened) };
-    statx(file.as_raw_fd(), Path::new(""))
+    store(file.as_raw_fd(), Path::new(""))
 }
 
 /// # Errors
 /// Those of statx(2).
 pub fn by_path(path: &Path) -> io::Result<()> {
-    statx(libc::AT_FDCWD, path)
+    store(libc::AT_FDCWD, path)
 }
 
-fn statx(start: RawFd, path: &Path) -> io::Result<()> {
-    let flags = libc::AT_EMPTY_PATH | libc::AT_SYMLINK_NOFOLLOW | libc::AT_STATX_FORCE_SYNC;
+/// Repeats the request until the kernel has stored a reply. A write or a recall makes it discard one.
+fn store(start: RawFd, path: &Path) -> io::Result<()> {
+    let essentials = |attr: libc::statx| (attr.stx_size, attr.stx_mode, attr.stx_uid, attr.stx_gid);
+    for _ in 0..ATTEMPTS {
+        let reported = statx(start, path, libc::AT_STATX_FORCE_SYNC)?;
+        let stored = statx(start, path, libc::AT_STATX_DONT_SYNC)?;
+        if essentials(stored) == essentials(reported) {
+            return Ok(());
+        }
+    }
+    Err(Errno::ETIMEDOUT.into())
+}
+
+fn statx(start: RawFd, path: &Path, sync: libc::c_int) -> io::Result<libc::statx> {
+    let flags = libc::AT_EMPTY_PATH | libc::AT_SYMLINK_NOFOLLOW | sync;
     let mut result = MaybeUninit::uninit();
     let status = path.with_nix_path(|path| {
         // SAFETY: the path is a C string, and the result has the type that the call writes.
         unsafe { libc::statx(start, path.as_ptr(), flags, libc::STATX_BASIC_STATS, result.as_mut_ptr()) }
     })?;
     Errno::result(status)?;
-    Ok(())
+    // SAFETY: the call has filled it.
+    Ok(unsafe { result.assume_init() })
 }
 
 #[cfg(test)]
@@ -72,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_handle_has_the_node_and_the_low_half_of_the_generation() {
-        let handle = InodeHandle { node: (1 << 32) + 2, generation: (4 << 32) + 3 };
+        let handle = InodeHandle { device: (0, 1), node: (1 << 32) + 2, generation: (4 << 32) + 3 };
         let path = handle_path(Path::new("/mnt/a.b"), handle);
         let (place, parsed) = parse(&path).expect("a handle");
         assert_eq!((place, parsed.words), (Path::new("/mnt/a.b"), [1, 2, 3]));

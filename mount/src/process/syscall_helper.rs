@@ -69,12 +69,15 @@ impl PathResolver for Resolver {
         timeout: Duration,
     ) -> BoxFuture<'a, io::Result<()>> {
         async move {
-            let handle_path = forced_stat::handle_path(&self.place, handle);
+            // The mount may have moved, or only a bind mount of it may be left.
+            let place = self.namespace.enter(|| mountpoint::reachable_place(handle.device))?;
+            let place = place.ok_or(io::ErrorKind::NotFound)?;
+
+            let handle_path = forced_stat::handle_path(&place, handle);
             let by_handle = assist(HelperTask::StatHandle, &self.namespace, &handle_path, timeout).await;
-            match path.filter(|_| by_handle.is_err()) {
-                Some(path) => {
-                    assist(HelperTask::Stat, &self.namespace, &self.place.join(path), timeout).await
-                }
+            let is_refused = by_handle.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut);
+            match path.filter(|_| is_refused) {
+                Some(path) => assist(HelperTask::Stat, &self.namespace, &place.join(path), timeout).await,
                 None => by_handle,
             }
         }
@@ -97,6 +100,9 @@ impl Drop for HelperProcess {
         // It may have ended; and one that hangs in the kernel ends when dfs-mount does.
         if matches!(self.0.try_wait(), Ok(None)) {
             let _killed = self.0.kill();
+            let pid = Pid::from_raw(self.0.id().cast_signed());
+            let _reaper =
+                std::thread::Builder::new().spawn(move || waitid(Id::Pid(pid), WaitPidFlag::WEXITED));
         }
     }
 }

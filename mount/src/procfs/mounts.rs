@@ -53,6 +53,10 @@ impl MountTable {
         self.device.get_or_init(|| (major, minor));
     }
 
+    pub fn device(&self) -> Option<(u32, u32)> {
+        self.device.get().copied()
+    }
+
     /// The mounts in a thread's namespace. If it is unknown or has none, those in this process's.
     pub fn seen_by(&self, thread: u32) -> Mounts {
         let foreign = self.recent_namespace(thread).and_then(|namespace| self.foreign(thread, namespace));

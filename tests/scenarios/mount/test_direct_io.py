@@ -213,6 +213,41 @@ def test_reads_in_flight_hide_no_truncation_and_no_chmod(cluster, file, program,
             assert program(os.pread, fd, 2, page * PAGE) == b"o"
         else:
             assert program(os.access, f"/proc/self/fd/{fd}", os.X_OK) == is_executable
+        assert "attributes timed out" not in cluster.log("own") + cluster.log("confined")
+
+    stop.touch()
+    peer.result()
+
+
+def test_reads_in_flight_hide_no_chown_on_a_mount_that_has_moved(cluster, file, program, peer):
+    moved = cluster.home / "moved"
+    moved.mkdir()
+    run("mount", "--bind", cluster.mount("moving", options="allow_other"), moved)
+    run("umount", "--internal-only", cluster.place("moving"))
+
+    program(calls.write_synced, file.other, OLD)
+    stop = cluster.home / "stop-chown"
+    peer.begin(aio.read_until, peer(os.open, moved / file.own.name, os.O_RDONLY | os.O_DIRECT), stop)
+    program(os.chdir, moved)
+    for owner in range(1000, 1020):
+        os.chown(file.other, owner, -1)
+        program(os.seteuid, owner)
+        program(os.utime, file.own.name, (owner, owner))
+        program(os.seteuid, 0)
+        assert file.other.stat().st_mtime == owner
+
+    stop.touch()
+    peer.result()
+
+
+def test_mixed_requests_hide_no_truncation(cluster, file, program, peer):
+    other = program(calls.create, file.other, OLD * 30)
+    fd = program(os.open, file.own, os.O_RDONLY)
+    stop = cluster.home / "stop-mixed"
+    peer.begin(aio.read_until, peer(os.open, file.own, DIRECT), stop, 16)
+    for page in range(29, 1, -1):
+        program(os.ftruncate, other, page * PAGE)
+        assert program(os.lseek, fd, 0, os.SEEK_END) == page * PAGE
 
     stop.touch()
     peer.result()

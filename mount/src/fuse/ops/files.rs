@@ -246,6 +246,7 @@ impl MountState {
         if flags & libc::O_DIRECT != 0
             && let Some(direct) = self.direct_file(&file)
             && !self.needs_refresh(ino)
+            && self.inodes.unexpired(ino).attr
         {
             // The kernel has just fetched the attributes for its permission check.
             direct.stored.lock().term = self.client.lease_term(ino);
@@ -445,11 +446,14 @@ impl MountState {
             let lasts = || term.is_some() && self.client.lease_term(ino) == term;
             let stays = self.requests.end_read_if(ino, id, lasts);
             self.client.has_read(ino);
+
+            let shows_end = stays && read.as_ref().is_ok_and(|bytes| bytes.len() < length);
+            if shows_end && self.needs_refresh(ino) && !Box::pin(self.refresh_before_end(ino)).await {
+                self.requests.begin_read(ino, id, range.clone());
+                continue;
+            }
             if stays || read.is_err() {
                 drop(waiting);
-                if read.as_ref().is_ok_and(|bytes| bytes.len() < length) && self.needs_refresh(ino) {
-                    Box::pin(self.refresh_before_end(ino)).await;
-                }
                 return answer.send_result(read, |reply, bytes| reply.data(&bytes));
             }
         }

@@ -61,10 +61,13 @@ impl Dfs {
                 None => (fs.client.getattr(ino).await, None),
             };
 
+            if let Ok(attr) = &attr
+                && fs.needs_refresh(ino)
+            {
+                Box::pin(fs.refresh_before_reply(caller.thread, attr)).await;
+            }
+
             match attr.inspect(|attr| fs.record_if_shared(attr)) {
-                Ok(attr) if fs.needs_refresh(ino) => {
-                    Box::pin(fs.reply_after_refresh(caller.thread, &attr, || answer.attr(&fs, &attr))).await;
-                }
                 Ok(attr) => answer.attr(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }

@@ -25,7 +25,11 @@ impl Dfs {
         let is_stored_name = !is_dots && snapshot_owner.is_none();
         let known = || {
             let (found, left) = if is_stored_name { fs.client.looked_up(parent, child) } else { None }?;
-            let waits = found.is_some_and(|attr| fs.is_moved(&lookup, &attr) || fs.is_size_unsettled(&attr));
+            let waits = found.is_some_and(|attr| {
+                fs.is_moved(&lookup, &attr)
+                    || fs.is_size_unsettled(&attr)
+                    || fs.lookup_needs_refresh(lookup.thread, &attr)
+            });
             (!waits).then_some((found, left))
         };
         let respond = |reply: ReplyEntry, (known, left): (Option<Attr>, _)| {
@@ -83,6 +87,9 @@ impl Dfs {
                     return answer.refuse(errno);
                 }
                 fs.prepare_relocation(&lookup, attr);
+                if fs.lookup_needs_refresh(lookup.thread, attr) {
+                    Box::pin(fs.refresh_before_reply(caller.thread, attr)).await;
+                }
             }
 
             let is_checked = |attr: &Attr| found.as_ref().is_ok_and(|found| found.ino == attr.ino);

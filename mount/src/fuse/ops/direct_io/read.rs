@@ -37,7 +37,7 @@ impl MountState {
         };
 
         let read = read.await;
-        let _not_paused = direct.read_replies.read().await;
+        let _not_paused = direct.replies.read().await;
         answer.send_result(read, |reply, bytes| reply.data(&bytes));
     }
 

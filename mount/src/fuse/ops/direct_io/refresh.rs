@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   program        GETATTR ································ reply
-//!   direct reads      └── replies wait ··············· resume ──┘
+//!   direct I/O        └── replies wait ··············· resume ──┘
 //!   helper                  └── statx: the kernel stores ──┘
 //! ```
 
@@ -26,6 +26,14 @@ const HELPER_WAIT: Duration = Duration::from_secs(10);
 const RAISE_WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(1);
 
+impl DirectFile {
+    /// The helper stores its reply first, and may then wait for a page that the paused request keeps locked.
+    fn helper_waits_for_page(&self) -> bool {
+        let helper = *self.helper.lock();
+        matches!(helper.map(procfs::activity), Some(ThreadActivity::WaitsForPage | ThreadActivity::Blocked))
+    }
+}
+
 impl MountState {
     /// Whether another mount may have changed the file, and the kernel may discard the reply that says so.
     pub fn needs_refresh(&self, ino: InodeNo) -> bool {
@@ -35,88 +43,100 @@ impl MountState {
         })
     }
 
-    /// Sends a thread attributes that have just been read, by calling `reply`.
-    pub async fn reply_after_refresh(self: &Arc<Self>, thread: u32, attr: &Attr, reply: impl FnOnce()) {
-        let Some(direct) = self.directly_read(InodeNo(attr.ino)) else { return reply() };
+    /// The same for a lookup. The kernel decides by its owner who may change or remove the file. A helper's
+    /// lookup stores attributes too.
+    pub fn lookup_needs_refresh(&self, thread: u32, attr: &Attr) -> bool {
+        let ino = InodeNo(attr.ino);
+        let has_new_owner = || self.inodes.owner(ino) != Some((attr.uid, true));
+        self.needs_refresh(ino) && (has_new_owner() || self.relocations.is_helper(thread))
+    }
+
+    /// Call before a thread receives attributes that have just been read.
+    pub async fn refresh_before_reply(self: &Arc<Self>, thread: u32, attr: &Attr) {
+        let Some(direct) = self.directly_read(InodeNo(attr.ino)) else { return };
         if self.relocations.is_helper(thread) {
-            reply();
-            *direct.answered_helper.lock() = Some(thread);
+            *direct.helper.lock() = Some(thread);
             return;
         }
 
-        let term = self.client.lease_term(InodeNo(attr.ino));
-        if !self.refresh(&direct, attr).await && self.raise_size(attr).await {
-            direct.stored.lock().term = term;
-        }
-        reply();
+        self.refresh(&direct, attr).await;
+        self.raise_size(attr).await;
     }
 
-    /// Call before a buffered read shows the kernel the end of a file.
-    pub async fn refresh_before_end(self: &Arc<Self>, ino: InodeNo) {
-        let Some(direct) = self.directly_read(ino) else { return };
+    /// Call before a buffered read shows the kernel the end of a file. False: the read must begin again.
+    pub async fn refresh_before_end(self: &Arc<Self>, ino: InodeNo) -> bool {
+        let Some(direct) = self.directly_read(ino) else { return true };
         let refresh = async {
             if let Ok(attr) = self.client.getattr(ino).await {
                 self.refresh(&direct, &attr).await;
             }
         };
 
-        // A recall waits for the pages of this read.
-        let recalled = async {
-            while self.client.lease_term(ino).is_some() {
+        // A recall and an append wait for the pages of this read, and the helper waits for them.
+        let is_in_the_way = async {
+            while self.client.lease_term(ino).is_some() && !self.requests.is_growing(ino) {
                 tokio::time::sleep(POLL).await;
             }
         };
         tokio::select! {
-            () = refresh => {}
-            () = recalled => {}
+            biased;
+            () = is_in_the_way => direct.helper_waits_for_page(),
+            () = refresh => true,
         }
     }
 
-    /// Returns whether the kernel has these attributes or newer ones.
-    async fn refresh(self: &Arc<Self>, direct: &DirectFile, attr: &Attr) -> bool {
-        let term = self.client.lease_term(InodeNo(attr.ino));
-        let wanted = StoredAttr { term, version_and_size: Some((attr.version, attr.size)) };
-        let _paused = direct.read_replies.write().await;
+    /// A failure is not repeated under the same lease.
+    async fn refresh(self: &Arc<Self>, direct: &DirectFile, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        let wanted = StoredAttr {
+            term: self.client.lease_term(ino),
+            version_and_size: Some((attr.version, attr.size)),
+        };
+        let _paused = direct.replies.write().await;
 
         let is_unchanged = direct.stored.lock().version_and_size == wanted.version_and_size;
-        let is_stored = is_unchanged || self.stat_in_helper(direct, attr).await;
-        if is_stored {
+        if !is_unchanged && self.needs_refresh(ino) {
+            self.stat_in_helper(direct, attr).await;
+        }
+        if self.readers.is_open() {
             *direct.stored.lock() = wanted;
         }
-        is_stored
     }
 
-    /// Returns whether the helper has reached the file.
-    async fn stat_in_helper(self: &Arc<Self>, direct: &DirectFile, attr: &Attr) -> bool {
+    async fn stat_in_helper(&self, direct: &DirectFile, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        let Ok(node) = self.inodes.node(ino) else { return false };
-        let handle = InodeHandle { node: node.0, generation: self.inodes.ids.generation(attr) };
+        let Ok(node) = self.inodes.node(ino) else { return };
+        let Some((resolver, device)) = self.relocations.resolver.get().zip(self.mounts.device()) else {
+            return;
+        };
+        let handle = InodeHandle { device, node: node.0, generation: self.inodes.ids.generation(attr) };
         let path = self.inodes.aliases.path(self.inodes.root(), ino);
-        *direct.answered_helper.lock() = None;
+        *direct.helper.lock() = None;
 
-        let fs = Arc::clone(self);
-        let helper = tokio::spawn(async move {
-            if let Some(resolver) = fs.relocations.resolver.get()
-                && let Err(error) = resolver.stat(handle, path.as_deref(), HELPER_WAIT).await
-            {
-                tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes");
+        // During a takeover, no thread reads the helper's requests.
+        let cannot_end = async {
+            while self.readers.is_open() && !direct.helper_waits_for_page() {
+                tokio::time::sleep(POLL).await;
             }
-        });
-
-        // The helper stores its reply, and may then wait for a page that the caller keeps locked.
-        let answered = || *direct.answered_helper.lock();
-        let runs = |thread| matches!(procfs::activity(thread), ThreadActivity::Runs { .. });
-        while !helper.is_finished() && answered().is_none_or(runs) {
-            tokio::time::sleep(POLL).await;
+        };
+        tokio::select! {
+            biased;
+            () = cannot_end => {}
+            result = resolver.stat(handle, path.as_deref(), HELPER_WAIT) => match result {
+                Ok(()) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+                    tracing::warn!(%ino, "the refresh of the kernel's attributes timed out");
+                }
+                Err(error) => tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes"),
+            }
         }
-        answered().is_some()
     }
 
-    /// Without a helper, a notification can still raise the size. Returns whether that size is current.
-    async fn raise_size(self: &Arc<Self>, attr: &Attr) -> bool {
+    /// A notification raises the size even if the helper has failed.
+    async fn raise_size(self: &Arc<Self>, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         let size = attr.size;
-        let Ok(node) = self.inodes.node(ino) else { return false };
+        let Ok(node) = self.inodes.node(ino) else { return };
 
         let fs = Arc::clone(self);
         let raise = tokio::task::spawn_blocking(move || {
@@ -126,11 +146,11 @@ impl MountState {
         });
         let _in_time = tokio::time::timeout(RAISE_WAIT, raise).await;
 
-        let Some((now, _)) = self.client.attr_at_once(ino) else { return false };
         // It was truncated meanwhile. The next read of the last page shows the kernel the end.
-        if now.size < size {
+        if let Some((now, _)) = self.client.attr_at_once(ino)
+            && now.size < size
+        {
             self.drop_pages_of(ino, now.size..size).await;
         }
-        now.size == size
     }
 }

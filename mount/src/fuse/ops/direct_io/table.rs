@@ -17,14 +17,14 @@ pub struct DirectFile {
     pub writes: WriteQueue,
     pub read_slots: Semaphore,
     pub is_read: AtomicBool,
-    /// A refresh locks this, so that no read completes.
-    pub read_replies: tokio::sync::RwLock<()>,
+    /// A refresh locks this, so that no direct request completes.
+    pub replies: tokio::sync::RwLock<()>,
     pub stored: Mutex<StoredAttr>,
-    /// The helper of the current refresh, once it has its reply.
-    pub answered_helper: Mutex<Option<u32>>,
+    /// The helper of the current refresh, once it has reached the file.
+    pub helper: Mutex<Option<u32>>,
 }
 
-/// The attributes that the kernel is known to have stored.
+/// The attributes of the last refresh.
 #[derive(Default)]
 pub struct StoredAttr {
     /// The lease under which they were read.
@@ -55,9 +55,9 @@ impl DirectFiles {
             writes: WriteQueue::default(),
             read_slots: Semaphore::new(READS_MAX),
             is_read: AtomicBool::new(false),
-            read_replies: tokio::sync::RwLock::default(),
+            replies: tokio::sync::RwLock::default(),
             stored: Mutex::default(),
-            answered_helper: Mutex::default(),
+            helper: Mutex::default(),
         });
         files.insert(ino, Arc::downgrade(&file));
         file

@@ -195,6 +195,11 @@ impl MountState {
         // A buffered write that waits for this one may keep a page locked.
         drop(turn);
 
+        // The helper of a refresh outlasts the writes that have passed here.
+        if let Some(direct) = file.direct.get() {
+            drop(direct.replies.read().await);
+        }
+
         self.invalidate_attr(ino);
         if may_be_cached {
             let _in_time =
