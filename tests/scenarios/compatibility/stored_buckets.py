@@ -24,22 +24,32 @@ METRICS_PORT = 7401
 
 
 @contextlib.contextmanager
-def client(cluster):
+def gateway(cluster, **listeners):
     name = f"gateway-{os.urandom(4).hex()}"
     credential = cluster.home / "conf" / name
     cluster.as_admin("access", "create", name, "--admin", "--out", credential)
-    settings = {"credential": credential, "s3": ADDRESS, "console": "off", "webdav": "off"}
+    settings = {"credential": credential, "s3": "off", "console": "off", "webdav": "off"} | listeners
     config = write_settings(credential.with_suffix(".toml"), settings | {"telemetry.metrics": METRICS_PORT})
 
-    keys = json.loads(cluster.as_admin("--json", "access", "key", "locker"))
-    secrets = {"aws_access_key_id": keys["access_key"], "aws_secret_access_key": keys["secret_key"]}
-    gateway = subprocess.Popen([f"{cluster.programs}/dfs-gateway", "--config", config], env=cluster.environment)
+    process = subprocess.Popen([f"{cluster.programs}/dfs-gateway", "--config", config], env=cluster.environment)
     try:
         wait_for("the gateway is ready", lambda: fetch(f"http://127.0.0.1:{METRICS_PORT}/readyz")[0] == 200)
-        yield boto3.client("s3", "us-east-1", endpoint_url=f"http://{ADDRESS}", **secrets)
+        yield
     finally:
-        gateway.terminate()
-        gateway.wait(60)
+        process.terminate()
+        process.wait(60)
+
+
+def keys_of(cluster, name):
+    return json.loads(cluster.as_admin("--json", "access", "key", name))
+
+
+@contextlib.contextmanager
+def client(cluster):
+    keys = keys_of(cluster, "locker")
+    secrets = {"aws_access_key_id": keys["access_key"], "aws_secret_access_key": keys["secret_key"]}
+    with gateway(cluster, s3=ADDRESS):
+        yield boto3.client("s3", "us-east-1", endpoint_url=f"http://{ADDRESS}", **secrets)
 
 
 def write(cluster):

@@ -15,7 +15,7 @@ from harness.calls import sync
 from harness.garage import URL, Garage
 from harness.loopback import Cluster
 
-from . import stored_buckets, stored_mirrors
+from . import stored_buckets, stored_links, stored_mirrors
 
 MASTERS = 3
 CHUNKDS = 3
@@ -190,6 +190,8 @@ def verify(cluster, tree):
         assert len(cluster.json("trash", "ls", "--trees", "/removal")) == 1
     if "./locked" in tree:
         stored_buckets.verify(cluster)
+    if f".{stored_links.RECORD}" in tree:
+        stored_links.verify(cluster)
     if "./mirrors" in tree:
         stored_mirrors.verify(cluster)
     if "./owners" in tree:
