@@ -3,6 +3,7 @@
 //! fourth has an erasure code. In another fourth, a tenant leaves a dormant session. Afterwards the clocks
 //! pass the end of each retention in turn.
 
+mod links;
 mod programs;
 mod site;
 
@@ -25,7 +26,7 @@ use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{Cred, SetAttr};
 use programs::{Program, Results};
 use site::{Member, NEIGHBOUR, TENANTS};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -114,12 +115,19 @@ impl World {
     async fn work(self: Rc<Self>, member: Member, clocks: Arc<Clocks>) -> Outcome<()> {
         until(|| self.credentials.borrow().contains_key(member.name)).await;
         let credential = self.credentials.borrow_mut().remove(member.name).expect("it has arrived");
-        let program = Program::new(member.connect(credential, &clocks, self.seed).await?, member, self.seed);
+        let (env, client) = member.connect(credential, &clocks, self.seed).await?;
+        let program = Program::new(FileSystem::from_client(client.clone(), member.cred()), member, self.seed);
         tracing::info!("begins");
 
         let outcome = if member.name == NEIGHBOUR.name {
-            program.run_neighbour(|| self.results.borrow().len() < TENANTS.len()).await
+            // The links find the leader through the program's session.
+            let is_sharing = Cell::new(true);
+            let links = async { links::run(&env, &client).await.map(|()| is_sharing.set(false)) };
+            let files =
+                program.run_neighbour(|| is_sharing.get() || self.results.borrow().len() < TENANTS.len());
+            tokio::try_join!(links, files).map(|((), results)| results)
         } else {
+            drop(client);
             let vanishes = member.name == TENANTS[1].name && self.seed % 4 == 3;
             program.run_tenant(self.kv(), vanishes).await
         };

@@ -16,9 +16,11 @@ use dfs_proto::units::ByteSize;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{self, CreateSnapshot, Cred, ErasurePolicy, IdentityRow, Quota, Role, Schedule, SetAttr};
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
 
 pub const DAEMONS: u64 = 5;
 /// Enough for the quotas and their history. The tenants' garbage makes space short.
@@ -48,7 +50,7 @@ pub const TENANTS: [Member; 2] = [
 pub const NEIGHBOUR: Member = Member { name: "bob", dir: "/home/bob", root: "", uid: 1002, quota: 2 << 20 };
 
 impl Member {
-    fn cred(self) -> Cred {
+    pub fn cred(self) -> Cred {
         Cred { uid: self.uid, gid: self.uid, groups: Vec::new() }
     }
 
@@ -67,10 +69,11 @@ impl Member {
         credential: Credential,
         clocks: &Arc<Clocks>,
         seed: u64,
-    ) -> Outcome<FileSystem> {
+    ) -> Outcome<(Env, Client)> {
         let plain = env(&SimDisk::default(), clocks, self.seed(seed));
         let secure = MutualTls::new(&plain, credential, None)?.into_env(plain);
-        Ok(FileSystem::from_client(client(&secure, seed).await?, self.cred()))
+        let client = client(&secure, seed).await?;
+        Ok((secure, client))
     }
 
     /// Creates its directory, its quota and its identity.
@@ -162,20 +165,29 @@ pub async fn prepare(fs: &FileSystem, seed: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// The end of the simulation bounds its attempts.
 async fn create_identity(env: &Env, admin: &Client, rule: IdentityRow) -> Outcome<Credential> {
     let key = PrivateKey::generate()?;
     let public_key = key.public().to_vec().into();
     let request = v1::CreateIdentityRequest { identity: Some(rule), public_key, lifetime_ms: 0 };
-    let attempt = async || -> Outcome<v1::Certificates> {
-        let mut leader = IdentitiesClient::new(connect(env, &admin.leader(), Tuning::default()).await?);
-        Ok(leader.create(request.clone()).await?.into_inner())
+    let create = async |leader| IdentitiesClient::new(leader).create(request.clone()).await;
+    Ok(Credential::new(call_leader(env, admin, create).await, key)?)
+}
+
+/// Repeats a call until it succeeds. The end of the simulation bounds the attempts.
+pub async fn call_leader<T: Debug>(
+    env: &Env,
+    client: &Client,
+    call: impl AsyncFn(Channel) -> tonic::Result<tonic::Response<T>>,
+) -> T {
+    let attempt = async || -> Outcome<T> {
+        let leader = connect(env, &client.leader(), Tuning::default()).await?;
+        Ok(call(leader).await?.into_inner())
     };
 
     loop {
         match timeout(ATTEMPT, attempt()).await {
-            Ok(Ok(issued)) => return Ok(Credential::new(issued, key)?),
-            failure => tracing::info!(?failure, "an identity was not created"),
+            Ok(Ok(response)) => return response,
+            failure => tracing::info!(?failure, "a call failed"),
         }
         sleep(ATTEMPT / 10).await;
     }
