@@ -130,6 +130,17 @@ def test_a_long_listing_keeps_what_the_kernel_has_cached(cluster, a, b):
         assert 0 < min(rounds) < 250, rounds
 
 
+def test_a_listing_has_each_name_once_while_new_names_are_looked_up(a, b):
+    def described(directory):
+        return [(entry.name, entry.inode(), entry.stat(follow_symlinks=False).st_size) for entry in os.scandir(directory)]
+
+    for number in range(5):
+        # Long names, so that a listing takes several replies.
+        for file in range(10 if number else 200):
+            (a / f"{number}.{file}".ljust(250, "x")).symlink_to("nowhere")
+        assert described(b) == described(a)
+
+
 def test_the_first_removal_brings_the_lease_of_the_directory(cluster, a):
     def asks_for_the_entries(name):
         (a / name).mkdir()
