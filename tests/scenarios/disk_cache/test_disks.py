@@ -1,12 +1,14 @@
 """A corrupt, full, missing, hung or unsafe cache disk costs only speed."""
 
+import fcntl
 import os
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 
-from harness.basics import MIB, PATIENCE, run
+from harness.basics import MIB, PATIENCE, run, wait_for
 
 
 def flip(paths):
@@ -85,6 +87,13 @@ def test_a_directory_that_is_missing_or_removed_is_made_again(cluster, cache):
     assert cache.mount().read("data") == 0
 
 
+def test_warming_waits_for_a_directory_that_was_just_removed(cache):
+    cache.mount().warm("data")
+    shutil.rmtree(cache.private)
+    cache.warm("data")
+    assert cache.mount().read("data") == 0
+
+
 @pytest.mark.parametrize("flaw", ["owner", "mode", "symlink"])
 def test_a_subdirectory_that_is_not_private_stays_unused(cache, flaw):
     cache.private.mkdir(0o755 if flaw == "mode" else 0o700, parents=True)
@@ -142,3 +151,26 @@ def test_an_unmount_does_not_wait_for_a_thread_that_the_kernel_holds(cluster, ca
         assert cluster.processes[cache.name].poll() is None
     finally:
         run("fsfreeze", "--unfreeze", cache.directory)
+
+
+@pytest.mark.needs("mkfs.ext4", "fsfreeze")
+def test_a_hang_does_not_delay_the_next_attempt_to_open(cluster, cache):
+    image = cluster.home / "frozen-image"
+    run("mkfs.ext4", "-q", image, "32M")
+    cache.directory.mkdir()
+    run("mount", "-o", "loop", image, cache.directory)
+    cache.private.mkdir(0o700)
+    other_process = os.open(cache.private, os.O_RDONLY)
+    fcntl.flock(other_process, fcntl.LOCK_EX)
+
+    run("fsfreeze", "--freeze", cache.directory)
+    try:
+        cache.mount(waits=False)
+        # After a load of this length, the cache pauses for a minute.
+        time.sleep(6)
+    finally:
+        run("fsfreeze", "--unfreeze", cache.directory)
+
+    wait_for("the attempt fails", lambda: "another process uses it" in cluster.log(cache.name))
+    os.close(other_process)
+    wait_for("the cache is open", lambda: "cache is open" in cluster.log(cache.name), 45)

@@ -132,9 +132,16 @@ impl DiskCache {
         self.opened_by(self.started + OPEN_WAIT).await.ok().filter(|_| !self.reads.is_stalled())
     }
 
-    /// Waits until the cache is open.
+    /// Waits until the cache is open, also if its directory has just been removed.
     pub(crate) async fn wait_until_open(&self) -> Result<(), Arc<CacheError>> {
-        self.opened_by(Instant::now() + WARM_WAIT).await.map(drop)
+        let deadline = Instant::now() + WARM_WAIT;
+        let store = self.opened_by(deadline).await?;
+        let checked = Arc::clone(&store);
+        if self.reads.run(WARM_WAIT, move || checked.directory.is_removed()).await? {
+            let is_replaced = |state: &State| !state.as_ref().is_ok_and(|now| Arc::ptr_eq(now, &store));
+            let _in_time = timeout_at(deadline, self.state.clone().wait_for(is_replaced)).await.is_ok();
+        }
+        self.opened_by(deadline).await.map(drop)
     }
 
     /// The cached stretch around an offset, as far as it is `within` a range.

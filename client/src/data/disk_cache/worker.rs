@@ -64,8 +64,9 @@ impl Worker {
     pub(super) fn run(self) {
         let began = Instant::now();
         loop {
-            let attempted = Instant::now();
-            let pause = match self.serve() {
+            let directory = Directory::open(&self.config);
+            let opened = Instant::now();
+            let pause = match directory.and_then(|directory| self.serve(directory)) {
                 Ok(()) => break,
                 Err(CacheError::InUse) if began.elapsed() < LOCK_WAIT => LOCK_INTERVAL,
                 Err(CacheError::Removed) => {
@@ -76,7 +77,7 @@ impl Worker {
                 Err(error) => {
                     self.set_unavailable(error);
                     // An attempt may have loaded a large index before it failed.
-                    (10 * attempted.elapsed()).clamp(INTERVAL, 60 * INTERVAL)
+                    (10 * opened.elapsed()).clamp(INTERVAL, 60 * INTERVAL)
                 }
             };
             if matches!(self.jobs.recv_timeout(pause), Ok(Job::Close) | Err(RecvTimeoutError::Disconnected)) {
@@ -99,11 +100,10 @@ impl Worker {
         }
     }
 
-    /// Opens the directory, and writes to it until the cache is closed.
-    fn serve(&self) -> Result<(), CacheError> {
+    /// Loads the directory, and writes to it until the cache is closed.
+    fn serve(&self, directory: Directory) -> Result<(), CacheError> {
         let limits = Limits { bytes: self.config.size, records: RECORDS_MAX };
-        let mut writer =
-            Writer::load(Directory::open(&self.config)?, self.scope, limits, Arc::clone(&self.metrics))?;
+        let mut writer = Writer::load(directory, self.scope, limits, Arc::clone(&self.metrics))?;
         self.check(&mut writer)?;
         self.set_state(Ok(Arc::clone(&writer.store)));
         tracing::info!(dir = ?self.config.dir, "the disk cache is open");
