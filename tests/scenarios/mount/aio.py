@@ -75,9 +75,9 @@ def read_in_thread(fd, offsets):
     has_submitted.wait()
 
 
-def read_until(fd, stop, writes=0):
+def repeat_until(fd, stop, reads=64, writes=0):
     while not os.path.exists(stop):
-        read(fd, [0] * 64)
+        read(fd, [0] * reads)
         for _ in range(writes):
             write(fd, bytes(PAGE), 0)
         reap()

@@ -182,7 +182,7 @@ def test_reads_in_flight_do_not_hide_a_new_end(cluster, file, program, peer):
     log = program(calls.create, file.other, OLD, os.O_CREAT | os.O_APPEND)
     fd = program(os.open, file.own, os.O_RDONLY | os.O_DIRECT)
     stop = cluster.home / "stop"
-    peer.begin(aio.read_until, peer(os.open, file.own, os.O_RDONLY | os.O_DIRECT), stop)
+    peer.begin(aio.repeat_until, peer(os.open, file.own, os.O_RDONLY | os.O_DIRECT), stop)
     for page in range(1, size(300, 30)):
         program(os.write, log, NEW)
         assert program(os.pread, fd, PAGE, page * PAGE) == NEW
@@ -199,7 +199,7 @@ def test_reads_in_flight_hide_no_truncation_and_no_chmod(cluster, file, program,
     other = program(calls.create, file.other, OLD * (rounds + 1))
     fd = program(os.open, path, os.O_RDONLY)
     stop = cluster.home / f"stop-{route}-{call}"
-    peer.begin(aio.read_until, peer(os.open, path, os.O_RDONLY | os.O_DIRECT), stop)
+    peer.begin(aio.repeat_until, peer(os.open, path, os.O_RDONLY | os.O_DIRECT), stop)
     if route == "handle":
         program(os.unlink, file.other)
 
@@ -227,7 +227,7 @@ def test_reads_in_flight_hide_no_chown_on_a_mount_that_has_moved(cluster, file, 
 
     program(calls.write_synced, file.other, OLD)
     stop = cluster.home / "stop-chown"
-    peer.begin(aio.read_until, peer(os.open, moved / file.own.name, os.O_RDONLY | os.O_DIRECT), stop)
+    peer.begin(aio.repeat_until, peer(os.open, moved / file.own.name, os.O_RDONLY | os.O_DIRECT), stop)
     program(os.chdir, moved)
     for owner in range(1000, 1020):
         os.chown(file.other, owner, -1)
@@ -240,11 +240,12 @@ def test_reads_in_flight_hide_no_chown_on_a_mount_that_has_moved(cluster, file, 
     peer.result()
 
 
-def test_mixed_requests_hide_no_truncation(cluster, file, program, peer):
+@pytest.mark.parametrize("reads", [0, 64])
+def test_writes_in_flight_hide_no_truncation(cluster, file, program, peer, reads):
     other = program(calls.create, file.other, OLD * 30)
     fd = program(os.open, file.own, os.O_RDONLY)
-    stop = cluster.home / "stop-mixed"
-    peer.begin(aio.read_until, peer(os.open, file.own, DIRECT), stop, 16)
+    stop = cluster.home / f"stop-writes-{reads}"
+    peer.begin(aio.repeat_until, peer(os.open, file.own, DIRECT), stop, reads, 16)
     for page in range(29, 1, -1):
         program(os.ftruncate, other, page * PAGE)
         assert program(os.lseek, fd, 0, os.SEEK_END) == page * PAGE

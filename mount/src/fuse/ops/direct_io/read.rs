@@ -29,7 +29,7 @@ impl MountState {
             return answer.send_result(read.await, |reply, bytes| reply.data(&bytes));
         };
 
-        direct.is_read.store(true, Ordering::Relaxed);
+        direct.has_requests.store(true, Ordering::Relaxed);
         let _slot = tokio::select! {
             biased;
             slot = direct.read_slots.acquire() => slot,
@@ -41,13 +41,13 @@ impl MountState {
         answer.send_result(read, |reply, bytes| reply.data(&bytes));
     }
 
-    pub(super) fn directly_read(&self, ino: InodeNo) -> Option<Arc<DirectFile>> {
-        self.direct_files.get(ino).filter(|direct| direct.is_read.load(Ordering::Relaxed))
+    pub(super) fn with_direct_requests(&self, ino: InodeNo) -> Option<Arc<DirectFile>> {
+        self.direct_files.get(ino).filter(|direct| direct.has_requests.load(Ordering::Relaxed))
     }
 
     /// Whether the kernel might run a program with privileges that its file has lost. A refresh can fail.
     pub async fn may_keep_privileges(&self, ino: InodeNo) -> bool {
-        self.directly_read(ino).is_some()
+        self.with_direct_requests(ino).is_some()
             && self.inodes.gave_rights(ino)
             && self.client.getattr(ino).await.is_ok_and(|attr| self.inodes.gave_other_rights(&attr))
     }

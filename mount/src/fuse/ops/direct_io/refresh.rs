@@ -1,4 +1,4 @@
-//! Attribute refresh: makes the kernel store another mount's change of a file that has direct reads.
+//! Attribute refresh: makes the kernel store another mount's change of a file that has direct I/O.
 //!
 //! When an asynchronous call completes, the kernel discards the attributes in the replies to all requests for
 //! that file that are in flight (`fuse_aio_complete` in fs/fuse/file.c). Under a deep queue it would keep the
@@ -37,7 +37,7 @@ impl DirectFile {
 impl MountState {
     /// Whether another mount may have changed the file, and the kernel may discard the reply that says so.
     pub fn needs_refresh(&self, ino: InodeNo) -> bool {
-        self.directly_read(ino).is_some_and(|direct| {
+        self.with_direct_requests(ino).is_some_and(|direct| {
             let term = self.client.lease_term(ino);
             term.is_none() || direct.stored.lock().term != term
         })
@@ -53,7 +53,7 @@ impl MountState {
 
     /// Call before a thread receives attributes that have just been read.
     pub async fn refresh_before_reply(self: &Arc<Self>, thread: u32, attr: &Attr) {
-        let Some(direct) = self.directly_read(InodeNo(attr.ino)) else { return };
+        let Some(direct) = self.with_direct_requests(InodeNo(attr.ino)) else { return };
         if self.relocations.is_helper(thread) {
             *direct.helper.lock() = Some(thread);
             return;
@@ -65,7 +65,7 @@ impl MountState {
 
     /// Call before a buffered read shows the kernel the end of a file. False: the read must begin again.
     pub async fn refresh_before_end(self: &Arc<Self>, ino: InodeNo) -> bool {
-        let Some(direct) = self.directly_read(ino) else { return true };
+        let Some(direct) = self.with_direct_requests(ino) else { return true };
         let refresh = async {
             if let Ok(attr) = self.client.getattr(ino).await {
                 self.refresh(&direct, &attr).await;

@@ -19,6 +19,7 @@ use dfs_proto::{FsResult, InodeNo};
 use fuser::{ReplyWrite, Request, WriteFlags};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a reply waits for pages that are being read. Their read may be waiting for this request's slot
@@ -66,8 +67,13 @@ impl MountState {
             appends: file.is_direct() && to.open_flags & libc::O_APPEND != 0,
         };
 
+        let direct = self.direct_file(&file)?;
+        if to.open_flags & libc::O_DIRECT != 0 {
+            direct.has_requests.store(true, Ordering::Relaxed);
+        }
+
         let target = if part.appends { Target::End } else { Target::Range(part.range()) };
-        let turn = self.direct_file(&file)?.writes.push(part.id, target);
+        let turn = direct.writes.push(part.id, target);
         Some(QueuedWrite { file, to, part, caller: Caller::of(request), turn })
     }
 
