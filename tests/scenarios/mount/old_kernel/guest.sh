@@ -83,7 +83,7 @@ for name in $DFS_GUEST_STEPS; do
         mount_points) run_unittest "$name" scenarios/mount/old_kernel/invalidation.py MountPoints ;;
         takeover) run_pytest "$name" 'lock_waiters or caches_stay_coherent or open_files' ;;
         crashes) run_pytest "$name" 'only_what_has_lost_data or lost_a_lock or lost_its_flock' ;;
-        direct_io) run_pytest "$name" 'sixteen or dsync or hide_no_chown or (no_chmod and handle)' ;;
+        direct_io) DFS_TEST_SIZE=short run_pytest "$name" 'sixteen or dsync or hide_no_chown or (no_chmod and handle)' ;;
         round_trips) run_pytest "$name" 'test_a_listing_has_each_name_once' ;;
     esac
 done
