@@ -19,8 +19,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The dfs master: serves the namespace, permissions and chunk locations, alone or in a group of three or
-/// five.
+/// The dfs master: serves the namespace, permissions and chunk locations, alone or in a group of up to
+/// seven.
 ///
 /// Exit status: 0 after a requested stop, 1 after a fatal error, 2 for an invalid command line or
 /// configuration and for a data directory that belongs to another cluster or node.
