@@ -254,6 +254,23 @@ def test_writes_in_flight_hide_no_truncation(cluster, file, program, peer, reads
     peer.result()
 
 
+def test_files_of_one_mount_need_no_helper_process(cluster, file, program):
+    def helpers():
+        # Each opens the mount's root.
+        return cluster.metric("own", 'dfs_mount_request_duration_seconds_count{op="opendir"}')
+
+    file.own.mkdir()
+    os.listdir(file.own)
+    before = helpers()
+    assert before > 0
+    for number in range(20):
+        fd = program(calls.create, file.own / str(number), OLD, os.O_CREAT | os.O_DIRECT)
+        assert program(os.fstat, fd).st_size == PAGE
+
+    # A create brings no lease until the leader has logged a hint.
+    assert helpers() - before < 10
+
+
 @pytest.mark.parametrize("mode", [0o755, 0o2755])
 def test_a_program_that_may_still_seem_setuid_is_not_run(file, program, mode):
     run("install", "-m", "6755", shutil.which("true"), file.other)

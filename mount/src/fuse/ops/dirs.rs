@@ -6,8 +6,8 @@
 //!
 //! After opening a directory, the kernel requests attributes with the first entries even if it has them
 //! cached, and drops its cached ACLs for those that it receives. If it already has most of them, the first
-//! reply holds only `.` and `..`. The kernel then continues without requesting attributes. It requests them again
-//! after each lookup of a name that another client has added, and then gets one [bare entry](bare_attr).
+//! reply holds only `.` and `..`. The kernel then continues without requesting attributes. It requests them
+//! again after a lookup of a name that another client has added, and gets one [bare entry](bare_attr).
 
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
@@ -455,8 +455,8 @@ impl MountState {
 }
 
 /// Attributes that the kernel rejects for their size. It lists the entry, leaves its caches alone and sends a
-/// FORGET (`parse_dirplusfile` in fs/fuse/readdir.c). The protocol has node id 0 for this, but fuser would also
-/// make that the inode number, and libc skips such entries.
+/// FORGET (`parse_dirplusfile` in fs/fuse/readdir.c). The protocol has node id 0 for this, but fuser would
+/// also make that the inode number, and libc skips such entries.
 fn bare_attr(entry: &DirEntry) -> Attr {
     Attr { ino: entry.ino, kind: entry.kind, size: u64::MAX, ..Attr::default() }
 }

@@ -225,7 +225,8 @@ impl MountState {
 
         // An append-only open adds no pages to the kernel's cache.
         let has_pages = !append || open.flags.read;
-        let had_pages = self.inodes.known(open.ino).is_some_and(|known| known.has_pages);
+        let known = self.inodes.known(open.ino);
+        let had_pages = known.is_some_and(|known| known.has_pages);
         let keep = has_pages && self.inodes.opened(open.ino, self.client.lease_term(open.ino));
         if had_pages && !keep {
             // By itself, when it has the answer.
@@ -242,13 +243,14 @@ impl MountState {
 
         let ino = open.ino;
         let file = File::new(open, flags, append, caller.thread);
+        // A create brings them. An open follows a permission check, but the lease may have ended since.
+        let has_current_attr = || known.is_none() || keep || self.inodes.unexpired(ino).attr;
         // Now, or a request could overtake the first write.
         if flags & libc::O_DIRECT != 0
             && let Some(direct) = self.direct_file(&file)
             && !self.needs_refresh(ino)
-            && self.inodes.unexpired(ino).attr
+            && has_current_attr()
         {
-            // The kernel has just fetched the attributes for its permission check.
             direct.stored.lock().term = self.client.lease_term(ino);
         }
 

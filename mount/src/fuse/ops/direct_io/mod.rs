@@ -9,7 +9,7 @@
 //! | [`arrival`], [`queue`] | restore the order of writes |
 //! | [`mod@write`] | invalidate pages and attributes, and sync, after a write |
 //! | [`failure`] | stop a call at its first failed part; ignore the kernel's truncation |
-//! | [`refresh`] | make up for the attributes that the kernel discards during reads |
+//! | [`refresh`] | make up for the attributes that the kernel discards when a call completes |
 
 pub mod arrival;
 pub mod failure;

@@ -135,7 +135,8 @@ impl MountState {
     /// A notification raises the size even if the helper has failed.
     async fn raise_size(self: &Arc<Self>, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        let size = attr.size;
+        // It may have been truncated while the helper ran.
+        let size = self.client.attr_at_once(ino).map_or(attr.size, |(now, _)| now.size.min(attr.size));
         let Ok(node) = self.inodes.node(ino) else { return };
 
         let fs = Arc::clone(self);
