@@ -322,6 +322,13 @@ def test_acknowledged_changes_survive_power_cuts(sandbox, disk, group):
             raise AssertionError(f"cut {number} ({moment}, seed {seed}): {error}") from error
 
     purged = len(logs - disk.log_files())
+    if not purged:
+        # The cut has undone the only removal. The next purge must repeat it.
+        load_until("log purge", disk, writers, rng)
+        purged = len(logs - disk.log_files())
+        cut_power(cluster, disk, writers)
+        recover(cluster, writers)
+
     changes = sum(writer.changes for writer in writers)
     print(f"{cuts} cuts, {changes} changes; {purged} log files purged; {lost} cuts lost an unsynced file")
     assert purged, "no checkpoint was written, or no log file purged"
