@@ -18,7 +18,7 @@ mod tests;
 
 use super::torn_tail::SECTOR;
 use crate::raft::startup::REMEDY;
-use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::disk_reserve::{DiskReserve, is_full};
 use crate::storage::files::{drop_from_page_cache, invalid, replace_file, sync_dir};
 pub(super) use frame::Extent;
 use std::fs::{self, File};
@@ -148,10 +148,6 @@ pub(super) fn recover(dir: &Path, path_of: impl Fn(u64) -> PathBuf) -> io::Resul
 
     fs::remove_file(&path)?;
     sync_dir(dir)
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
