@@ -1,5 +1,6 @@
 """A corrupt, full, missing, hung or unsafe cache disk costs only speed."""
 
+import contextlib
 import fcntl
 import os
 import shutil
@@ -9,6 +10,22 @@ from pathlib import Path
 import pytest
 
 from harness.basics import MIB, PATIENCE, run, wait_for
+
+
+def mount_own_disk(cache):
+    image = f"{cache.directory}.image"
+    run("mkfs.ext4", "-q", image, "32M")
+    cache.directory.mkdir()
+    run("mount", "-o", "loop", image, cache.directory)
+
+
+@contextlib.contextmanager
+def frozen_disk(cache):
+    try:
+        run("fsfreeze", "--freeze", cache.directory)
+        yield
+    finally:
+        run("fsfreeze", "--unfreeze", cache.directory)
 
 
 def flip(paths):
@@ -138,38 +155,26 @@ def test_a_hung_disk_holds_up_no_read_mount_or_unmount(cluster, cache):
 
 @pytest.mark.needs("mkfs.ext4", "fsfreeze")
 def test_an_unmount_does_not_wait_for_a_thread_that_the_kernel_holds(cluster, cache):
-    image = cluster.home / "image"
-    run("mkfs.ext4", "-q", image, "32M")
-    cache.directory.mkdir()
-    run("mount", "-o", "loop", image, cache.directory)
+    mount_own_disk(cache)
     cache.mount()
 
-    try:
-        run("fsfreeze", "--freeze", cache.directory)
+    with frozen_disk(cache):
         assert cache.read("data/1") > 0
         cluster.run("dfs-mount", "--unmount", cache.top, timeout=PATIENCE)
         assert cluster.processes[cache.name].poll() is None
-    finally:
-        run("fsfreeze", "--unfreeze", cache.directory)
 
 
 @pytest.mark.needs("mkfs.ext4", "fsfreeze")
 def test_a_hang_does_not_delay_the_next_attempt_to_open(cluster, cache):
-    image = cluster.home / "frozen-image"
-    run("mkfs.ext4", "-q", image, "32M")
-    cache.directory.mkdir()
-    run("mount", "-o", "loop", image, cache.directory)
+    mount_own_disk(cache)
     cache.private.mkdir(0o700)
     other_process = os.open(cache.private, os.O_RDONLY)
     fcntl.flock(other_process, fcntl.LOCK_EX)
 
-    run("fsfreeze", "--freeze", cache.directory)
-    try:
+    with frozen_disk(cache):
         cache.mount(waits=False)
         # After a load of this length, the cache pauses for a minute.
         time.sleep(6)
-    finally:
-        run("fsfreeze", "--unfreeze", cache.directory)
 
     wait_for("the attempt fails", lambda: "another process uses it" in cluster.log(cache.name))
     os.close(other_process)
