@@ -1,0 +1,254 @@
+//! Writes that the kernel waits for, and appends.
+
+use super::{File, InflightGuard};
+use crate::fuse::caller::Caller;
+use crate::fuse::file_growth::GrowthGuard;
+use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
+use crate::fuse::invalidation::refused_write::WrittenPages;
+use crate::fuse::ops::direct_io::failure::WriteReply;
+use crate::fuse::ops::direct_io::queue::EarlierWrites;
+use crate::fuse::state::MountState;
+use bytes::Bytes;
+use dfs_client::Privileges;
+use dfs_client::leases::Term;
+use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
+use dfs_proto::v1::{Cred, ErrorCode};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use fuser::{Errno, FileHandle, ReplyWrite, Request, WriteFlags};
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+
+/// The data of a write, and the position that the kernel assumes for it.
+#[derive(Clone, Copy)]
+pub struct WriteTo {
+    pub ino: InodeNo,
+    pub handle: FileHandle,
+    pub offset: u64,
+    pub write_flags: WriteFlags,
+    pub open_flags: i32,
+}
+
+impl MountState {
+    /// Buffers a write at once if the buffer has space; otherwise continues on the runtime.
+    pub fn write(self: &Arc<Self>, request: &Request, to: WriteTo, data: &[u8], reply: ReplyWrite) {
+        let ino = to.ino;
+        let id = request.request_id().0;
+        self.crash.saw_request(id);
+
+        let range = to.offset..to.offset.saturating_add(data.len() as u64);
+        let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
+        let Ok(file) = self.file(to.handle) else { return WriteReply::refuse_lost(reply, to, pages) };
+        let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
+
+        // Shared pages are written back through any handle, at their own place.
+        let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let caller = Caller::of(request);
+        let ended_by = |cred: &dyn Fn() -> Cred| {
+            if ends_privileges { Privileges::EndedBy(cred()) } else { Privileges::Keep }
+        };
+        let direct = file.is_direct() && !write_back;
+        let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
+
+        let earlier = if write_back { EarlierWrites::default() } else { self.writes_before(request, ino) };
+        if !direct && earlier.are_done() {
+            let _runtime = self.runtime.enter();
+            // Which groups the writer is in is asked for when it counts.
+            let privileges = ended_by(&|| caller.without_groups());
+            let now = AssertUnwindSafe(|| {
+                if let Err(error) = file.open.fence().check() {
+                    Some(Err(error))
+                } else if write_back {
+                    self.client.try_write_back(ino, to.offset, data)
+                } else {
+                    self.client.try_write(&file.open, to.offset, data, &privileges)
+                }
+            });
+
+            match std::panic::catch_unwind(now) {
+                Ok(Some(Ok(()))) => {
+                    self.crash.changed(ino);
+                    if write_back || !self.requests.written_at_once(ino, id, &range) {
+                        return reply.written(written);
+                    }
+
+                    let waiting = self.register_write(ino, id, &range);
+                    let term = self.client.lease_term(ino);
+                    return self.serve(
+                        request,
+                        reply,
+                        InterruptPolicy::Killed,
+                        move |fs, answer| async move {
+                            fs.invalidate_written_pages(ino, id, &range).await;
+                            drop(waiting);
+                            answer.send(|reply| reply.written(written));
+                            fs.drop_pages_unless_leased(ino, term, range).await;
+                        },
+                    );
+                }
+                Ok(Some(Err(error))) => {
+                    return self.serve(request, reply, InterruptPolicy::Endless, |_, answer| async move {
+                        answer.fail(&error);
+                    });
+                }
+                Ok(None) => {}
+                // The panic hook has logged it.
+                Err(_) => return reply.refuse(Errno::EIO),
+            }
+        }
+
+        let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
+        let data = Bytes::copy_from_slice(data);
+        let privileges = ended_by(&|| caller.cred(self));
+
+        // Register the write before an invalidation can wait for its pages. Write-back under a lease waits
+        // only for memory, and must be buffered before the lease ends: later it would overwrite other
+        // clients' data.
+        let has_lease = write_back && self.client.is_leased(ino);
+        let waiting = (!direct && !has_lease).then(|| self.register_write(ino, id, &range));
+
+        self.serve(request, reply, policy, move |fs, answer| async move {
+            let before = fs.client.lease_term(ino);
+            let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
+            let write = async {
+                earlier.wait().await;
+                if direct {
+                    fs.write_directly(&file, to, &data, &privileges).await
+                } else if write_back {
+                    file.open.fence().cancel(pin!(fs.client.write_back(ino, to.offset, &data))).await
+                } else {
+                    fs.client.write(&file.open, to.offset, &data, &privileges).await
+                }
+            };
+
+            let mut was_interrupted = false;
+            let done = tokio::select! {
+                biased;
+                // What still waits when it is given up is never written: it would come over what others write
+                // from here on.
+                () = answer.interrupted(), if !write_back => {
+                    was_interrupted = true;
+                    Err(ErrorCode::ErrorInterrupted.into())
+                }
+                done = write => done,
+            };
+
+            if !direct && !write_back && fs.requests.written(ino, id) {
+                fs.invalidate_written_pages(ino, id, &range).await;
+            }
+            drop(waiting);
+            if ends_privileges {
+                fs.invalidate_privileges(ino);
+            }
+
+            fs.crash.changed(ino);
+            answer.send_result(done, |reply, ()| reply.written(written));
+            // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
+            // all pages.
+            if direct
+                && was_interrupted
+                && let Ok(node) = fs.inodes.node(ino)
+            {
+                fs.drop_pages(node, 0, 0).await;
+            }
+
+            if !direct {
+                fs.drop_pages_unless_leased(ino, before, range).await;
+            }
+        });
+    }
+
+    /// Call after the reply to a write. If its lease has ended, the invalidation skipped its pages. Around
+    /// the written range they may hold data that another client has changed since.
+    async fn drop_pages_unless_leased(self: &Arc<Self>, ino: InodeNo, term: Option<Term>, range: Range<u64>) {
+        if term.is_none() || self.client.lease_term(ino) != term {
+            self.drop_pages_of(ino, range).await;
+        }
+    }
+
+    fn register_write(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
+        self.requests.begin_write(ino, id, range.clone());
+        InflightGuard { fs: Arc::clone(self), ino, id }
+    }
+
+    /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
+    /// FOPEN_DIRECT_IO.
+    pub(in crate::fuse::ops) fn must_end_capability(&self, file: &File) -> bool {
+        file.is_direct()
+            && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
+    }
+
+    /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
+    pub(in crate::fuse::ops) async fn prepare_uncached_write(
+        &self,
+        file: &File,
+        to: WriteTo,
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = file.open.ino;
+        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
+        if keeps && self.must_end_capability(file) {
+            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
+                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
+                _ => {}
+            }
+        }
+
+        if to.open_flags & libc::O_APPEND == 0 && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
+        }
+        Ok(())
+    }
+
+    /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless
+    /// fcntl(2) has taken O_APPEND away.
+    pub(in crate::fuse::ops) async fn write_directly(
+        self: &Arc<Self>,
+        file: &File,
+        to: WriteTo,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = file.open.ino;
+        self.prepare_uncached_write(file, to, privileges).await?;
+
+        let (offset, mut growth_guard) = if to.open_flags & libc::O_APPEND == 0 {
+            self.client.write(&file.open, to.offset, data, privileges).await?;
+            (to.offset, None)
+        } else {
+            // A file that this mount does not read can report its size without waiting for the disks.
+            let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
+            self.client.append_marked(&file.open, data, privileges, mark).await?
+        };
+
+        if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
+            // Answers with the old end that the kernel has not begun to take in count no more.
+            self.invalidate_attr(ino);
+        }
+        if self.size_recipients.has(ino) {
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.wait_for_size_recipients(ino).await;
+        }
+
+        if self.inodes.take_has_read_pages(ino) {
+            // The kernel invalidated the range that it expected, and did so before the write. Other threads
+            // may have read the old last page since, which has zeroes after the old end.
+            let end = offset.max(to.offset).saturating_add(data.len() as u64);
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.drop_pages_of(ino, offset.min(to.offset)..end).await;
+        }
+        drop(growth_guard);
+
+        if to.open_flags & libc::O_DSYNC != 0 {
+            // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
+            if to.open_flags & libc::O_APPEND == 0 {
+                self.client.fsync(ino).await?;
+            } else {
+                self.client.sync_append(ino, offset, data).await?;
+            }
+        }
+        Ok(())
+    }
+}
