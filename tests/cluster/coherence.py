@@ -299,6 +299,43 @@ class Truth(Base):
         os.fchmod(fd, 0o700)
         self.assertEqual(os.fstat(fd).st_mode & 0o777, 0o700)
 
+    def test_a_read_after_a_write_ends_where_the_other_mount_has_put_the_end(self):
+        rng = random.Random(SEED)
+        fds = [os.open(self.at(mount, "f"), os.O_RDWR | os.O_CREAT) for mount in range(2)]
+        for fd in fds:
+            self.addCleanup(os.close, fd)
+        for turn in range(min(ROUNDS, 300)):
+            size = rng.randrange(4096, 50000)
+            os.ftruncate(fds[1], size)
+            os.pwrite(fds[0], b"x" * rng.choice([1, 4096]), 0)
+            self.assertEqual(len(os.pread(fds[0], size + 100, 0)), size, f"round {turn}")
+
+    def appends_after_fcntl(self, flags, lengths):
+        """fdopen(3) and make set O_APPEND on an open descriptor. Only some rounds read, which refreshes the kernel's size."""
+        rng = random.Random(SEED)
+        fds = [os.open(self.at(mount, "f"), os.O_RDWR | os.O_CREAT | flags) for mount in range(2)]
+        for fd in fds:
+            self.addCleanup(os.close, fd)
+            fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_APPEND)
+        expected = b""
+        for turn in range(1, 121):
+            if turn % 25 == 0:
+                expected = expected[:rng.choice(lengths)]
+                os.ftruncate(rng.choice(fds), len(expected))
+            data = rng.randbytes(rng.choice(lengths))
+            mount = rng.randrange(2)
+            self.assertEqual(os.write(fds[mount], data), len(data))
+            expected += data
+            if turn % 4 == 0:
+                for reader in (mount, 1 - mount):
+                    self.assertTrue(os.pread(fds[reader], len(expected) + 4096, 0) == expected, f"round {turn}")
+
+    def test_appends_after_fcntl_overwrite_nothing(self):
+        self.appends_after_fcntl(0, [1, 100, 4096, 5000, 20000])
+
+    def test_direct_appends_after_fcntl_overwrite_nothing(self):
+        self.appends_after_fcntl(os.O_DIRECT, [512, 4096, 20480])
+
     def fails_and_cuts_nothing(self, flags, write):
         """A write that goes beyond the size which the kernel knows, and fails; the other mount has made the file longer."""
         page = mmap.mmap(-1, 4096)

@@ -202,6 +202,23 @@ impl MountState {
         }
     }
 
+    /// Call before the reply to an append that the kernel has cached at `assumed`, while the file ended at
+    /// `offset`. No program has read those bytes yet, because the kernel raises its size after the reply.
+    pub(super) async fn invalidate_misplaced_append(
+        self: &Arc<Self>,
+        ino: InodeNo,
+        id: u64,
+        assumed: &Range<u64>,
+        offset: u64,
+    ) {
+        let Ok(node) = self.inodes.node(ino) else { return };
+        self.invalidate_written_pages(ino, id, assumed).await;
+
+        // The page with the former end has zeroes behind it.
+        let from_former_end = offset / page_size()..all_pages().end;
+        self.invalidate_page_range(ino, node, &from_former_end).await;
+    }
+
     /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it
     /// did. Only trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request
     /// ends.

@@ -64,7 +64,7 @@ impl MountState {
             thread: request.pid(),
             start: to.offset,
             length: u32::try_from(length).expect("a write is below 16 MiB"),
-            appends: file.is_direct() && to.open_flags & libc::O_APPEND != 0,
+            appends: to.appends(),
         };
 
         let direct = self.direct_file(&file)?;

@@ -30,6 +30,14 @@ pub struct WriteTo {
     pub open_flags: i32,
 }
 
+impl WriteTo {
+    /// Whether the descriptor has O_APPEND now, from open(2) or fcntl(2). The kernel's offset is then only
+    /// its cached size.
+    pub fn appends(self) -> bool {
+        self.open_flags & libc::O_APPEND != 0 && !self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+    }
+}
+
 impl MountState {
     /// Buffers a write at once if the buffer has space; otherwise continues on the runtime.
     pub fn write(self: &Arc<Self>, request: &Request, to: WriteTo, data: &[u8], reply: ReplyWrite) {
@@ -53,7 +61,7 @@ impl MountState {
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
 
         let earlier = if write_back { EarlierWrites::default() } else { self.writes_before(request, ino) };
-        if !direct && earlier.are_done() {
+        if !direct && !to.appends() && earlier.are_done() {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
             let privileges = ended_by(&|| caller.without_groups());
@@ -110,14 +118,18 @@ impl MountState {
         let waiting = (!direct && !has_lease).then(|| self.register_write(ino, id, &range));
 
         self.serve(request, reply, policy, move |fs, answer| async move {
-            let before = fs.client.lease_term(ino);
+            let mut term = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
+            let mut offset = to.offset;
             let write = async {
                 earlier.wait().await;
                 if direct {
                     fs.write_directly(&file, to, &data, &privileges).await
                 } else if write_back {
                     file.open.fence().cancel(pin!(fs.client.write_back(ino, to.offset, &data))).await
+                } else if to.appends() {
+                    offset = fs.client.append(&file.open, &data, &privileges).await?;
+                    Ok(())
                 } else {
                     fs.client.write(&file.open, to.offset, &data, &privileges).await
                 }
@@ -135,7 +147,19 @@ impl MountState {
                 done = write => done,
             };
 
-            if !direct && !write_back && fs.requests.written(ino, id) {
+            let is_cached = !direct && !write_back;
+            let is_overtaken = is_cached && fs.requests.written(ino, id);
+            // An invalidation after the reply would make the kernel discard the size that the program's next
+            // read requests.
+            let current = fs.client.lease_term(ino);
+            let has_new_lease = is_cached && done.is_ok() && current.is_some() && current != term;
+            if has_new_lease {
+                term = current;
+            }
+
+            if offset != to.offset {
+                fs.invalidate_misplaced_append(ino, id, &range, offset).await;
+            } else if is_overtaken || has_new_lease {
                 fs.invalidate_written_pages(ino, id, &range).await;
             }
             drop(waiting);
@@ -155,7 +179,7 @@ impl MountState {
             }
 
             if !direct {
-                fs.drop_pages_unless_leased(ino, before, range).await;
+                fs.drop_pages_unless_leased(ino, term, range).await;
             }
         });
     }
@@ -196,7 +220,7 @@ impl MountState {
             }
         }
 
-        if to.open_flags & libc::O_APPEND == 0 && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+        if !to.appends() && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
             return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
         }
         Ok(())
@@ -214,13 +238,13 @@ impl MountState {
         let ino = file.open.ino;
         self.prepare_uncached_write(file, to, privileges).await?;
 
-        let (offset, mut growth_guard) = if to.open_flags & libc::O_APPEND == 0 {
-            self.client.write(&file.open, to.offset, data, privileges).await?;
-            (to.offset, None)
-        } else {
+        let (offset, mut growth_guard) = if to.appends() {
             // A file that this mount does not read can report its size without waiting for the disks.
             let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
             self.client.append_marked(&file.open, data, privileges, mark).await?
+        } else {
+            self.client.write(&file.open, to.offset, data, privileges).await?;
+            (to.offset, None)
         };
 
         if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
@@ -243,10 +267,10 @@ impl MountState {
 
         if to.open_flags & libc::O_DSYNC != 0 {
             // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
-            if to.open_flags & libc::O_APPEND == 0 {
-                self.client.fsync(ino).await?;
-            } else {
+            if to.appends() {
                 self.client.sync_append(ino, offset, data).await?;
+            } else {
+                self.client.fsync(ino).await?;
             }
         }
         Ok(())
