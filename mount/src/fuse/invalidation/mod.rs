@@ -7,7 +7,7 @@
 //!   the inode yet; the notification is repeated until the kernel knows or has forgotten it.
 //! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached.
 //!   Both may be waiting for the client that is waiting for this lease. Such pages, which no program can read
-//!   before the reply, are skipped. A write invalidates its page after its reply. A skipped read restarts
+//!   before the reply, are skipped. A write invalidates its own pages. A skipped read restarts
 //!   under a new lease, so it returns no stale data.
 
 mod barrier;
@@ -39,6 +39,8 @@ const PAUSE: Duration = Duration::from_micros(200);
 pub const LISTING: Duration = Duration::from_millis(20);
 /// How long a thread that is to drop a page may take to begin.
 const SCHEDULING_WAIT: Duration = Duration::from_secs(5);
+/// How long that thread gets after it has begun, if `/proc` does not show whether it sleeps.
+const BLIND_WAIT: Duration = Duration::from_millis(20);
 
 /// Invalidates the kernel's caches at the client's request.
 pub struct Invalidator(pub Weak<MountState>);
@@ -237,7 +239,15 @@ impl MountState {
             if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {
                 return true;
             }
-            if procfs::in_call(thread.load(Ordering::Relaxed), &[libc::SYS_write]) == Some(true) {
+
+            let thread = thread.load(Ordering::Relaxed);
+            if thread == 0 {
+                continue;
+            }
+            let Some(call) = procfs::syscall(thread) else {
+                return tokio::time::timeout(BLIND_WAIT, dropping).await.is_ok();
+            };
+            if procfs::parse_in_call(&call, &[libc::SYS_write]) == Some(true) {
                 return false;
             }
         }

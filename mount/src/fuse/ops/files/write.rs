@@ -8,6 +8,7 @@ use crate::fuse::invalidation::refused_write::WrittenPages;
 use crate::fuse::ops::direct_io::failure::WriteReply;
 use crate::fuse::ops::direct_io::queue::EarlierWrites;
 use crate::fuse::state::MountState;
+use crate::kernel_cache::inflight_io::page_size;
 use bytes::Bytes;
 use dfs_client::Privileges;
 use dfs_client::leases::Term;
@@ -83,7 +84,6 @@ impl MountState {
                     }
 
                     let waiting = self.register_write(ino, id, &range);
-                    let term = self.client.lease_term(ino);
                     return self.serve(
                         request,
                         reply,
@@ -92,7 +92,6 @@ impl MountState {
                             fs.invalidate_written_pages(ino, id, &range).await;
                             drop(waiting);
                             answer.send(|reply| reply.written(written));
-                            fs.drop_pages_unless_leased(ino, term, range).await;
                         },
                     );
                 }
@@ -118,7 +117,7 @@ impl MountState {
         let waiting = (!direct && !has_lease).then(|| self.register_write(ino, id, &range));
 
         self.serve(request, reply, policy, move |fs, answer| async move {
-            let mut term = fs.client.lease_term(ino);
+            let term = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
             let mut offset = to.offset;
             let write = async {
@@ -148,20 +147,7 @@ impl MountState {
             };
 
             let is_cached = !direct && !write_back;
-            let is_overtaken = is_cached && fs.requests.written(ino, id);
-            // An invalidation after the reply would make the kernel discard the size that the program's next
-            // read requests.
-            let current = fs.client.lease_term(ino);
-            let has_new_lease = is_cached && done.is_ok() && current.is_some() && current != term;
-            if has_new_lease {
-                term = current;
-            }
-
-            if offset != to.offset {
-                fs.invalidate_misplaced_append(ino, id, &range, offset).await;
-            } else if is_overtaken || has_new_lease {
-                fs.invalidate_written_pages(ino, id, &range).await;
-            }
+            let is_invalidated = is_cached && fs.invalidate_before_reply(ino, id, &range, offset, term).await;
             drop(waiting);
             if ends_privileges {
                 fs.invalidate_privileges(ino);
@@ -178,18 +164,44 @@ impl MountState {
                 fs.drop_pages(node, 0, 0).await;
             }
 
-            if !direct {
-                fs.drop_pages_unless_leased(ino, term, range).await;
+            // A recall has skipped its pages. Around the written range, they may hold data that another
+            // client has changed since.
+            if !direct && !is_invalidated && !fs.lease_lasts(ino, term) {
+                fs.drop_pages_of(ino, range).await;
             }
         });
     }
 
-    /// Call after the reply to a write. If its lease has ended, the invalidation skipped its pages. Around
-    /// the written range they may hold data that another client has changed since.
-    async fn drop_pages_unless_leased(self: &Arc<Self>, ino: InodeNo, term: Option<Term>, range: Range<u64>) {
-        if term.is_none() || self.client.lease_term(ino) != term {
-            self.drop_pages_of(ino, range).await;
+    fn lease_lasts(&self, ino: InodeNo, term: Option<Term>) -> bool {
+        term.is_some() && self.client.lease_term(ino) == term
+    }
+
+    /// Invalidates the pages of a write if they may be wrong, and returns whether it did. After the reply,
+    /// that would make the kernel discard the size which the program's next read requests.
+    ///
+    /// The kernel has put the data at `assumed`, and the client at `offset`. `term` is from before the write.
+    async fn invalidate_before_reply(
+        self: &Arc<Self>,
+        ino: InodeNo,
+        id: u64,
+        assumed: &Range<u64>,
+        offset: u64,
+        term: Option<Term>,
+    ) -> bool {
+        let is_overtaken = self.requests.written(ino, id);
+        let may_be_stale = is_overtaken || !self.lease_lasts(ino, term);
+        // Only a read or a write of all of it makes a page valid.
+        let may_have_valid_page = || assumed.end - assumed.start >= page_size() || self.inodes.is_read(ino);
+
+        if offset != assumed.start && (may_be_stale || may_have_valid_page()) {
+            self.invalidate_misplaced_append(ino, id, assumed, offset).await;
+            return true;
         }
+
+        if may_be_stale {
+            self.invalidate_written_pages(ino, id, assumed).await;
+        }
+        may_be_stale
     }
 
     fn register_write(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
