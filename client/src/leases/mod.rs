@@ -14,6 +14,7 @@
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
 mod loss;
+mod pin;
 mod reader_slice;
 mod takeover;
 mod time_slice;
@@ -26,6 +27,7 @@ use dfs_proto::v1::LeaseKind;
 use dfs_proto::{InodeNo, limits};
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
+pub use pin::LeasePin;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -108,6 +110,8 @@ struct HeldLease {
     /// `deferred_recall`, with the kind to keep. Otherwise two clients would pass the lease back and forth
     /// forever.
     reserved: bool,
+    /// How many [`LeasePin`]s defer a recall in the same way.
+    pins: u16,
     deferred_recall: Option<Option<Kind>>,
     /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
@@ -135,6 +139,7 @@ impl HeldLease {
             term,
             version: 0,
             reserved: false,
+            pins: 0,
             deferred_recall: None,
             slice: None,
             resized: 0,
@@ -184,7 +189,7 @@ pub struct Leases {
     lost_count: AtomicUsize,
     /// Those of `lost` whose data was written under a lock that is lost too. It is locked after `lost`.
     lost_with_lock: Mutex<HashSet<InodeNo>>,
-    /// A reserved lease was used.
+    /// A reserved lease was used, or a pin has ended.
     used: Notify,
     pub(crate) window: window::Window,
 }
@@ -554,6 +559,8 @@ impl Leases {
         };
 
         let _in_time = tokio::time::timeout(limits.length, slice).await;
+        self.wait_for_pins(ino).await;
+
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
         if let Some(keep) = held.deferred_recall.take() {
@@ -583,7 +590,7 @@ impl Leases {
         };
         match held.returning_to.or(held.deferred_recall) {
             Some(returning_to) if returning_to <= keep => Err(None),
-            _ if held.reserved || is_in_time_slice(held) => {
+            _ if held.reserved || held.pins > 0 || is_in_time_slice(held) => {
                 held.deferred_recall = Some(keep);
                 Ok(held.kind)
             }

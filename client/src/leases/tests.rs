@@ -177,3 +177,25 @@ fn what_is_held_is_asserted_and_the_least_used_is_given_back() {
     assert_eq!(leases.shed(1), [(ino(3), Kind::Read)]);
     assert!(leases.shed(10).is_empty(), "both are being given up");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recall_waits_for_the_last_pin_but_not_forever() {
+    let (leases, _) = leases();
+    let moment = Duration::from_millis(100);
+    for is_dropped in [true, false] {
+        leases.granted(INO, Kind::Read, 1, SEEN);
+        let mut pins = vec![leases.pin(INO), leases.pin(INO)];
+        assert_eq!(leases.recalled(INO, 1, None), Ok(Kind::Read));
+
+        let mut departure = std::pin::pin!(leases.depart(INO));
+        pins.pop();
+        assert!(tokio::time::timeout(moment, &mut departure).await.is_err());
+        assert!(leases.term(INO).is_some());
+
+        pins.retain(|_| !is_dropped);
+        let limit = if is_dropped { moment } else { 5 * moment };
+        assert_eq!(tokio::time::timeout(limit, departure).await, Ok(Some(Kind::Read)));
+        assert!(leases.term(INO).is_none() && leases.pin(INO).is_none());
+        assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
+    }
+}

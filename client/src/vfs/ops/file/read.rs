@@ -2,7 +2,7 @@
 
 use crate::data::DataResult;
 use crate::data::read::ANY_VERSION;
-use crate::leases::LeaseTerm;
+use crate::leases::{LeasePin, LeaseTerm};
 use crate::vfs::{Client, OpenFile};
 use bytes::Bytes;
 use dfs_proto::v1::ErrorCode;
@@ -74,6 +74,12 @@ impl Client {
     /// is available now.
     pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.take_read_lease(ino).await
+    }
+
+    /// Defers the recall of an inode's lease. None: there is no lease, or its return has begun.
+    #[must_use]
+    pub fn pin_lease(&self, ino: InodeNo) -> Option<LeasePin<'_>> {
+        self.inner.session.leases().pin(ino)
     }
 
     /// The caller has cached what it read under a lease, so the lease may now be recalled.

@@ -1,0 +1,53 @@
+//! Pins: a caller defers a lease's recall for a step that must not begin again.
+
+use super::{LeaseTerm, Leases};
+use dfs_proto::InodeNo;
+use std::time::Duration;
+
+/// The longest that a recall waits for pins.
+const PIN_WAIT: Duration = Duration::from_millis(500);
+
+/// Defers the recall of a lease until it is dropped, for at most half a second. The lease can still expire.
+#[must_use]
+pub struct LeasePin<'a> {
+    leases: &'a Leases,
+    ino: InodeNo,
+    term: LeaseTerm,
+}
+
+impl Drop for LeasePin<'_> {
+    fn drop(&mut self) {
+        let mut shard = self.leases.shard(self.ino);
+        if let Some(held) = shard.peek_mut(&self.ino).filter(|held| held.term == self.term) {
+            held.pins = held.pins.saturating_sub(1);
+            self.leases.used.notify_waiters();
+        }
+    }
+}
+
+impl Leases {
+    /// None: there is no lease, or its return has begun.
+    pub(crate) fn pin(&self, ino: InodeNo) -> Option<LeasePin<'_>> {
+        let mut shard = self.shard(ino);
+        let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
+        held.pins = held.pins.checked_add(1)?;
+        Some(LeasePin { leases: self, ino, term: held.term })
+    }
+
+    pub(super) async fn wait_for_pins(&self, ino: InodeNo) {
+        let is_pinned = || {
+            let shard = self.shard(ino);
+            shard.peek(&ino).is_some_and(|held| held.pins > 0 && held.deferred_recall.is_some())
+        };
+        let unpinned = async {
+            loop {
+                let changed = self.used.notified();
+                if !is_pinned() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let _in_time = tokio::time::timeout(PIN_WAIT, unpinned).await;
+    }
+}
