@@ -36,11 +36,10 @@ pub fn needs_count(chunk: &ChunkState) -> bool {
 }
 
 /// Whether an open chunk is worth sealing for its dead bytes. A mount may otherwise keep it for a long time.
+/// `counts`: the feature level allows freeing bytes inside extents.
 #[must_use]
-pub fn needs_seal(chunk: &ChunkState, writes_wait: bool) -> bool {
-    // Below level 7 nothing is known of the bytes inside extents.
-    let notes_cuts = chunk.counted_cut_bytes.is_some() || chunk.cut_bytes > 0;
-    let dead = if notes_cuts { dead_at_most(chunk) } else { chunk.committed.saturating_sub(chunk.live) };
+pub fn needs_seal(chunk: &ChunkState, writes_wait: bool, counts: bool) -> bool {
+    let dead = if counts { dead_at_most(chunk) } else { chunk.committed.saturating_sub(chunk.live) };
     chunk.phase() == Phase::Open && dead >= OPEN_DEAD_MIN && (writes_wait || 2 * dead > chunk.committed)
 }
 
@@ -159,12 +158,15 @@ mod tests {
 
     #[test]
     fn an_open_chunk_is_sealed_if_it_is_mostly_dead_or_writes_wait() {
-        assert!(needs_seal(&chunk(Phase::Open, 64 * MIB, 33 * MIB), false));
-        assert!(needs_seal(&chunk(Phase::Open, 0, 0), false));
+        assert!(needs_seal(&chunk(Phase::Open, 64 * MIB, 33 * MIB), false, true));
+        assert!(needs_seal(&chunk(Phase::Open, 0, 0), false, true));
 
         let dense = chunk(Phase::Open, 60 * MIB, 0);
-        assert!(!needs_seal(&dense, false) && needs_seal(&dense, true));
-        assert!(!needs_seal(&ChunkState { counted_cut_bytes: None, ..dense }, false));
+        assert!(!needs_seal(&dense, false, true) && needs_seal(&dense, true, true));
+
+        let from_level_6 = ChunkState { counted_cut_bytes: None, ..dense };
+        assert!(!needs_seal(&from_level_6, false, false));
+        assert!(needs_seal(&from_level_6, false, true), "its earlier cuts are unknown");
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl CutChunks {
         let writes_wait = manager.space.is_exhausted(now);
         let counts = counts_dead_bytes(manager);
         for chunk in page {
-            if plan::needs_seal(chunk, writes_wait) || (counts && plan::needs_count(chunk)) {
+            if plan::needs_seal(chunk, writes_wait, counts) || (counts && plan::needs_count(chunk)) {
                 self.0.lock().note(chunk, now);
             }
         }
@@ -72,15 +72,13 @@ impl PeriodicJob for DeadByteCounter {
         let usual = if writes_wait { Duration::ZERO } else { manager.leader.master.settings.compact_after };
         let after = manager.rewrites.required_idle_time(now, usual);
 
+        let counts = counts_dead_bytes(manager);
         let due = self.queue.0.lock().take_due(now, after, CHUNKS_PER_PASS);
         for id in &due {
             let Some(chunk) = state::chunk_state(&*manager.kv(), *id)? else { continue };
-            if plan::needs_seal(&chunk, writes_wait) {
+            if plan::needs_seal(&chunk, writes_wait, counts) {
                 SEALED.add(seal_if_safe(manager, &chunk).into());
-            } else if plan::needs_count(&chunk)
-                && counts_dead_bytes(manager)
-                && !manager.rewrites.is_busy(*id)
-            {
+            } else if plan::needs_count(&chunk) && counts && !manager.rewrites.is_busy(*id) {
                 count(manager, &chunk).await?;
                 COUNTED.add(1);
             }

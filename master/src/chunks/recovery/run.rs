@@ -205,7 +205,7 @@ impl SpaceRecovery {
                         *survey.idle_bytes.entry(node).or_default() += bytes;
                     }
                 } else if !copy_frees_nothing && !self.failed.contains_key(&id) {
-                    let is_uncounted = needs_seal(chunk, true) || (counts && needs_count(chunk));
+                    let is_uncounted = needs_seal(chunk, true, counts) || (counts && needs_count(chunk));
                     if is_uncounted && source_of(manager, chunk).is_on_low_daemon(rooms) {
                         survey.uncounted_bytes += dead_at_most(chunk);
                     }
