@@ -161,18 +161,21 @@ impl MountState {
     /// times.
     pub fn record_entry_reply(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
         self.record_size_recipient(thread, attr);
+        self.record_size(thread, attr, attr_ttl);
         self.inodes.record_entry(attr, name_ttl, attr_ttl);
     }
 
     /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
     pub fn record_attr_reply(&self, thread: u32, attr: &Attr, ttl: Duration) {
         self.record_size_recipient(thread, attr);
+        self.record_size(thread, attr, ttl);
         self.inodes.record_attr(attr, ttl);
     }
 
     /// Records that a thread is about to receive attributes that the kernel must not cache.
     pub fn record_uncached_attr_reply(&self, thread: u32, attr: &Attr) {
         self.record_size_recipient(thread, attr);
+        self.record_size(thread, attr, Duration::ZERO);
         self.inodes.attr_shown(attr);
     }
 

@@ -56,7 +56,7 @@ impl Filesystem for Dfs {
         if handle.is_some_and(|handle| self.0.is_fenced(handle)) {
             return reply.error(Errno::EIO);
         }
-        self.serve_getattr(request, node, reply);
+        self.serve_getattr(request, node, handle, reply);
     }
 
     fn statx(
@@ -69,7 +69,7 @@ impl Filesystem for Dfs {
         reply: ReplyStatx,
     ) {
         let _callback = self.begin(request, "statx");
-        self.serve_getattr(request, node, reply);
+        self.serve_getattr(request, node, None, reply);
     }
 
     fn setattr(
@@ -372,6 +372,9 @@ impl Filesystem for Dfs {
         self.0.size_recipients.saw_request(request.pid());
         // It grows, perhaps.
         self.0.inodes.attr_dropped(self.inode(node));
+        self.0
+            .inodes
+            .kernel_size(self.inode(node), |size| size.include(offset.saturating_add(data.len() as u64)));
         let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
 
         let queued = self.0.queue_write(request, to, data.len());

@@ -6,6 +6,7 @@
 use super::aliases::AliasTable;
 use super::names::{NameReply, NameTable};
 use super::node_ids::NodeIds;
+use super::size::KernelSize;
 use crate::id_map::IdMap;
 use bytes::Bytes;
 use dfs_client::leases::Term;
@@ -61,6 +62,7 @@ struct InodeEntry {
     owner: Option<(u32, u32)>,
     /// The size last reported to the kernel.
     size: u64,
+    kernel_size: KernelSize,
     /// The threads that received the attributes since their last local change.
     recipients: AttrRecipients,
     /// When the last of them was, in milliseconds since the mount.
@@ -221,7 +223,11 @@ impl InodeTable {
         if self.is_incomplete.load(Ordering::Relaxed) {
             let cached =
                 InodeEntry { has_pages: true, reads_pages: true, has_attr: true, ..InodeEntry::default() };
-            self.shard(ino).entry(ino).or_insert(InodeEntry { lookups: 1, ..cached });
+            self.shard(ino).entry(ino).or_insert(InodeEntry {
+                lookups: 1,
+                kernel_size: KernelSize::inherited(u64::MAX),
+                ..cached
+            });
         }
     }
 
@@ -295,6 +301,17 @@ impl InodeTable {
     #[must_use]
     pub fn reported_size(&self, ino: InodeNo) -> Option<u64> {
         self.shard(ino).get(&ino).map(|known| known.size)
+    }
+
+    /// Reads or updates the bounds on the kernel's size. An unknown inode gives the default result.
+    pub fn kernel_size<T: Default>(&self, ino: InodeNo, with: impl FnOnce(&mut KernelSize) -> T) -> T {
+        self.shard(ino).get_mut(&ino).map(|known| with(&mut known.kernel_size)).unwrap_or_default()
+    }
+
+    /// Whether this size was reported last, and no lease of the file has ended just now.
+    #[must_use]
+    pub fn has_settled_at(&self, ino: InodeNo, size: u64) -> bool {
+        self.shard(ino).get(&ino).is_some_and(|known| known.size == size && known.rights <= self.now())
     }
 
     /// Whether the kernel has ever been shown this file with set-user-id or set-group-id.
@@ -474,6 +491,7 @@ impl InodeTable {
                 has_attr: is_dir,
                 gives_rights,
                 size,
+                kernel_size: KernelSize::inherited(size),
                 rights,
                 owner: owner.map(|(uid, is_settled)| (uid, if is_settled { 0 } else { soon })),
                 ..InodeEntry::default()

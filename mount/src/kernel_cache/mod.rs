@@ -10,4 +10,5 @@ pub mod inodes;
 pub mod names;
 pub mod node_ids;
 pub mod notify;
+pub mod size;
 pub mod walks;

@@ -15,6 +15,7 @@ mod names;
 pub mod refused_write;
 pub mod relocation;
 pub mod shared_dirs;
+mod size;
 mod syscall;
 
 pub use names::LeasedName;
@@ -22,7 +23,9 @@ pub use names::LeasedName;
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::{all_pages, page_size, without};
 use crate::kernel_cache::notify::NotifyOutcome;
+use crate::kernel_cache::size::KernelSize;
 use crate::procfs;
+use dfs_client::leases::Term;
 use dfs_proto::{InodeNo, acl};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -64,6 +67,7 @@ impl MountState {
         let began = Instant::now();
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
+        self.inodes.kernel_size(ino, KernelSize::mark_stale);
 
         let invalidate_attr = || {
             let _barrier = known.is_dir.then(|| self.lock_barrier());
@@ -92,6 +96,10 @@ impl MountState {
             self.requests.pages_dropped(ino);
             self.invalidate_pages(ino, node).await;
         }
+    }
+
+    pub(super) fn lease_lasts(&self, ino: InodeNo, term: Option<Term>) -> bool {
+        term.is_some() && self.client.lease_term(ino) == term
     }
 
     /// Invalidates an inode's attributes after a change that the kernel does not know of.
@@ -222,21 +230,26 @@ impl MountState {
     }
 
     /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it
-    /// did. Only trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request
-    /// ends.
+    /// did.
     async fn drop_unless_held(self: &Arc<Self>, node: fuser::INodeNo, offset: u64) -> bool {
+        self.notify_until_blocked(move |fs| fs.drop_now(node, offset, page_size())).await
+    }
+
+    /// Sends a notification from another thread. False: it waits for a page. Only trying reveals the lock:
+    /// the thread then sleeps harmlessly in the kernel until the request that holds it ends.
+    async fn notify_until_blocked(self: &Arc<Self>, notify: impl FnOnce(&Self) + Send + 'static) -> bool {
         let fs = Arc::clone(self);
         let thread = Arc::new(AtomicU32::new(0));
         let own = Arc::clone(&thread);
-        let mut dropping = tokio::task::spawn_blocking(move || {
+        let mut sending = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);
-            fs.drop_now(node, offset, page_size());
+            notify(&fs);
         });
         let began = Instant::now();
 
         // A thread that is neither asleep nor done is waiting for a CPU.
         while began.elapsed() < SCHEDULING_WAIT {
-            if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {
+            if tokio::time::timeout(PAUSE, &mut sending).await.is_ok() {
                 return true;
             }
 
@@ -245,9 +258,9 @@ impl MountState {
                 continue;
             }
             let Some(call) = procfs::syscall(thread) else {
-                return tokio::time::timeout(BLIND_WAIT, dropping).await.is_ok();
+                return tokio::time::timeout(BLIND_WAIT, sending).await.is_ok();
             };
-            if procfs::parse_in_call(&call, &[libc::SYS_write]) == Some(true) {
+            if procfs::parse_in_call(&call, &[libc::SYS_write, libc::SYS_writev]) == Some(true) {
                 return false;
             }
         }

@@ -4,13 +4,20 @@ use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::reply::AttrReply;
-use crate::fuse::state::Dfs;
+use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::walks::ANONYMOUS_DELAY;
-use fuser::Request;
+use fuser::{FileHandle, Request};
 use std::time::Duration;
 
 impl Dfs {
-    pub fn serve_getattr(&self, request: &Request, node: fuser::INodeNo, reply: impl AttrReply) {
+    /// `handle`: the descriptor of a read or a seek that needs the size.
+    pub fn serve_getattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: Option<FileHandle>,
+        reply: impl AttrReply,
+    ) {
         let ino = self.inode(node);
         let fs = &self.0;
         fs.inodes.attr_asked(ino, request.pid());
@@ -18,11 +25,13 @@ impl Dfs {
         let refused_at = fs.walks.begin_getattr(request.pid(), ino);
         let relocation = fs.reach(request.pid(), ino);
         let is_retry = refused_at.is_some() || relocation.is_some();
+        let needs_size = move |fs: &MountState| handle.is_some() && fs.is_size_stale(ino);
 
         // The kernel asks for the directory's before almost every change in it.
         if !is_retry
             && !fs.has_barrier(ino)
             && !fs.needs_refresh(ino)
+            && !needs_size(fs)
             && let Some((attr, left)) =
                 fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.is_size_unsettled(attr))
             && let Ok(shown) = fs.kernel_attr(&attr)
@@ -65,6 +74,12 @@ impl Dfs {
                 && fs.needs_refresh(ino)
             {
                 Box::pin(fs.refresh_before_reply(caller.thread, attr)).await;
+            }
+
+            if let Ok(attr) = &attr
+                && needs_size(&fs)
+            {
+                Box::pin(fs.correct_size(attr)).await;
             }
 
             match attr.inspect(|attr| fs.record_if_shared(attr)) {

@@ -85,6 +85,10 @@ impl MountState {
             self.write_back_mapped_pages(InodeNo(change.ino)).await;
         }
 
+        if change.size.is_some() {
+            self.wait_for_size_helper(InodeNo(change.ino)).await;
+        }
+
         if let Some(privileged) = self.detect_copy_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
@@ -97,6 +101,10 @@ impl MountState {
             }
             Ok(attr) if change.uid.is_some() => {
                 self.inodes.chowned(&attr);
+                Ok(attr)
+            }
+            Ok(attr) if change.size.is_some() => {
+                self.inodes.kernel_size(InodeNo(attr.ino), |size| size.truncated(attr.size));
                 Ok(attr)
             }
             done => done,

@@ -13,17 +13,12 @@
 
 use super::table::{DirectFile, StoredAttr};
 use crate::fuse::state::MountState;
-use crate::kernel_cache::node_ids::InodeHandle;
 use crate::procfs::{self, ThreadActivity};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a request waits for the helper. Its caller may hold a lock that the helper needs.
-const HELPER_WAIT: Duration = Duration::from_secs(10);
-/// The kernel raises the size first, and may then wait for a page that a request keeps locked.
-const RAISE_WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(1);
 
 impl DirectFile {
@@ -60,6 +55,7 @@ impl MountState {
         }
 
         self.refresh(&direct, attr).await;
+        // This works even if the helper has failed.
         self.raise_size(attr).await;
     }
 
@@ -104,13 +100,6 @@ impl MountState {
     }
 
     async fn stat_in_helper(&self, direct: &DirectFile, attr: &Attr) {
-        let ino = InodeNo(attr.ino);
-        let Ok(node) = self.inodes.node(ino) else { return };
-        let Some((resolver, device)) = self.relocations.resolver.get().zip(self.mounts.device()) else {
-            return;
-        };
-        let handle = InodeHandle { device, node: node.0, generation: self.inodes.ids.generation(attr) };
-        let path = self.inodes.aliases.path(self.inodes.root(), ino);
         *direct.helper.lock() = None;
 
         // During a takeover, no thread reads the helper's requests.
@@ -120,38 +109,9 @@ impl MountState {
             }
         };
         tokio::select! {
-            biased;
-            () = cannot_end => {}
-            result = resolver.stat(handle, path.as_deref(), HELPER_WAIT) => match result {
-                Ok(()) => {}
-                Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-                    tracing::warn!(%ino, "the refresh of the kernel's attributes timed out");
-                }
-                Err(error) => tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes"),
-            }
-        }
-    }
-
-    /// A notification raises the size even if the helper has failed.
-    async fn raise_size(self: &Arc<Self>, attr: &Attr) {
-        let ino = InodeNo(attr.ino);
-        // It may have been truncated while the helper ran.
-        let size = self.client.attr_at_once(ino).map_or(attr.size, |(now, _)| now.size.min(attr.size));
-        let Ok(node) = self.inodes.node(ino) else { return };
-
-        let fs = Arc::clone(self);
-        let raise = tokio::task::spawn_blocking(move || {
-            if let Some(Err(error)) = fs.kernel.get().map(|kernel| kernel.raise_size(node, size)) {
-                tracing::debug!(%ino, %error, "the kernel's size was not raised");
-            }
-        });
-        let _in_time = tokio::time::timeout(RAISE_WAIT, raise).await;
-
-        // It was truncated meanwhile. The next read of the last page shows the kernel the end.
-        if let Some((now, _)) = self.client.attr_at_once(ino)
-            && now.size < size
-        {
-            self.drop_pages_of(ino, now.size..size).await;
+                    biased;
+                    () = cannot_end => {}
+                    _is_stored = self.force_stat(attr) => {}
         }
     }
 }

@@ -86,7 +86,7 @@ impl MountState {
             .then(|| file.direct.get_or_init(|| self.direct_files.get_or_insert(file.open.ino)))
     }
 
-    pub(in crate::fuse::ops) async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
+    pub(in crate::fuse) async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
         if let Ok(node) = self.inodes.node(ino) {
             self.requests.pages_dropped(ino);
             self.drop_pages(node, range.start, range.end.saturating_sub(range.start).max(1)).await;
@@ -114,6 +114,11 @@ impl MountState {
         let keep = has(libc::FALLOC_FL_KEEP_SIZE);
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
         let cred = caller.cred(self);
+        if !keep {
+            self.wait_for_size_helper(file.open.ino).await;
+            self.inodes.kernel_size(file.open.ino, |size| size.include(offset.saturating_add(length)));
+        }
+
         let allocate = pin!(self.client.fallocate(&cred, &file.open, offset, length, keep, punch, zero));
         let done = file.open.fence().guard(allocate).await;
         self.crash.changed(file.open.ino);
@@ -193,7 +198,10 @@ impl MountState {
             if ends_privileges {
                 self.invalidate_privileges(target.open.ino);
             }
-            Ok(u32::try_from(copied?).expect("not more than was asked for"))
+
+            let copied = copied?;
+            self.inodes.kernel_size(target.open.ino, |size| size.include(to.1.saturating_add(copied)));
+            Ok(u32::try_from(copied).expect("not more than was asked for"))
         };
         answer.send_result(copied.await, ReplyWrite::written);
     }

@@ -57,6 +57,9 @@ impl MountState {
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
         match self.open_unless_fenced(caller, &cred, ino, wanted).await {
             Ok(open) => {
+                if flags & libc::O_TRUNC != 0 {
+                    self.inodes.kernel_size(ino, |size| size.truncated(0));
+                }
                 if ends_privileges {
                     self.invalidate_privileges(ino);
                 }

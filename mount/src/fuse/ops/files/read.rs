@@ -43,22 +43,36 @@ impl MountState {
         let id = waiting.id;
         let offset = range.start;
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-        for _ in 0..READ_ATTEMPTS {
+        for attempt in 0..READ_ATTEMPTS {
             let term = self.client.read_lease(ino).await;
+            // Or a busy writer could make each attempt fail.
+            let _pin = (attempt > 0).then(|| self.client.pin_lease(ino));
             let read = self.client.read(&file.open, offset, length).await;
-            let lasts = || term.is_some() && self.client.lease_term(ino) == term;
-            let stays = self.requests.end_read_if(ino, id, lasts);
+            let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
+            let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
+            let _pin = shrunk.as_ref().map(|_| self.client.pin_lease(ino));
+
+            let stays = self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term));
             self.client.has_read(ino);
 
-            let shows_end = stays && read.as_ref().is_ok_and(|bytes| bytes.len() < length);
+            let shows_end = stays && is_short;
             if shows_end && self.needs_refresh(ino) && !Box::pin(self.refresh_before_end(ino)).await {
                 self.requests.begin_read(ino, id, range.clone());
                 continue;
             }
-            if stays || read.is_err() {
-                drop(waiting);
-                return answer.send_result(read, |reply, bytes| reply.data(&bytes));
+            if !stays && read.is_ok() {
+                continue;
             }
+
+            let reply = || answer.send_result(read, |reply, bytes| reply.data(&bytes));
+            let Some(attr) = shrunk else {
+                drop(waiting);
+                return reply();
+            };
+            if Box::pin(self.lower_size(&attr, term, reply)).await {
+                return;
+            }
+            self.requests.begin_read(ino, id, range.clone());
         }
 
         let read = self.client.read(&file.open, offset, length).await;

@@ -62,7 +62,8 @@ impl MountState {
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
 
         let earlier = if write_back { EarlierWrites::default() } else { self.writes_before(request, ino) };
-        if !direct && !to.appends() && earlier.are_done() {
+        let follows_helper = !write_back && self.is_helper_truncating(ino);
+        if !direct && !to.appends() && earlier.are_done() && !follows_helper {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
             let privileges = ended_by(&|| caller.without_groups());
@@ -120,8 +121,16 @@ impl MountState {
             let term = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
             let mut offset = to.offset;
+            // A larger size would show the pages that an append has filled at the wrong place.
+            let fills_pages = !direct && to.appends() && fs.may_have_valid_page(ino, &range);
+            let growth = fills_pages.then(|| GrowthGuard::new(&fs, ino));
+
             let write = async {
                 earlier.wait().await;
+                if follows_helper {
+                    fs.wait_for_size_helper(ino).await;
+                }
+
                 if direct {
                     fs.write_directly(&file, to, &data, &privileges).await
                 } else if write_back {
@@ -149,6 +158,7 @@ impl MountState {
             let is_cached = !direct && !write_back;
             let is_invalidated = is_cached && fs.invalidate_before_reply(ino, id, &range, offset, term).await;
             drop(waiting);
+            drop(growth);
             if ends_privileges {
                 fs.invalidate_privileges(ino);
             }
@@ -172,8 +182,9 @@ impl MountState {
         });
     }
 
-    fn lease_lasts(&self, ino: InodeNo, term: Option<Term>) -> bool {
-        term.is_some() && self.client.lease_term(ino) == term
+    /// Only a read or a write of all of it makes a page valid.
+    fn may_have_valid_page(&self, ino: InodeNo, written: &Range<u64>) -> bool {
+        written.end - written.start >= page_size() || self.inodes.is_read(ino)
     }
 
     /// Invalidates the pages of a write if they may be wrong, and returns whether it did. After the reply,
@@ -190,10 +201,8 @@ impl MountState {
     ) -> bool {
         let is_overtaken = self.requests.written(ino, id);
         let may_be_stale = is_overtaken || !self.lease_lasts(ino, term);
-        // Only a read or a write of all of it makes a page valid.
-        let may_have_valid_page = || assumed.end - assumed.start >= page_size() || self.inodes.is_read(ino);
 
-        if offset != assumed.start && (may_be_stale || may_have_valid_page()) {
+        if offset != assumed.start && (may_be_stale || self.may_have_valid_page(ino, assumed)) {
             self.invalidate_misplaced_append(ino, id, assumed, offset).await;
             return true;
         }

@@ -1,0 +1,105 @@
+"""Reads beside another mount that keeps changing the file's size."""
+
+import os
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness.basics import size
+from harness.loopback import Cluster
+
+ROUNDS = size(400, 60)
+# Between two rounds of the writer. Its time slice then ends, so that the lease changes hands often.
+PAUSE = 0.004
+LONGEST = 30000
+WRAPPERS = {
+    "root": [],
+    # Its helper must use a path.
+    "confined": ["setpriv", "--bounding-set=-dac_read_search"],
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(module_sandbox):
+    cluster = Cluster(module_sandbox, chunkds=1, settings={"replicas": 1}).up()
+    cluster.mount("writer")
+    return cluster
+
+
+@pytest.fixture(scope="module", params=WRAPPERS)
+def reader(cluster, request):
+    return cluster.mount(request.param, wrapper=WRAPPERS[request.param])
+
+
+@pytest.fixture
+def written(cluster, request):
+    path = cluster.place("writer") / request.node.name
+    path.write_bytes(b"y")
+    return path
+
+
+def repeat_beside(write, *calls):
+    """Repeats each call in a thread of its own, until `write` and all of them have had their rounds."""
+    counts = [0] * (1 + len(calls))
+    done = threading.Event()
+
+    def repeat(index, call):
+        try:
+            while min(counts) < ROUNDS and not done.is_set():
+                call()
+                counts[index] += 1
+                time.sleep(PAUSE if index == 0 else random.random() * PAUSE)
+        finally:
+            done.set()
+
+    with ThreadPoolExecutor(len(counts)) as pool:
+        list(pool.map(repeat, range(len(counts)), [write, *calls]))
+
+
+@pytest.mark.parametrize("beside", ["nothing", "a local writer"])
+def test_a_read_reaches_every_append_that_has_returned(reader, written, beside):
+    end = 1
+    with open(written, "ab", buffering=0) as log, open(reader / written.name, "r+b", buffering=0) as file:
+
+        def append():
+            nonlocal end
+            end += log.write(b"y" * 10)
+
+        def read():
+            known = end
+            if random.random() < 0.5:
+                assert os.pread(file.fileno(), 1, known - 1) == b"y"
+            else:
+                assert file.seek(0, os.SEEK_END) >= known
+
+        def overwrite():
+            os.pwrite(file.fileno(), b"y", 0)
+
+        repeat_beside(append, read, *([] if beside == "nothing" else [overwrite]))
+
+
+@pytest.mark.parametrize("readers", [1, 3])
+@pytest.mark.parametrize("how", ["by name", "all", "a part"])
+def test_a_file_that_is_being_rewritten_shows_no_zeroes(reader, written, how, readers):
+    path = reader / written.name
+
+    def rewrite():
+        written.write_bytes(b"y" * random.randrange(1, LONGEST))
+
+    def check(data):
+        assert data.count(0) == 0
+
+    if how == "by name":
+        repeat_beside(rewrite, *[lambda: check(path.read_bytes())] * readers)
+        return
+
+    with open(path, "rb") as file:
+
+        def read():
+            length, offset = (LONGEST, 0) if how == "all" else (1000, random.randrange(LONGEST // 2))
+            check(os.pread(file.fileno(), length, offset))
+
+        repeat_beside(rewrite, *[read] * readers)
