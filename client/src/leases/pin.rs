@@ -2,6 +2,7 @@
 
 use super::{LeaseTerm, Leases};
 use dfs_proto::InodeNo;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest that a recall waits for pins.
@@ -9,13 +10,13 @@ const PIN_WAIT: Duration = Duration::from_millis(500);
 
 /// Defers the recall of a lease until it is dropped, for at most half a second. The lease can still expire.
 #[must_use]
-pub struct LeasePin<'a> {
-    leases: &'a Leases,
+pub struct LeasePin {
+    leases: Arc<Leases>,
     ino: InodeNo,
     term: LeaseTerm,
 }
 
-impl Drop for LeasePin<'_> {
+impl Drop for LeasePin {
     fn drop(&mut self) {
         let mut shard = self.leases.shard(self.ino);
         if let Some(held) = shard.peek_mut(&self.ino).filter(|held| held.term == self.term) {
@@ -27,11 +28,11 @@ impl Drop for LeasePin<'_> {
 
 impl Leases {
     /// None: there is no lease, or its return has begun.
-    pub(crate) fn pin(&self, ino: InodeNo) -> Option<LeasePin<'_>> {
+    pub(crate) fn pin(self: &Arc<Self>, ino: InodeNo) -> Option<LeasePin> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
         held.pins = held.pins.checked_add(1)?;
-        Some(LeasePin { leases: self, ino, term: held.term })
+        Some(LeasePin { leases: Arc::clone(self), ino, term: held.term })
     }
 
     pub(super) async fn wait_for_pins(&self, ino: InodeNo) {

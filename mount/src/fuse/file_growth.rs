@@ -6,11 +6,13 @@
 //! * A thread that receives a new size zeroes the rest of the page at that size whenever it next runs, and
 //!   first waits for any read of that page (`fuse_change_attributes` in fs/fuse/inode.c). It would erase data
 //!   appended in the meantime. So an append waits for these *size recipients* and then invalidates the page.
+//!   A recall waits for them too.
 
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::page_size;
 use crate::procfs::{self, ThreadActivity};
-use dfs_proto::v1::Attr;
+use dfs_client::leases::LeasePin;
+use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
@@ -60,6 +62,26 @@ pub struct SettledSize {
 impl Drop for SettledSize {
     fn drop(&mut self) {
         self.fs.client.has_read(self.ino);
+    }
+}
+
+/// Keeps other clients from extending a file until the recipients of its size have zeroed the last page. It
+/// must live until the reply is sent, because a thread that still waits for its reply counts as done.
+pub struct RecipientPin {
+    fs: Arc<MountState>,
+    ino: InodeNo,
+    pin: Option<LeasePin>,
+}
+
+impl Drop for RecipientPin {
+    fn drop(&mut self) {
+        let fs = Arc::clone(&self.fs);
+        let ino = self.ino;
+        let pin = self.pin.take();
+        self.fs.runtime.spawn(async move {
+            fs.wait_for_size_recipients(ino).await;
+            drop(pin);
+        });
     }
 }
 
@@ -191,6 +213,20 @@ impl MountState {
         if thread != 0 && !attr.size.is_multiple_of(page_size()) && has_pages() && is_new() {
             self.size_recipients.add(ino, thread);
         }
+    }
+
+    /// Call before a GETATTR or a LOOKUP reports a size that another client may have changed.
+    pub fn pin_for_recipient(self: &Arc<Self>, thread: u32, attr: &Attr) -> Option<RecipientPin> {
+        let ino = InodeNo(attr.ino);
+        // A local writer would renew the pin with each new size.
+        let is_only_read = || self.client.is_open(ino) && !self.client.is_written(ino);
+        if thread == 0 || attr.kind() != Kind::File || !self.is_size_stale(ino) || !is_only_read() {
+            return None;
+        }
+
+        let pin = self.client.pin_lease(ino)?;
+        self.size_recipients.add(ino, thread);
+        Some(RecipientPin { fs: Arc::clone(self), ino, pin: Some(pin) })
     }
 
     /// Waits until the current recipients of a new size have zeroed the last page, for at most

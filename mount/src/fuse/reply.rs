@@ -131,18 +131,18 @@ impl Responder<ReplyXattr> {
 
 impl Responder<ReplyEntry> {
     /// Replies with an inode that was looked up or created. The kernel may cache it under `name`.
-    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, name: Option<LeasedName<'_>>) {
+    pub fn entry(&self, fs: &Arc<MountState>, found: FsResult<Attr>, name: Option<LeasedName<'_>>) {
         self.send_entry(fs, found, name, |attr| fs.ttl(attr));
     }
 
     /// Replies with an inode whose name and attributes must not be cached.
-    pub fn uncached_entry(&self, fs: &MountState, found: FsResult<Attr>, dir: InodeNo, name: &[u8]) {
+    pub fn uncached_entry(&self, fs: &Arc<MountState>, found: FsResult<Attr>, dir: InodeNo, name: &[u8]) {
         self.send_entry(fs, found, Some(LeasedName::uncached(dir, name)), |_| Duration::ZERO);
     }
 
     fn send_entry(
         &self,
-        fs: &MountState,
+        fs: &Arc<MountState>,
         found: FsResult<Attr>,
         name: Option<LeasedName<'_>>,
         attr_ttl: impl Fn(&Attr) -> Duration,
@@ -158,6 +158,7 @@ impl Responder<ReplyEntry> {
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
                 let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
+                let _pin = fs.pin_for_recipient(self.thread, &attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(fs.inodes.ids.generation(&attr));
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
@@ -191,20 +192,21 @@ impl AttrReply for ReplyStatx {
 
 impl<R: AttrReply> Responder<R> {
     /// Replies to a getattr or statx.
-    pub fn attr(&self, fs: &MountState, attr: &Attr) {
+    pub fn attr(&self, fs: &Arc<MountState>, attr: &Attr) {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
 
     /// Replies to a setattr. The kernel stores this reply without checking for newer ones, so it must not be
     /// cacheable.
-    pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
+    pub fn attr_set(&self, fs: &Arc<MountState>, attr: &Attr) {
         fs.crash.changed(InodeNo(attr.ino));
         self.attr_for(fs, attr, Duration::ZERO);
     }
 
-    fn attr_for(&self, fs: &MountState, attr: &Attr, ttl: Duration) {
+    fn attr_for(&self, fs: &Arc<MountState>, attr: &Attr, ttl: Duration) {
         match fs.kernel_attr(attr) {
             Ok(shown) => {
+                let _pin = fs.pin_for_recipient(self.thread, attr);
                 fs.record_attr_reply(self.thread, attr, ttl);
                 self.send(|reply| reply.send_attr(ttl, attr, shown));
             }

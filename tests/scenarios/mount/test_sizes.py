@@ -81,9 +81,8 @@ def test_a_read_reaches_every_append_that_has_returned(reader, written, beside):
         repeat_beside(append, read, *([] if beside == "nothing" else [overwrite]))
 
 
-@pytest.mark.parametrize("readers", [1, 3])
 @pytest.mark.parametrize("how", ["by name", "all", "a part"])
-def test_a_file_that_is_being_rewritten_shows_no_zeroes(reader, written, how, readers):
+def test_a_file_that_is_being_rewritten_shows_no_zeroes(reader, written, how):
     path = reader / written.name
 
     def rewrite():
@@ -93,7 +92,7 @@ def test_a_file_that_is_being_rewritten_shows_no_zeroes(reader, written, how, re
         assert data.count(0) == 0
 
     if how == "by name":
-        repeat_beside(rewrite, *[lambda: check(path.read_bytes())] * readers)
+        repeat_beside(rewrite, lambda: check(path.read_bytes()))
         return
 
     with open(path, "rb") as file:
@@ -102,4 +101,27 @@ def test_a_file_that_is_being_rewritten_shows_no_zeroes(reader, written, how, re
             length, offset = (LONGEST, 0) if how == "all" else (1000, random.randrange(LONGEST // 2))
             check(os.pread(file.fileno(), length, offset))
 
-        repeat_beside(rewrite, *[read] * readers)
+        repeat_beside(rewrite, read)
+
+
+def test_a_slow_stat_does_not_zero_what_others_read(reader, written):
+    """A thread that receives a size zeroes the rest of the last page whenever it next runs."""
+    path = reader / written.name
+
+    def rewrite():
+        written.write_bytes(b"y" * random.randrange(1, 8000))
+        time.sleep(3 * PAUSE * random.random())
+
+    with open(path, "rb") as file:
+
+        def stat():
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), 10)
+            os.fstat(file.fileno())
+
+        def read_start():
+            assert os.pread(file.fileno(), 1000, 0).count(0) == 0
+
+        def read_by_name():
+            assert path.read_bytes().count(0) == 0
+
+        repeat_beside(rewrite, stat, stat, read_start, read_by_name, read_by_name)

@@ -37,6 +37,7 @@ impl Dfs {
             && let Ok(shown) = fs.kernel_attr(&attr)
         {
             let ttl = if fs.is_cacheable(&attr) { left } else { Duration::ZERO };
+            let _pin = fs.pin_for_recipient(request.pid(), &attr);
             fs.record_attr_reply(request.pid(), &attr, ttl);
             METADATA_CACHE.count(true);
             return reply.send_attr(ttl, &attr, shown);

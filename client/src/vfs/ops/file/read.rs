@@ -78,7 +78,7 @@ impl Client {
 
     /// Defers the recall of an inode's lease. None: there is no lease, or its return has begun.
     #[must_use]
-    pub fn pin_lease(&self, ino: InodeNo) -> Option<LeasePin<'_>> {
+    pub fn pin_lease(&self, ino: InodeNo) -> Option<LeasePin> {
         self.inner.session.leases().pin(ino)
     }
 
