@@ -15,6 +15,8 @@ pytestmark = pytest.mark.needs("aws", "s3cmd", "rclone")
 @pytest.fixture(scope="module")
 def tree(site):
     tree = shutil.copytree(ROOT / size("master", "chunkfile"), site.work / "tree")
+    # The clients copy no empty directories, which a used checkout can have.
+    run("find", tree, "-type", "d", "-empty", "-delete")
     (tree / "a dir+é").mkdir()
     for name in ["with space", "a+b", "100%", "%41", "größe 日本語.txt", "q?&=#;'", HOSTILE]:
         (tree / "a dir+é" / name).write_text(name)
