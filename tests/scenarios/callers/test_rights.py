@@ -21,6 +21,24 @@ def file(directory):
     return file
 
 
+@pytest.mark.parametrize("change", ["chmod", "chown"])
+def test_an_xattr_is_readable_once_a_written_file_allows_it(file, change):
+    os.setxattr(file, "user.note", b"text")
+    with open(file, "r+b", buffering=0) as written:
+        os.fsync(written.fileno())
+        written.write(b"new")
+        if change == "chmod":
+            file.chmod(0o644)
+        else:
+            os.chown(file, USER, -1)
+
+        os.seteuid(USER)
+        try:
+            assert os.getxattr(written.fileno(), "user.note") == b"text"
+        finally:
+            os.seteuid(0)
+
+
 def test_capabilities_apply_without_ptrace(new_mount, file):
     _, top = new_mount(WITHOUT_PTRACE)
     capable = [*AS_USER, "--inh-caps=+dac_read_search,+chown", "--ambient-caps=+dac_read_search,+chown"]

@@ -34,6 +34,12 @@ impl Client {
         if self.lacks_xattr(ino, name) {
             return Err(ErrorCode::ErrorNoData.into());
         }
+
+        // The leader checks these against the mode and owner that it has.
+        if name.starts_with(b"user.") && self.inner.buffers_rights(ino) {
+            Box::pin(self.inner.settle_attrs(ino)).await?;
+        }
+
         let query = v1::GetXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
         match self.inner.master.query(cred, query::Op::GetXattr(query)).await? {
             answer::Body::Data(value) => Ok(value),
@@ -147,6 +153,12 @@ impl Client {
 }
 
 impl ClientState {
+    /// Whether a mode, owner or group waits for the commit of the file's data.
+    fn buffers_rights(&self, ino: InodeNo) -> bool {
+        let buffered = self.data.dirty(ino).and_then(|dirty| dirty.set);
+        buffered.is_some_and(|(set, _)| set.mode.or(set.uid).or(set.gid).is_some())
+    }
+
     /// Times affect no permission, and no crash shows the order of changes to a file without a name.
     fn buffers_only_unseen_times(&self, ino: InodeNo) -> bool {
         let Some((set, _)) = self.data.dirty(ino).and_then(|dirty| dirty.set) else { return false };
