@@ -200,6 +200,7 @@ impl<R: AttrReply> Responder<R> {
     /// cacheable.
     pub fn attr_set(&self, fs: &Arc<MountState>, attr: &Attr) {
         fs.crash.changed(InodeNo(attr.ino));
+        fs.inodes.kernel_size(InodeNo(attr.ino), |size| size.set_locally(attr));
         self.attr_for(fs, attr, Duration::ZERO);
     }
 

@@ -28,7 +28,7 @@ use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
@@ -118,6 +118,8 @@ pub struct MountState {
     pub direct_files: DirectFiles,
     /// Threads that may still zero the end of a file's last page.
     pub size_recipients: SizeRecipients,
+    /// How many helper processes are lowering a size.
+    pub size_helpers: AtomicUsize,
     /// The recent lookups of each thread, to detect rename races.
     pub walks: Walks,
     /// Which unlinks belong together, for the trash.
@@ -181,6 +183,7 @@ impl Dfs {
             arrivals: Arrivals::default(),
             direct_files: DirectFiles::default(),
             size_recipients: SizeRecipients::default(),
+            size_helpers: AtomicUsize::new(0),
             walks: Walks::default(),
             removals: RemovalTracker::default(),
             relocations: Relocations::default(),

@@ -143,6 +143,7 @@ pub struct SavedInode {
     pub is_dir: bool,
     pub has_pages: bool,
     pub gives_rights: bool,
+    /// The kernel's size is at most this.
     pub size: u64,
     /// As [`InodeTable::owner`].
     pub owner: Option<(u32, bool)>,
@@ -454,7 +455,8 @@ impl InodeTable {
         for shard in &self.shards {
             let shard = shard.lock();
             saved.extend(shard.iter().map(|(ino, known)| {
-                let InodeEntry { lookups, is_dir, has_pages, gives_rights, size, .. } = *known;
+                let InodeEntry { lookups, is_dir, has_pages, gives_rights, .. } = *known;
+                let size = known.size.max(known.kernel_size.largest());
                 let names = self.names_to_save(*ino, is_dir);
                 let owner = known.owner.map(|(uid, settled_at)| (uid, settled_at <= now));
                 SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, owner, names }

@@ -28,6 +28,10 @@ pub struct KernelSize {
     pub helper: Helper,
 }
 
+fn rights_of(attr: &Attr) -> [u32; 3] {
+    [attr.mode, attr.uid, attr.gid]
+}
+
 impl KernelSize {
     /// Of an inode from another dfs-mount process.
     #[must_use]
@@ -42,10 +46,26 @@ impl KernelSize {
 
     /// The kernel is about to receive these attributes.
     pub fn report(&mut self, attr: &Attr) {
-        let rights = [attr.mode, attr.uid, attr.gid];
+        let rights = rights_of(attr);
         let differ = self.rights.replace(rights).is_some_and(|before| before != rights);
         self.has_new_rights |= differ && self.may_be_smaller;
         self.include(attr.size);
+    }
+
+    /// A helper has run since these attributes were read.
+    pub fn stored_rights(&mut self, attr: &Attr) {
+        self.has_new_rights &= self.rights != Some(rights_of(attr));
+    }
+
+    /// The kernel stores the reply to a SETATTR unconditionally.
+    pub fn set_locally(&mut self, attr: &Attr) {
+        self.rights = Some(rights_of(attr));
+        self.has_new_rights = false;
+    }
+
+    #[must_use]
+    pub fn largest(&self) -> u64 {
+        self.largest
     }
 
     /// No lease covers the kernel's size.
@@ -140,5 +160,12 @@ mod tests {
         size.report(&with_mode(0o600));
         size.report(&with_mode(0o600));
         assert!(size.has_new_rights);
+
+        size.stored_rights(&with_mode(0o644));
+        assert!(size.has_new_rights, "that helper ran for an earlier mode");
+
+        size.set_locally(&with_mode(0o400));
+        size.report(&with_mode(0o400));
+        assert!(!size.has_new_rights);
     }
 }

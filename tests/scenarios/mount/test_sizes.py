@@ -1,5 +1,6 @@
 """Reads beside another mount that keeps changing the file's size."""
 
+import itertools
 import os
 import random
 import threading
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.basics import size
+from harness.basics import run, size, wait_for
 from harness.loopback import Cluster
 
 ROUNDS = size(400, 60)
@@ -125,3 +126,39 @@ def test_a_slow_stat_does_not_zero_what_others_read(reader, written):
             assert path.read_bytes().count(0) == 0
 
         repeat_beside(rewrite, stat, stat, read_start, read_by_name, read_by_name)
+
+
+def test_takeovers_show_no_zeroes(cluster, written):
+    top = cluster.mount("replaced")
+
+    def take_over():
+        for _ in range(size(40, 8)):
+            wait_for("a takeover", lambda: run("dfs-mount", "--takeover", top, check=False).returncode == 0)
+
+    def rewrite():
+        written.write_bytes(b"y" * random.randrange(1, LONGEST))
+
+    with open(top / written.name, "rb") as file, ThreadPoolExecutor(1) as pool:
+
+        def read():
+            assert os.pread(file.fileno(), LONGEST, 0).count(0) == 0
+            assert os.pread(file.fileno(), 1000, 0).count(0) == 0
+
+        takeovers = pool.submit(take_over)
+        while not takeovers.done():
+            repeat_beside(rewrite, read)
+        takeovers.result()
+
+
+def test_a_local_writer_does_not_hide_a_new_mode(reader, written):
+    """The writer does not extend the file, during which the kernel would store no attributes at all."""
+    path = reader / written.name
+    modes = itertools.cycle([0o755, 0o644])
+
+    def change_mode():
+        mode = next(modes)
+        written.chmod(mode)
+        assert os.access(path, os.X_OK) == (mode == 0o755)
+
+    with open(path, "r+b", buffering=0) as file:
+        repeat_beside(change_mode, lambda: os.pwrite(file.fileno(), b"y", 0))

@@ -101,9 +101,9 @@ impl MountState {
         if is_valid { ttl } else { Duration::ZERO }
     }
 
-    /// Whether stale names are left, whose leases may have been returned.
+    /// Whether stale names are left, whose leases may have been returned, or a stale size.
     pub fn is_invalidating(&self) -> bool {
-        self.inodes.names.any_stale()
+        self.has_size_helpers() || self.inodes.names.any_stale()
     }
 
     fn can_expire(&self) -> bool {

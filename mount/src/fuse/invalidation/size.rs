@@ -20,6 +20,7 @@ use futures::FutureExt;
 use futures::future::FusedFuture;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -46,13 +47,18 @@ impl<'a> HelperClaim<'a> {
             }
             is_free
         });
-        is_free.then(|| Self { fs, ino })
+
+        is_free.then(|| {
+            fs.size_helpers.fetch_add(1, Ordering::Relaxed);
+            Self { fs, ino }
+        })
     }
 }
 
 impl Drop for HelperClaim<'_> {
     fn drop(&mut self) {
         self.fs.inodes.kernel_size(self.ino, |size| size.helper = Helper::None);
+        self.fs.size_helpers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -109,10 +115,8 @@ impl MountState {
         }
 
         // The raise also discards the replies for permission checks in progress.
-        self.inodes.kernel_size(ino, |size| size.report(attr));
-        if self.inodes.kernel_size(ino, |size| size.has_new_rights) {
-            let _in_time = timeout(STORE_WAIT, self.force_stat(attr)).await;
-            self.inodes.kernel_size(ino, |size| size.has_new_rights = false);
+        if self.has_new_rights(attr) {
+            self.store_rights(attr).await;
         }
 
         // An append has not invalidated the last page yet.
@@ -120,6 +124,29 @@ impl MountState {
             self.raise_size(attr).await;
             self.record_correction(ino, term, KernelSize::raised);
         }
+    }
+
+    fn has_new_rights(&self, attr: &Attr) -> bool {
+        self.inodes.kernel_size(InodeNo(attr.ino), |size| {
+            size.report(attr);
+            size.has_new_rights
+        })
+    }
+
+    /// Whether a local write may make the kernel discard another client's new mode or owner. A permission
+    /// check would then use the old ones.
+    pub fn writes_may_hide_rights(&self, thread: u32, attr: &Attr) -> bool {
+        attr.kind() == Kind::File
+            && self.has_new_rights(attr)
+            && self.client.is_written(InodeNo(attr.ino))
+            && !self.relocations.is_helper(thread)
+    }
+
+    pub async fn store_rights(&self, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        let _pin = self.client.pin_lease(ino);
+        let _in_time = timeout(STORE_WAIT, self.force_stat(attr)).await;
+        self.inodes.kernel_size(ino, |size| size.stored_rights(attr));
     }
 
     /// Call for a read that has reached the end. Returns attributes if it needs [`MountState::lower_size`].
@@ -199,10 +226,6 @@ impl MountState {
         if !size.may_exceed(attr.size) {
             return Some(Lowering::Stored);
         }
-        // During a takeover, no thread reads the helper's requests.
-        if !self.readers.is_open() {
-            return Some(Lowering::Failed);
-        }
 
         // It stores the size first, and then waits for the pages that reads keep locked. It would zero the data
         // of a read that began again.
@@ -212,6 +235,12 @@ impl MountState {
             return waits.then_some(Lowering::Stored);
         }
         (!self.lease_lasts(ino, term) || self.requests.is_growing(ino)).then_some(Lowering::InTheWay)
+    }
+
+    /// No thread reads a helper's requests during a takeover's pause. That pause times out, and the next one
+    /// waits for the helpers.
+    pub fn has_size_helpers(&self) -> bool {
+        self.size_helpers.load(Ordering::Relaxed) > 0
     }
 
     /// Whether a helper is about to zero the pages after the file's end.

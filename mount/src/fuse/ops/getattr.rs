@@ -34,6 +34,7 @@ impl Dfs {
             && !needs_size(fs)
             && let Some((attr, left)) =
                 fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.is_size_unsettled(attr))
+            && !fs.writes_may_hide_rights(request.pid(), &attr)
             && let Ok(shown) = fs.kernel_attr(&attr)
         {
             let ttl = if fs.is_cacheable(&attr) { left } else { Duration::ZERO };
@@ -81,6 +82,12 @@ impl Dfs {
                 && needs_size(&fs)
             {
                 Box::pin(fs.correct_size(attr)).await;
+            }
+
+            if let Ok(attr) = &attr
+                && fs.writes_may_hide_rights(caller.thread, attr)
+            {
+                Box::pin(fs.store_rights(attr)).await;
             }
 
             match attr.inspect(|attr| fs.record_if_shared(attr)) {
