@@ -1,6 +1,6 @@
 //! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process's pid, and the disk cache.
 
-use super::direct_io::queue::EarlierWrites;
+use super::files::direct_io::queue::EarlierWrites;
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;

@@ -3,7 +3,7 @@
 //! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
 //! differ only in how a blocking request converts an existing lock.
 
-use super::direct_io::queue::EarlierWrites;
+use super::files::direct_io::queue::EarlierWrites;
 use crate::fuse::convert::{kernel_lock_end, lock_number};
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;

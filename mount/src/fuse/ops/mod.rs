@@ -1,6 +1,5 @@
 //! Request handlers, one module for each family of FUSE operations.
 
-pub mod direct_io;
 pub mod dirs;
 pub mod files;
 pub mod getattr;

@@ -1,8 +1,8 @@
 //! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses
 //! `/proc` to distinguish them.
 
-use super::direct_io::queue::EarlierWrites;
 use super::files::File;
+use super::files::direct_io::queue::EarlierWrites;
 use super::locks::in_call;
 use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;

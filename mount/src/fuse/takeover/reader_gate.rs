@@ -7,7 +7,7 @@
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-pub use crate::fuse::ops::direct_io::arrival::READERS;
+pub use crate::fuse::ops::files::direct_io::arrival::READERS;
 
 #[derive(Default)]
 struct GateState {

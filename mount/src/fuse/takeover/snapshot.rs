@@ -1,9 +1,9 @@
 //! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new
 //! one.
 
-use crate::fuse::ops::direct_io::failure::FailedDirectWrite;
 use crate::fuse::ops::dirs::Dir;
 use crate::fuse::ops::files::File;
+use crate::fuse::ops::files::direct_io::failure::FailedDirectWrite;
 use crate::fuse::ops::lock_owners::LockOwners;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::DirReader;

@@ -1,8 +1,8 @@
 //! Flush, fsync and release, which report deferred errors.
 
 use super::File;
+use super::direct_io::queue::EarlierWrites;
 use crate::fuse::caller::Caller;
-use crate::fuse::ops::direct_io::queue::EarlierWrites;
 use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::MountState;
 use dfs_client::{Closing, DataError, DataResult};
@@ -76,7 +76,7 @@ impl MountState {
     }
 
     /// `deliver` returns false for an error that no program saw.
-    pub(in crate::fuse::ops) async fn sync_file(
+    pub(super) async fn sync_file(
         &self,
         caller: Caller,
         file: &File,

@@ -1,14 +1,13 @@
 //! Open files, and the requests that take a file handle.
 
 mod close;
+pub mod direct_io;
 mod open;
 mod read;
 mod write;
 
 pub use write::WriteTo;
 
-use super::direct_io::failure::FailedDirectWrite;
-use super::direct_io::table::DirectFile;
 use super::lock_owners::LockOwners;
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::{Responder, bad_handle};
@@ -16,6 +15,8 @@ use crate::fuse::state::MountState;
 use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult, InodeNo};
+use direct_io::failure::FailedDirectWrite;
+use direct_io::table::DirectFile;
 use fuser::{FileHandle, ReplyLseek, ReplyWrite};
 use std::ops::Range;
 use std::pin::pin;

@@ -1,10 +1,10 @@
 //! Opens and creates files, and chooses how the kernel caches them.
 
 use super::File;
+use super::direct_io::queue::EarlierWrites;
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
 use crate::fuse::interrupt::InterruptPolicy;
-use crate::fuse::ops::direct_io::queue::EarlierWrites;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;

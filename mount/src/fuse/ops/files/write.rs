@@ -1,12 +1,12 @@
 //! Writes that the kernel waits for, and appends.
 
+use super::direct_io::failure::WriteReply;
+use super::direct_io::queue::EarlierWrites;
 use super::{File, InflightGuard};
 use crate::fuse::caller::Caller;
 use crate::fuse::file_growth::GrowthGuard;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
 use crate::fuse::invalidation::refused_write::WrittenPages;
-use crate::fuse::ops::direct_io::failure::WriteReply;
-use crate::fuse::ops::direct_io::queue::EarlierWrites;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::inflight_io::page_size;
 use bytes::Bytes;
@@ -220,13 +220,13 @@ impl MountState {
 
     /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
     /// FOPEN_DIRECT_IO.
-    pub(in crate::fuse::ops) fn must_end_capability(&self, file: &File) -> bool {
+    pub(super) fn must_end_capability(&self, file: &File) -> bool {
         file.is_direct()
             && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
     }
 
     /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
-    pub(in crate::fuse::ops) async fn prepare_uncached_write(
+    pub(super) async fn prepare_uncached_write(
         &self,
         file: &File,
         to: WriteTo,
@@ -249,7 +249,7 @@ impl MountState {
 
     /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless
     /// fcntl(2) has taken O_APPEND away.
-    pub(in crate::fuse::ops) async fn write_directly(
+    pub(super) async fn write_directly(
         self: &Arc<Self>,
         file: &File,
         to: WriteTo,
