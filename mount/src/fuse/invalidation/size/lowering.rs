@@ -1,0 +1,176 @@
+//! Lowers the kernel's size of a file, with one helper process for all requests that wait for it.
+
+use super::STORE_WAIT;
+use crate::fuse::state::MountState;
+use crate::kernel_cache::inflight_io::{all_pages, page_size};
+use crate::kernel_cache::size::{Helper, KernelSize};
+use crate::procfs::{self, ThreadActivity};
+use dfs_client::leases::Term;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::Attr;
+use futures::FutureExt;
+use futures::future::FusedFuture;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// How long recalls and writes wait for a helper that has stored the size.
+const EXIT_WAIT: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(1);
+
+/// Makes its holder the only one that runs a helper for a file.
+struct HelperClaim<'a> {
+    fs: &'a MountState,
+    ino: InodeNo,
+}
+
+impl<'a> HelperClaim<'a> {
+    fn take(fs: &'a MountState, ino: InodeNo) -> Option<Self> {
+        let is_free = fs.inodes.kernel_size(ino, |size| {
+            let is_free = size.helper == Helper::None;
+            if is_free {
+                size.helper = Helper::Starting;
+            }
+            is_free
+        });
+
+        is_free.then(|| {
+            fs.size_helpers.fetch_add(1, Ordering::Relaxed);
+            Self { fs, ino }
+        })
+    }
+}
+
+impl Drop for HelperClaim<'_> {
+    fn drop(&mut self) {
+        self.fs.inodes.kernel_size(self.ino, |size| size.helper = Helper::None);
+        self.fs.size_helpers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// How a wait for the helper has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lowering {
+    Stored,
+    Failed,
+    /// A recall or an append waits for the caller's pages, and the helper would wait for them.
+    InTheWay,
+}
+
+impl MountState {
+    /// Call for a read that has reached the end. Returns attributes if it needs [`MountState::lower_size`].
+    pub async fn attr_if_shrunk(&self, ino: InodeNo, term: Option<Term>) -> Option<Attr> {
+        if !self.inodes.kernel_size(ino, |size| size.may_exceed(0)) || !self.lease_lasts(ino, term) {
+            return None;
+        }
+
+        let attr = Box::pin(self.client.getattr(ino)).await.ok()?;
+        self.record_correction(ino, term, |size| {
+            if !size.may_exceed(attr.size) {
+                size.lowered(attr.size);
+            }
+        });
+        self.must_lower_size(&attr).then_some(attr)
+    }
+
+    /// Whether the kernel's size may exceed the file's, and a short read may fail to correct it.
+    pub(super) fn must_lower_size(&self, attr: &Attr) -> bool {
+        let ino = InodeNo(attr.ino);
+        let is_quiet = || self.inodes.has_settled_at(ino, attr.size) && !self.client.is_written(ino);
+        self.inodes.kernel_size(ino, |size| size.may_exceed(attr.size)) && !is_quiet()
+    }
+
+    /// Calls `reply` once the kernel has the size, or the helper has failed. False: it was not called, and
+    /// the read must begin again. The lease should be pinned.
+    pub async fn lower_size(self: &Arc<Self>, attr: &Attr, term: Option<Term>, reply: impl FnOnce()) -> bool {
+        let ino = InodeNo(attr.ino);
+        let mut claim = None;
+        let mut helper = pin!(self.force_stat(attr).fuse());
+        let wait = async {
+            loop {
+                if let Some(outcome) = self.lowering_outcome(attr, term) {
+                    return outcome;
+                }
+                if claim.is_none() {
+                    claim = HelperClaim::take(self, ino);
+                }
+
+                if claim.is_none() {
+                    sleep(POLL).await;
+                } else if let Ok(is_stored) = timeout(POLL, &mut helper).await {
+                    return if is_stored { Lowering::Stored } else { Lowering::Failed };
+                }
+            }
+        };
+
+        match timeout(STORE_WAIT, wait).await.unwrap_or(Lowering::Failed) {
+            Lowering::InTheWay => return false,
+            Lowering::Failed => self.record_correction(ino, term, KernelSize::not_lowered),
+            Lowering::Stored => self.record_lowered(attr, term),
+        }
+        self.inodes.kernel_size(ino, |size| {
+            if matches!(size.helper, Helper::Answered(_)) {
+                size.helper = Helper::Truncating;
+            }
+        });
+        reply();
+
+        if claim.is_some() && !helper.is_terminated() {
+            let _in_time = timeout(EXIT_WAIT, helper).await;
+            // The kernel may have copied a write into the pages just before the helper zeroed them.
+            if self.client.is_written(ino)
+                && let Ok(node) = self.inodes.node(ino)
+            {
+                self.requests.pages_dropped(ino);
+                self.invalidate_page_range(ino, node, &(attr.size / page_size()..all_pages().end)).await;
+            }
+        }
+        true
+    }
+
+    /// None: the caller must keep waiting.
+    fn lowering_outcome(&self, attr: &Attr, term: Option<Term>) -> Option<Lowering> {
+        let ino = InodeNo(attr.ino);
+        let size = self.inodes.kernel_size(ino, |size| *size);
+        if !size.may_exceed(attr.size) {
+            return Some(Lowering::Stored);
+        }
+
+        // It stores the size first, and then waits for the pages that reads keep locked. It would zero the
+        // data of a read that began again.
+        if let Helper::Answered(thread) = size.helper {
+            let waits =
+                matches!(procfs::activity(thread), ThreadActivity::WaitsForPage | ThreadActivity::Blocked);
+            return waits.then_some(Lowering::Stored);
+        }
+        (!self.lease_lasts(ino, term) || self.requests.is_growing(ino)).then_some(Lowering::InTheWay)
+    }
+
+    /// No thread reads a helper's requests during a takeover's pause. That pause times out, and the next one
+    /// waits for the helpers.
+    pub fn has_size_helpers(&self) -> bool {
+        self.size_helpers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether a helper is about to zero the pages after the file's end.
+    pub fn is_helper_truncating(&self, ino: InodeNo) -> bool {
+        self.inodes.kernel_size(ino, |size| size.helper == Helper::Truncating)
+    }
+
+    /// Call before a change that can extend a file.
+    pub async fn wait_for_size_helper(&self, ino: InodeNo) {
+        let began = Instant::now();
+        while self.is_helper_truncating(ino) && began.elapsed() < EXIT_WAIT {
+            sleep(POLL).await;
+        }
+    }
+
+    /// Local writes may have extended the file since `attr` was read.
+    fn record_lowered(&self, attr: &Attr, term: Option<Term>) {
+        let ino = InodeNo(attr.ino);
+        let end = self.client.attr_at_once(ino).map_or(attr.size, |(now, _)| now.size.max(attr.size));
+        self.record_correction(ino, term, |size| size.lowered(end));
+    }
+}
