@@ -2,7 +2,7 @@
 
 DFS_TEST_KERNEL      a Debian kernel package to boot instead (not the cloud flavour, which lacks 9p)
 DFS_MOUNT_OPTIONS    further options for both mounts, as for dfs-mount -o
-DFS_GUEST_STEPS      some of: pjdfstest coherence handoff mount_points takeover crashes direct_io round_trips (all)
+DFS_GUEST_STEPS      some keys of PASSED_MIN (all)
 DFS_COHERENCE_TESTS  some classes or tests of coherence.py, as in Truth.test_random_rounds (all)
 DFS_ROUNDS, DFS_SECONDS, DFS_SEED  for coherence.py (100, 2, 1)
 """
@@ -42,6 +42,7 @@ PASSED_MIN = {
     "crashes": 3,
     "direct_io": 6,
     "round_trips": 1,
+    "sizes": 3,
 }
 SKIPPED_MAX = {"pjdfstest": 15}
 STEPS = os.environ.get("DFS_GUEST_STEPS", "").split() or list(PASSED_MIN)

@@ -85,6 +85,7 @@ for name in $DFS_GUEST_STEPS; do
         crashes) run_pytest "$name" 'only_what_has_lost_data or lost_a_lock or lost_its_flock' ;;
         direct_io) DFS_TEST_SIZE=short run_pytest "$name" 'sixteen or dsync or hide_no_chown or (no_chmod and handle)' ;;
         round_trips) run_pytest "$name" 'test_a_listing_has_each_name_once' ;;
+        sizes) DFS_TEST_SIZE=short run_pytest "$name" 'root and (nothing or part or new_mode)' ;;
     esac
 done
 step "guest: stopping the cluster"
