@@ -13,6 +13,7 @@
 //!
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
+mod deferral;
 mod loss;
 mod pin;
 mod reader_slice;
@@ -462,22 +463,6 @@ impl Leases {
         Some(act())
     }
 
-    /// The caller that waited for a lease has used it.
-    pub fn used(&self, ino: InodeNo) {
-        if let Some(held) = self.shard(ino).peek_mut(&ino) {
-            self.record_use(held);
-        }
-    }
-
-    fn record_use(&self, held: &mut HeldLease) {
-        if let Some(slice) = &mut held.slice {
-            slice.record_use(self.now());
-        }
-        if std::mem::take(&mut held.reserved) && held.deferred_recall.is_some() {
-            self.used.notify_waiters();
-        }
-    }
-
     /// Picks about `count` leases to return because the master is short of memory, the least recently used
     /// first.
     pub fn shed(&self, count: usize) -> Vec<(InodeNo, Kind)> {
@@ -500,73 +485,6 @@ impl Leases {
         }
 
         chosen
-    }
-
-    /// Reserves a lease for the caller that waited for it and is about to get the answer.
-    pub fn reserve(&self, ino: InodeNo) {
-        if let Some(held) = self.shard(ino).peek_mut(&ino) {
-            held.reserved = true;
-        }
-    }
-
-    /// Begins the time slice of a write lease that a caller has waited for.
-    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, is_dir: bool) {
-        let limits = if is_dir { &time_slice::DIRECTORY } else { &time_slice::FILE };
-        if let Some(held) = self
-            .shard(ino)
-            .peek_mut(&ino)
-            .filter(|held| held.kind == Kind::Write && held.returning_to.is_none())
-        {
-            held.slice = held.slice.or(TimeSlice::after_waiting(waited, limits));
-        }
-    }
-
-    /// Ends a time slice, and returns how many synchronous changes it has saved.
-    pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
-        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.worth())
-    }
-
-    /// How much longer a recall has to wait for a time slice.
-    fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
-        let held = self.shard(ino).peek(&ino).copied().filter(|held| held.returning_to.is_none())?;
-        held.slice?.left(self.now(), held.deferred_recall?.is_some())
-    }
-
-    /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
-    /// that is held. None: no lease is held any more.
-    pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
-        let limits = self.shard(ino).peek(&ino)?.slice.map_or(&time_slice::FILE, |slice| slice.limits);
-        let used = async {
-            loop {
-                let used = self.used.notified();
-                if !self
-                    .shard(ino)
-                    .peek(&ino)
-                    .is_some_and(|held| held.reserved && held.deferred_recall.is_some())
-                {
-                    return;
-                }
-                used.await;
-            }
-        };
-
-        // A caller that does not use the lease in time has given up.
-        let _in_time = tokio::time::timeout(limits.first_use, used).await;
-        let slice = async {
-            while let Some(left) = self.slice_left(ino) {
-                tokio::time::sleep(left.min(limits.poll_interval())).await;
-            }
-        };
-
-        let _in_time = tokio::time::timeout(limits.length, slice).await;
-        self.wait_for_pins(ino).await;
-
-        let mut shard = self.shard(ino);
-        let held = shard.peek_mut(&ino)?;
-        if let Some(keep) = held.deferred_recall.take() {
-            held.begin_return(keep);
-        }
-        Some(held.kind)
     }
 
     /// The term of the inode's lease, even if it is being returned. Data buffered under it stays visible

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest that a recall waits for pins.
-const PIN_WAIT: Duration = Duration::from_millis(500);
+pub(super) const PIN_WAIT: Duration = Duration::from_millis(500);
 
 /// Defers the recall of a lease until it is dropped, for at most half a second. The lease can still expire.
 #[must_use]
@@ -33,22 +33,5 @@ impl Leases {
         let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
         held.pins = held.pins.checked_add(1)?;
         Some(LeasePin { leases: Arc::clone(self), ino, term: held.term })
-    }
-
-    pub(super) async fn wait_for_pins(&self, ino: InodeNo) {
-        let is_pinned = || {
-            let shard = self.shard(ino);
-            shard.peek(&ino).is_some_and(|held| held.pins > 0 && held.deferred_recall.is_some())
-        };
-        let unpinned = async {
-            loop {
-                let changed = self.used.notified();
-                if !is_pinned() {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        let _in_time = tokio::time::timeout(PIN_WAIT, unpinned).await;
     }
 }

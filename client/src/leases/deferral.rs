@@ -1,0 +1,95 @@
+//! Deferred recalls: a recall waits for a lease's first use, for its time slice and for its pins.
+
+use super::pin::PIN_WAIT;
+use super::time_slice::{self, TimeSlice};
+use super::{HeldLease, Kind, Leases};
+use dfs_proto::InodeNo;
+use std::time::Duration;
+
+impl Leases {
+    /// Reserves a lease for the caller that waited for it and is about to get the answer.
+    pub fn reserve(&self, ino: InodeNo) {
+        if let Some(held) = self.shard(ino).peek_mut(&ino) {
+            held.reserved = true;
+        }
+    }
+
+    /// The caller that waited for a lease has used it.
+    pub fn used(&self, ino: InodeNo) {
+        if let Some(held) = self.shard(ino).peek_mut(&ino) {
+            self.record_use(held);
+        }
+    }
+
+    pub(super) fn record_use(&self, held: &mut HeldLease) {
+        if let Some(slice) = &mut held.slice {
+            slice.record_use(self.now());
+        }
+        if std::mem::take(&mut held.reserved) && held.deferred_recall.is_some() {
+            self.used.notify_waiters();
+        }
+    }
+
+    /// Begins the time slice of a write lease that a caller has waited for.
+    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, is_dir: bool) {
+        let limits = if is_dir { &time_slice::DIRECTORY } else { &time_slice::FILE };
+        if let Some(held) = self
+            .shard(ino)
+            .peek_mut(&ino)
+            .filter(|held| held.kind == Kind::Write && held.returning_to.is_none())
+        {
+            held.slice = held.slice.or(TimeSlice::after_waiting(waited, limits));
+        }
+    }
+
+    /// Ends a time slice, and returns how many synchronous changes it has saved.
+    pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
+        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.worth())
+    }
+
+    /// How much longer a recall has to wait for a time slice.
+    fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
+        let held = self.shard(ino).peek(&ino).copied().filter(|held| held.returning_to.is_none())?;
+        held.slice?.left(self.now(), held.deferred_recall?.is_some())
+    }
+
+    /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
+    /// that is held. None: no lease is held any more.
+    pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
+        let limits = self.shard(ino).peek(&ino)?.slice.map_or(&time_slice::FILE, |slice| slice.limits);
+
+        // A caller that does not use the lease in time has given up.
+        self.defer_while(ino, limits.first_use, |held| held.reserved).await;
+
+        let slice = async {
+            while let Some(left) = self.slice_left(ino) {
+                tokio::time::sleep(left.min(limits.poll_interval())).await;
+            }
+        };
+        let _in_time = tokio::time::timeout(limits.length, slice).await;
+
+        self.defer_while(ino, PIN_WAIT, |held| held.pins > 0).await;
+
+        let mut shard = self.shard(ino);
+        let held = shard.peek_mut(&ino)?;
+        if let Some(keep) = held.deferred_recall.take() {
+            held.begin_return(keep);
+        }
+        Some(held.kind)
+    }
+
+    /// Waits while a lease with a deferred recall is in use, for at most `limit`.
+    async fn defer_while(&self, ino: InodeNo, limit: Duration, is_in_use: fn(&HeldLease) -> bool) {
+        let defers = |held: &HeldLease| held.deferred_recall.is_some() && is_in_use(held);
+        let unused = async {
+            loop {
+                let changed = self.used.notified();
+                if !self.shard(ino).peek(&ino).is_some_and(defers) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let _in_time = tokio::time::timeout(limit, unused).await;
+    }
+}
