@@ -30,6 +30,11 @@ impl AttrSet {
         (rest == *change).then_some(Self { atime, mtime, ..only })
     }
 
+    /// Whether it sets a mode, owner or group.
+    pub(crate) fn changes_rights(&self) -> bool {
+        self.mode.or(self.uid).or(self.gid).is_some()
+    }
+
     /// Converts to the master's request type.
     #[must_use]
     pub fn change(self) -> SetAttr {

@@ -156,14 +156,14 @@ impl ClientState {
     /// Whether a mode, owner or group waits for the commit of the file's data.
     fn buffers_rights(&self, ino: InodeNo) -> bool {
         let buffered = self.data.dirty(ino).and_then(|dirty| dirty.set);
-        buffered.is_some_and(|(set, _)| set.mode.or(set.uid).or(set.gid).is_some())
+        buffered.is_some_and(|(set, _)| set.changes_rights())
     }
 
     /// Times affect no permission, and no crash shows the order of changes to a file without a name.
     fn buffers_only_unseen_times(&self, ino: InodeNo) -> bool {
         let Some((set, _)) = self.data.dirty(ino).and_then(|dirty| dirty.set) else { return false };
         let is_nameless = self.cache.attr(ino).is_some_and(|(attr, _)| attr.nlink == 0);
-        is_nameless && set.mode.or(set.uid).or(set.gid).is_none()
+        is_nameless && !set.changes_rights()
     }
 
     /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p`
