@@ -370,11 +370,7 @@ impl Filesystem for Dfs {
     ) {
         let _measured = measure("write");
         self.0.size_recipients.saw_request(request.pid());
-        // It grows, perhaps.
-        self.0.inodes.attr_dropped(self.inode(node));
-        self.0
-            .inodes
-            .kernel_size(self.inode(node), |size| size.include(offset.saturating_add(data.len() as u64)));
+        self.0.inodes.record_write(self.inode(node), offset.saturating_add(data.len() as u64));
         let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
 
         let queued = self.0.queue_write(request, to, data.len());

@@ -380,6 +380,14 @@ impl InodeTable {
         }
     }
 
+    /// A write invalidates the kernel's attributes, and may raise its size to `end`.
+    pub fn record_write(&self, ino: InodeNo, end: u64) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.attr = 0;
+            known.kernel_size.include(end);
+        }
+    }
+
     /// Sets whether the kernel may have valid attributes of a directory, and returns the previous value.
     pub fn set_has_attr(&self, dir: InodeNo, has_attr: bool) -> bool {
         self.shard(dir).get_mut(&dir).is_some_and(|known| std::mem::replace(&mut known.has_attr, has_attr))

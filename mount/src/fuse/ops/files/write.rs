@@ -35,7 +35,38 @@ impl WriteTo {
     /// Whether the descriptor has O_APPEND now, from open(2) or fcntl(2). The kernel's offset is then only
     /// its cached size.
     pub fn appends(self) -> bool {
-        self.open_flags & libc::O_APPEND != 0 && !self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+        self.open_flags & libc::O_APPEND != 0 && !self.is_write_back()
+    }
+
+    /// The kernel writes the pages of a shared mapping back through any handle, at their own offset.
+    pub fn is_write_back(self) -> bool {
+        self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+    }
+
+    pub(super) fn privileges(self, writer: impl FnOnce() -> Cred) -> Privileges {
+        let ends_them = self.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        if ends_them { Privileges::EndedBy(writer()) } else { Privileges::Keep }
+    }
+}
+
+/// A write, and what it has to wait for.
+struct Write<'a> {
+    to: WriteTo,
+    file: Arc<File>,
+    data: &'a [u8],
+    range: Range<u64>,
+    earlier: EarlierWrites,
+    /// A helper process is about to zero the pages after the file's end.
+    follows_helper: bool,
+}
+
+impl Write<'_> {
+    fn is_direct(&self) -> bool {
+        self.file.is_direct() && !self.to.is_write_back()
+    }
+
+    fn length(&self) -> u32 {
+        u32::try_from(self.data.len()).expect("a write is below 16 MiB")
     }
 }
 
@@ -51,65 +82,74 @@ impl MountState {
         let Ok(file) = self.file(to.handle) else { return WriteReply::refuse_lost(reply, to, pages) };
         let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
 
-        // Shared pages are written back through any handle, at their own place.
-        let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let caller = Caller::of(request);
-        let ended_by = |cred: &dyn Fn() -> Cred| {
-            if ends_privileges { Privileges::EndedBy(cred()) } else { Privileges::Keep }
-        };
-        let direct = file.is_direct() && !write_back;
-        let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
+        let earlier =
+            if to.is_write_back() { EarlierWrites::default() } else { self.writes_before(request, ino) };
+        let follows_helper = !to.is_write_back() && self.is_helper_truncating(ino);
+        let write = Write { to, file, data, range, earlier, follows_helper };
 
-        let earlier = if write_back { EarlierWrites::default() } else { self.writes_before(request, ino) };
-        let follows_helper = !write_back && self.is_helper_truncating(ino);
-        if !direct && !to.appends() && earlier.are_done() && !follows_helper {
-            let _runtime = self.runtime.enter();
-            // Which groups the writer is in is asked for when it counts.
-            let privileges = ended_by(&|| caller.without_groups());
-            let now = AssertUnwindSafe(|| {
-                if let Err(error) = file.open.fence().check() {
-                    Some(Err(error))
-                } else if write_back {
-                    self.client.try_write_back(ino, to.offset, data)
-                } else {
-                    self.client.try_write(&file.open, to.offset, data, &privileges)
-                }
-            });
-
-            match std::panic::catch_unwind(now) {
-                Ok(Some(Ok(()))) => {
-                    self.crash.changed(ino);
-                    if write_back || !self.requests.written_at_once(ino, id, &range) {
-                        return reply.written(written);
-                    }
-
-                    let waiting = self.register_write(ino, id, &range);
-                    return self.serve(
-                        request,
-                        reply,
-                        InterruptPolicy::Killed,
-                        move |fs, answer| async move {
-                            fs.invalidate_written_pages(ino, id, &range).await;
-                            drop(waiting);
-                            answer.send(|reply| reply.written(written));
-                        },
-                    );
-                }
-                Ok(Some(Err(error))) => {
-                    return self.serve(request, reply, InterruptPolicy::Endless, |_, answer| async move {
-                        answer.fail(&error);
-                    });
-                }
-                Ok(None) => {}
-                // The panic hook has logged it.
-                Err(_) => return reply.refuse(Errno::EIO),
+        match std::panic::catch_unwind(AssertUnwindSafe(|| self.try_buffer(request, &write))) {
+            Ok(Some(Ok(()))) => self.reply_to_buffered(request, write, reply),
+            Ok(Some(Err(error))) => {
+                self.serve(request, reply, InterruptPolicy::Endless, |_, answer| async move {
+                    answer.fail(&error);
+                });
             }
+            Ok(None) => self.write_on_runtime(request, write, reply),
+            // The panic hook has logged it.
+            Err(_) => reply.refuse(Errno::EIO),
         }
+    }
+
+    /// None: the write has to wait.
+    fn try_buffer(&self, request: &Request, write: &Write<'_>) -> Option<FsResult<()>> {
+        let Write { to, file, data, .. } = write;
+        if write.is_direct() || to.appends() || !write.earlier.are_done() || write.follows_helper {
+            return None;
+        }
+
+        let _runtime = self.runtime.enter();
+        if let Err(error) = file.open.fence().check() {
+            Some(Err(error))
+        } else if to.is_write_back() {
+            self.client.try_write_back(to.ino, to.offset, data)
+        } else {
+            // The client declines if the writer's groups matter.
+            let privileges = to.privileges(|| Caller::of(request).without_groups());
+            self.client.try_write(&file.open, to.offset, data, &privileges)
+        }
+    }
+
+    fn reply_to_buffered(self: &Arc<Self>, request: &Request, write: Write<'_>, reply: WriteReply) {
+        let written = write.length();
+        let Write { to, range, .. } = write;
+        let ino = to.ino;
+        let id = request.request_id().0;
+
+        self.crash.changed(ino);
+        if to.is_write_back() || !self.requests.written_at_once(ino, id, &range) {
+            return reply.written(written);
+        }
+
+        let waiting = self.register_write(ino, id, &range);
+        self.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.invalidate_written_pages(ino, id, &range).await;
+            drop(waiting);
+            answer.send(|reply| reply.written(written));
+        });
+    }
+
+    fn write_on_runtime(self: &Arc<Self>, request: &Request, write: Write<'_>, reply: WriteReply) {
+        let written = write.length();
+        let direct = write.is_direct();
+        let Write { to, file, data, range, earlier, follows_helper } = write;
+        let ino = to.ino;
+        let id = request.request_id().0;
+        let write_back = to.is_write_back();
 
         let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
-        let privileges = ended_by(&|| caller.cred(self));
+        let caller = Caller::of(request);
+        let privileges = to.privileges(|| caller.cred(self));
 
         // Register the write before an invalidation can wait for its pages. Write-back under a lease waits
         // only for memory, and must be buffered before the lease ends: later it would overwrite other
@@ -155,6 +195,7 @@ impl MountState {
                 done = write => done,
             };
 
+            // Also after an error: a part of the data may have been buffered.
             let is_cached = !direct && !write_back;
             let is_invalidated = is_cached && fs.invalidate_before_reply(ino, id, &range, offset, term).await;
             drop(waiting);

@@ -185,7 +185,7 @@ impl WriteReply {
     /// None: it was the second write after one that had failed, and has got the error.
     pub fn begin(reply: ReplyWrite, file: &Arc<File>, to: WriteTo, pages: WrittenPages) -> Option<Self> {
         // Pages of a mapping come at any time, and through any file.
-        if to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+        if to.is_write_back() {
             return Some(Self { reply, direct: None, pages: None });
         }
 

@@ -109,9 +109,9 @@ impl MountState {
             }
         };
         tokio::select! {
-                    biased;
-                    () = cannot_end => {}
-                    _is_stored = self.force_stat(attr) => {}
+            biased;
+            () = cannot_end => {}
+            _is_stored = self.force_stat(attr) => {}
         }
     }
 }

@@ -42,11 +42,7 @@ enum Progress {
 
 impl QueuedWrite {
     fn privileges(&self, cred: impl FnOnce(Caller) -> Cred) -> Privileges {
-        if self.to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
-            Privileges::EndedBy(cred(self.caller))
-        } else {
-            Privileges::Keep
-        }
+        self.to.privileges(|| cred(self.caller))
     }
 }
 
