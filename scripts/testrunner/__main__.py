@@ -81,8 +81,12 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     with timed(report, "build"):
         env |= scenarios.build_releases(chosen)
         cargo.adopt()
-        if "unit" in selected or "sim" in selected or (need_programs and not programs and not full):
-            tests = list(rust_tests(cargo.build_tests(), selected, processors))
+        families = [name for name in ("unit", "sim") if name in selected]
+        if full and "sim" in families:
+            families.remove("sim")
+            tests += rust_tests(cargo.build_optimised_simulator(), ["sim"], processors)
+        if families or (need_programs and not programs and not full):
+            tests += rust_tests(cargo.build_tests(), families, processors)
         if need_programs and not programs:
             programs = cargo.build_release() if full else TARGET / cargo.PROFILE
     if programs:

@@ -81,8 +81,17 @@ def adopt(clone: Path = ROOT) -> None:
 
 def build_tests() -> list[TestBinary]:
     """Builds every test binary, and the programs in the same profile."""
+    return _build_tests("--bins", "--tests")
+
+
+def build_optimised_simulator() -> list[TestBinary]:
+    """Builds only the simulator. It shares the dependencies of `build_tests`."""
+    return _build_tests("--config", ".cargo/simulator.toml", "--test", "sim")
+
+
+def _build_tests(*targets: str) -> list[TestBinary]:
     env = COMPILER_ENV | {"RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc-wrapper.sh"))}
-    output = _cargo("build", "-q", *WORKSPACE, "--bins", "--tests", "--message-format=json-render-diagnostics", env=env)
+    output = _cargo("build", "-q", *WORKSPACE, *targets, "--message-format=json-render-diagnostics", env=env)
     messages: list[dict[str, Any]] = [json.loads(line) for line in output.splitlines()]
     binaries = []
     for message in messages:

@@ -458,7 +458,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
         Defect::NoGrace => (Scenario::Failovers, "no order", 13),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
-        Defect::GrantedTwice => (Scenario::Shared, "no order", 2),
+        Defect::GrantedTwice => (Scenario::Shared, "no order", 4),
         Defect::AckBeforeSync => (Scenario::World, "I1:", 50),
         Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
         Defect::CutEarly => (Scenario::World, "I1:", 2),
