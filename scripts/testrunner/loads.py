@@ -38,6 +38,7 @@ LOADS: dict[str, float] = {
     "tier/providers": WAITING,
     "cluster/rolling_restart": WAITING,
     "history/wrong_clock": WAITING,
+    "callers/session_end": WAITING,
     "callers/signals": WAITING,
     "reclaiming/dead_bytes": WAITING,
     "reclaiming/full": WAITING,

@@ -145,6 +145,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 discovery.failed(&address, cause);
             }
             End::Refused { error, .. } if error.code == ErrorCode::ErrorSessionExpired => {
+                // The masters forget a closed session's answers, so its requests must not be sent again.
+                if shared.state().lifecycle.may_be_closed {
+                    return shared.finish();
+                }
+
                 tracing::warn!(%address, "the session expired; opening a new one");
                 shared.expired();
                 discovery.refused(&address, error, None);
@@ -360,7 +365,7 @@ async fn serve(
                         return End::Failed("the master lost leadership".to_owned());
                     }
                 }
-                Ok(None) | Err(_) if shared.goodbye_sent() => return End::Closed,
+                Ok(None) if shared.goodbye_sent() => return End::Closed,
                 Ok(None) => return End::Failed("the master closed the stream".to_owned()),
                 Err(status) => return End::Failed(rpc::root_cause(&status)),
             },

@@ -110,6 +110,11 @@ impl Session {
 
     /// Ends the session cleanly, which releases its locks and opens at once. Later calls fail.
     pub async fn goodbye(&self, bound: Duration) {
+        self.goodbye_until(bound, std::future::ready(())).await;
+    }
+
+    /// Waits for `bound` if the session is connected, and in any case until `patience` completes.
+    pub(crate) async fn goodbye_until(&self, bound: Duration, patience: impl Future<Output = ()>) {
         let mut finished = self.shared.finished.subscribe();
         let connected = {
             let mut state = self.shared.state();
@@ -117,8 +122,14 @@ impl Session {
             state.connection.welcomed
         };
         self.shared.wake();
-        if connected && timeout(bound, finished.wait_for(|finished| *finished)).await.is_err() {
-            tracing::debug!("the master did not end the session in time; it will expire");
+
+        let least = tokio::time::sleep(if connected { bound } else { Duration::ZERO });
+        tokio::select! {
+            biased;
+            _ = finished.wait_for(|finished| *finished) => {}
+            _ = futures::future::join(least, patience) => {
+                tracing::debug!("the master did not end the session in time; it will expire");
+            }
         }
         self.shared.fail_permanently(&FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
     }

@@ -131,6 +131,7 @@ impl SessionState {
         self.connection.in_flight = 0;
         self.keep_alive.hello_at = now;
         self.keep_alive.alive_at.clear();
+        self.lifecycle.resend_goodbye();
 
         for open in self.handles.delegated_opens.take(Opens::All) {
             (0..open.count).for_each(|_| self.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));

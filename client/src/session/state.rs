@@ -112,7 +112,7 @@ impl SessionState {
                 replicas: 0,
                 chunk_size: 0,
             },
-            lifecycle: Lifecycle { goodbye: None, broken: None },
+            lifecycle: Lifecycle { goodbye: None, may_be_closed: false, broken: None },
         }
     }
 }
@@ -346,6 +346,8 @@ pub(super) struct Identity {
 pub(super) struct Lifecycle {
     /// `Some(false)`: a goodbye is due. `Some(true)`: it was sent.
     pub goodbye: Option<bool>,
+    /// A goodbye was sent on an earlier stream.
+    pub may_be_closed: bool,
     /// Set once and never cleared: every call fails with it.
     pub broken: Option<FsError>,
 }
@@ -358,6 +360,14 @@ impl Lifecycle {
 
     pub fn queue_goodbye(&mut self) {
         self.goodbye.get_or_insert(false);
+    }
+
+    /// A new stream begins, and must carry the goodbye again.
+    pub fn resend_goodbye(&mut self) {
+        if self.goodbye_sent() {
+            self.goodbye = Some(false);
+            self.may_be_closed = true;
+        }
     }
 
     /// Whether the goodbye is on its way.

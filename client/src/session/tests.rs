@@ -78,6 +78,8 @@ struct World {
     requests: Vec<Request>,
     lowest: u64,
     goodbyes: usize,
+    /// How many of them go to the script, instead of ending the stream.
+    scripted_goodbyes: usize,
 }
 
 impl World {
@@ -136,7 +138,8 @@ impl Service for Scripted {
                         world.frames += 1;
                         world.hellos.extend(frame.hello.clone());
                         world.goodbyes += usize::from(frame.goodbye.is_some());
-                        if frame.goodbye.is_some() { Act::Drop } else { (this.script)(&mut world, &frame) }
+                        let closes = frame.goodbye.is_some() && world.goodbyes > world.scripted_goodbyes;
+                        if closes { Act::Drop } else { (this.script)(&mut world, &frame) }
                     };
 
                     match act {
@@ -560,6 +563,29 @@ async fn goodbye_ends_the_session_and_what_comes_later_fails() {
     assert_eq!(test.world().goodbyes, 1);
     assert!(unlink(&session, "x").await.is_err());
     assert!(session.hold_later(&OWN, close).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_goodbye_is_repeated_unless_the_former_leader_has_closed_the_session() {
+    for (was_closed, goodbyes) in [(false, 2), (true, 1)] {
+        let test = test();
+        test.world().scripted_goodbyes = 1;
+        test.master("a:1", move |world, frame| {
+            if frame.goodbye.is_some() {
+                refuse(ErrorCode::ErrorNotLeader, "")
+            } else if was_closed && world.goodbyes > 0 {
+                refuse(ErrorCode::ErrorSessionExpired, "")
+            } else {
+                obedient(world, frame)
+            }
+        })
+        .await;
+
+        let session = test.connect(&["a:1"]).await.expect("connected");
+        session.goodbye(Duration::from_secs(10)).await;
+        assert_eq!(test.world().goodbyes, goodbyes);
+        assert_eq!(test.world().hellos.len(), 2);
+    }
 }
 
 #[tokio::test(start_paused = true)]

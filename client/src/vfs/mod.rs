@@ -20,6 +20,7 @@ mod recovery;
 pub mod removals;
 mod removed_inodes;
 mod sharing;
+mod shutdown;
 mod statahead;
 mod sync_mutation;
 mod takeover;
@@ -58,7 +59,7 @@ use tokio::sync::mpsc;
 
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
-/// How long the end of a session, and the last access times, may take once everything is flushed.
+/// How long the last access times, and the end of an abandoned session, may take.
 const BEST_EFFORT_WAIT: Duration = Duration::from_secs(2);
 
 /// An inode-based client of one cluster. Clones are cheap and share one session.
@@ -172,60 +173,6 @@ impl Client {
         tokio::spawn(ops::lost_locks::run(Arc::downgrade(&client.inner), Arc::clone(&client.inner.fences)));
         client.start_atime_task();
         client
-    }
-
-    /// Flushes everything and ends the session. Later calls fail.
-    ///
-    /// # Errors
-    /// When bytes could not be written within the operation time-out; the session ends all the same.
-    pub async fn shutdown(&self) -> FsResult<()> {
-        let bound =
-            self.inner.config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
-        let all = async {
-            let flushed = match self.inner.data.writer.flush_all().await {
-                Err(DataError::TimedOut(error)) => return Err(error),
-                flushed => flushed.map_err(FsError::from),
-            };
-            self.inner.recovery.saves.tasks.idle().await;
-            self.inner.background.idle().await;
-            flushed.and(self.sync_to_end().await)
-        };
-        let flushed = match tokio::time::timeout(bound, all).await {
-            Ok(result) => result,
-            Err(_) => Err(FsError::new(
-                ErrorCode::ErrorTimedOut,
-                format!("not everything was written within {bound:?}"),
-            )),
-        };
-
-        match &self.end().await[..] {
-            [] => flushed,
-            [path] => flushed.map_err(|error| error.during(format!("storing {path}"))),
-            [path, others @ ..] => {
-                flushed.map_err(|error| error.during(format!("storing {path} and {} more", others.len())))
-            }
-        }
-    }
-
-    /// Drops the unstored data of a temporary file that the caller has removed. Otherwise it is still stored
-    /// for the trash, and [`Client::shutdown`] waits for that.
-    #[doc(hidden)]
-    pub fn abandon_removed_file(&self, file: &crate::OpenFile) {
-        self.inner.data.abandon(file.ino);
-    }
-
-    /// Ends the session as it is: what is not written is lost. Later calls fail.
-    pub async fn leave(&self) {
-        self.end().await;
-    }
-
-    /// Ends the session. Returns the paths of the files whose data is lost.
-    async fn end(&self) -> Vec<String> {
-        let unstored = self.inner.report_unstored();
-        self.inner.session.goodbye(BEST_EFFORT_WAIT).await;
-        self.inner.drop_unstored();
-        self.close_disk_cache().await;
-        unstored
     }
 
     /// Returns when everything written before the call is durable, as sync(2) does.

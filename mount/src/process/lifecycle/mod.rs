@@ -576,7 +576,7 @@ impl MountProcess {
             let outwaits_outage = is_first_request && self.request_timeout.is_none();
             let flush = async {
                 let synced = if outwaits_outage { self.client.sync_to_end().await } else { Ok(()) };
-                synced.and(self.client.shutdown().await)
+                (synced, self.client.final_flush().await)
             };
 
             let forced = async {
@@ -589,8 +589,8 @@ impl MountProcess {
             };
             tokio::select! {
                 flushed = tokio::time::timeout(flush_timeout.min(HARD_FLUSH), flush) => {
-                    if let Ok(flushed) = flushed {
-                        return flushed;
+                    if let Ok((synced, flushed)) = flushed {
+                        return synced.and(self.client.end_after(flushed, shutdown_requests.next()).await);
                     }
                 }
                 () = forced => {}
