@@ -128,6 +128,25 @@ def test_a_slow_stat_does_not_zero_what_others_read(reader, written):
         repeat_beside(rewrite, stat, stat, read_start, read_by_name, read_by_name)
 
 
+@pytest.mark.parametrize("opened", ["before", "meanwhile"])
+def test_a_read_of_a_truncated_file_does_not_zero_a_local_write(reader, written, opened):
+    path = reader / written.name
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(ROUNDS):
+            path.write_bytes(b"y" * 3000)
+            with open(path, "r+b" if opened == "before" else "rb", buffering=0) as file:
+                os.truncate(written, 100)
+                read = pool.submit(os.pread, file.fileno(), 50, 0)
+                time.sleep(random.random() * PAUSE)
+
+                writer = os.dup(file.fileno()) if opened == "before" else os.open(path, os.O_WRONLY)
+                os.pwrite(writer, b"x" * 500, 100)
+                os.close(writer)
+                assert read.result() == b"y" * 50
+
+            assert written.read_bytes() == b"y" * 100 + b"x" * 500
+
+
 def test_takeovers_show_no_zeroes(cluster, written):
     top = cluster.mount("replaced")
 

@@ -72,7 +72,26 @@ impl MountState {
                 size.lowered(attr.size);
             }
         });
-        self.must_lower_size(&attr).then_some(attr)
+        (self.must_lower_size(&attr) && !self.helper_may_zero_a_write(&attr)).then_some(attr)
+    }
+
+    /// Whether a helper must not run while a read keeps the last page locked. A write that waits for that page
+    /// unlocks it before the mount has read the data (`fuse_fill_write_pages` in fs/fuse/file.c). The helper
+    /// would be next, and zero that data.
+    pub fn helper_may_zero_a_write(&self, attr: &Attr) -> bool {
+        let ino = InodeNo(attr.ino);
+        !attr.size.is_multiple_of(page_size())
+            && self.client.is_written(ino)
+            && self.files.any(|file| file.open.ino == ino && file.writes_through_pages())
+    }
+
+    /// Call before the reply that opens a file for writes through the page cache.
+    pub async fn wait_for_earlier_helper(&self, ino: InodeNo) {
+        let began = Instant::now();
+        let is_running = || self.inodes.kernel_size(ino, |size| size.helper != Helper::None);
+        while is_running() && began.elapsed() < STORE_WAIT + EXIT_WAIT {
+            sleep(POLL).await;
+        }
     }
 
     /// Whether the kernel's size may exceed the file's, and a short read may fail to correct it.

@@ -68,6 +68,10 @@ impl File {
         Self { open, opener, append, writes_directly, lockers, refusal, direct: OnceLock::new() }
     }
 
+    pub fn writes_through_pages(&self) -> bool {
+        self.open.flags.write && !self.writes_directly
+    }
+
     /// Opened for direct I/O: nothing that is read or written stays in the kernel.
     pub fn is_direct(&self) -> bool {
         self.append

@@ -72,6 +72,11 @@ impl MountState {
                     self.drop_pages_of(ino, 0..1).await;
                 }
 
+                if self.has_size_helpers() && self.file(handle).is_ok_and(|file| file.writes_through_pages())
+                {
+                    self.wait_for_earlier_helper(ino).await;
+                }
+
                 if !answer.send(|reply| reply.opened(handle, open_mode)) {
                     self.close_unused(handle).await;
                 }

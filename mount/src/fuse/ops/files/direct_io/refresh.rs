@@ -63,7 +63,9 @@ impl MountState {
     pub async fn refresh_before_end(self: &Arc<Self>, ino: InodeNo) -> bool {
         let Some(direct) = self.with_direct_requests(ino) else { return true };
         let refresh = async {
-            if let Ok(attr) = self.client.getattr(ino).await {
+            if let Ok(attr) = self.client.getattr(ino).await
+                && !self.helper_may_zero_a_write(&attr)
+            {
                 self.refresh(&direct, &attr).await;
             }
         };
