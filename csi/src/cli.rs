@@ -21,7 +21,8 @@ use tracing_subscriber::EnvFilter;
 
 const FAILED: u8 = 1;
 const BAD_INPUT: u8 = 2;
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Closing a session can take a failover.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The CSI driver of dfs. It finds its cluster as `dfs` does.
 #[derive(Parser)]

@@ -36,7 +36,8 @@ use tokio::sync::OnceCell;
 const CONFIRMATION_TTL: Duration = Duration::from_secs(2);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Closing a session can take a failover.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 const TENANTS_MAX: usize = 256;
 
 pub struct Tenant {
@@ -225,10 +226,12 @@ impl Tenants {
 
     pub async fn close(&self) {
         let tenants = std::mem::take(&mut *self.by_identity.lock());
-        join_all(tenants.into_values().map(Tenant::close)).await;
-        if let Some(fs) = self.own_session.get() {
-            let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
-        }
+        let own = async {
+            if let Some(fs) = self.own_session.get() {
+                let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
+            }
+        };
+        tokio::join!(join_all(tenants.into_values().map(Tenant::close)), own);
     }
 }
 

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::process::Command as Process;
 
 const READY_TIMEOUT_S: u64 = 60;
-const STOP_TIMEOUT_S: u64 = 20;
+const STOP_TIMEOUT_S: u64 = 30;
 
 const VARIABLES: &str = "\
 Environment:

@@ -82,6 +82,12 @@ impl Client {
         self.end(std::future::ready(())).await;
     }
 
+    /// As [`Client::leave`], but waits for a failover.
+    #[doc(hidden)]
+    pub async fn leave_patiently(&self) {
+        self.end(tokio::time::sleep(self.failover_wait())).await;
+    }
+
     /// Ends the session. Returns the paths of the files whose data is lost.
     async fn end(&self, patience: impl Future<Output = ()>) -> Vec<String> {
         let unstored = self.inner.report_unstored();

@@ -143,7 +143,7 @@ impl Runner<'_> {
 
     async fn disconnect(&mut self) {
         for remote in self.target.take().into_iter().chain(self.source.take()) {
-            remote.client.leave().await;
+            remote.client.leave_patiently().await;
         }
     }
 

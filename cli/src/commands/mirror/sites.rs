@@ -41,7 +41,7 @@ pub async fn connect_target(context: &Context) -> Result<Remote> {
     let remote = Remote::connect(context.env.clone(), target_config(context.admin_config()?)).await?;
     let operator = remote.client.getattr(InodeNo::ROOT).await.about("/")?.uid;
     if !remote.cred.is_root() && remote.cred.uid != operator {
-        remote.client.leave().await;
+        remote.client.leave_patiently().await;
         return Err(CliError::Usage(
             "only root, or the owner of the cluster's /, may use mirrors".to_owned(),
         ));
@@ -53,7 +53,7 @@ pub async fn connect_target(context: &Context) -> Result<Remote> {
 pub async fn with_target(context: &Context, work: impl AsyncFnOnce(&Remote) -> Result) -> Result {
     let remote = connect_target(context).await?;
     let result = work(&remote).await;
-    remote.client.leave().await;
+    remote.client.leave_patiently().await;
     result
 }
 

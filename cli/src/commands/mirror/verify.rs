@@ -20,7 +20,7 @@ pub async fn run(context: &Context, remote: &Remote, pair: &Pair) -> Result {
         dfs_mirror::verify(&source, &target, &link, stop.stopped()).await.map_err(|error| pair.failure(error))
     };
     let result = compare.await;
-    other.client.leave().await;
+    other.client.leave_patiently().await;
 
     let found = result?.ok_or(CliError::Interrupted)?;
     if context.output.json {
