@@ -1,5 +1,6 @@
 """Reads beside another mount that keeps changing the file's size."""
 
+import fcntl
 import itertools
 import os
 import random
@@ -128,18 +129,20 @@ def test_a_slow_stat_does_not_zero_what_others_read(reader, written):
         repeat_beside(rewrite, stat, stat, read_start, read_by_name, read_by_name)
 
 
-@pytest.mark.parametrize("opened", ["before", "meanwhile"])
+@pytest.mark.parametrize("opened", ["before", "with O_DIRECT", "meanwhile"])
 def test_a_read_of_a_truncated_file_does_not_zero_a_local_write(reader, written, opened):
     path = reader / written.name
+    flags = {"before": os.O_RDWR, "with O_DIRECT": os.O_RDWR | os.O_DIRECT, "meanwhile": os.O_RDONLY}
     with ThreadPoolExecutor(1) as pool:
         for _ in range(ROUNDS):
             path.write_bytes(b"y" * 3000)
-            with open(path, "r+b" if opened == "before" else "rb", buffering=0) as file:
+            with open(os.open(path, flags[opened]), "rb", buffering=0) as file:
+                fcntl.fcntl(file, fcntl.F_SETFL, 0)
                 os.truncate(written, 100)
                 read = pool.submit(os.pread, file.fileno(), 50, 0)
                 time.sleep(random.random() * PAUSE)
 
-                writer = os.dup(file.fileno()) if opened == "before" else os.open(path, os.O_WRONLY)
+                writer = os.open(path, os.O_WRONLY) if opened == "meanwhile" else os.dup(file.fileno())
                 os.pwrite(writer, b"x" * 500, 100)
                 os.close(writer)
                 assert read.result() == b"y" * 50

@@ -15,7 +15,7 @@ mod names;
 pub mod refused_write;
 pub mod relocation;
 pub mod shared_dirs;
-mod size;
+pub mod size;
 mod syscall;
 
 pub use names::LeasedName;

@@ -8,6 +8,7 @@ use crate::procfs::{self, ThreadActivity};
 use dfs_client::leases::Term;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
+use fuser::FileHandle;
 use futures::FutureExt;
 use futures::future::FusedFuture;
 use std::pin::pin;
@@ -50,12 +51,20 @@ impl Drop for HelperClaim<'_> {
     }
 }
 
+/// The request that waits for the helper.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Waiter {
+    Getattr,
+    /// It keeps its pages locked.
+    Read,
+}
+
 /// How a wait for the helper has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lowering {
     Stored,
     Failed,
-    /// A recall or an append waits for the caller's pages, and the helper would wait for them.
+    /// A recall or a write may wait for the caller's pages, and the helper would wait for them.
     InTheWay,
 }
 
@@ -82,11 +91,17 @@ impl MountState {
         let ino = InodeNo(attr.ino);
         !attr.size.is_multiple_of(page_size())
             && self.client.is_written(ino)
-            && self.files.any(|file| file.open.ino == ino && file.writes_through_pages())
+            && self.files.any(|file| file.open.ino == ino && file.may_write_pages())
     }
 
-    /// Call before the reply that opens a file for writes through the page cache.
-    pub async fn wait_for_earlier_helper(&self, ino: InodeNo) {
+    /// Call before the reply that opens a file: a helper that is running has not seen this writer.
+    pub async fn wait_for_earlier_helper(&self, handle: FileHandle) {
+        if !self.has_size_helpers() {
+            return;
+        }
+        let Some(file) = self.files.get(handle).filter(|file| file.may_write_pages()) else { return };
+
+        let ino = file.open.ino;
         let began = Instant::now();
         let is_running = || self.inodes.kernel_size(ino, |size| size.helper != Helper::None);
         while is_running() && began.elapsed() < STORE_WAIT + EXIT_WAIT {
@@ -103,7 +118,13 @@ impl MountState {
 
     /// Calls `reply` once the kernel has the size, or the helper has failed. False: it was not called, and
     /// the read must begin again. The lease should be pinned.
-    pub async fn lower_size(self: &Arc<Self>, attr: &Attr, term: Option<Term>, reply: impl FnOnce()) -> bool {
+    pub async fn lower_size(
+        self: &Arc<Self>,
+        attr: &Attr,
+        term: Option<Term>,
+        waiter: Waiter,
+        reply: impl FnOnce(),
+    ) -> bool {
         let ino = InodeNo(attr.ino);
         let mut claim = None;
         let mut helper = pin!(self.force_stat(attr).fuse());
@@ -114,6 +135,10 @@ impl MountState {
                 }
                 if claim.is_none() {
                     claim = HelperClaim::take(self, ino);
+                    // A writer that has opened the file before the claim does not wait for the helper.
+                    if claim.is_some() && waiter == Waiter::Read && self.helper_may_zero_a_write(attr) {
+                        return Lowering::InTheWay;
+                    }
                 }
 
                 if claim.is_none() {

@@ -16,6 +16,7 @@ use crate::kernel_cache::size::{Helper, KernelSize};
 use dfs_client::leases::Term;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
+pub use lowering::Waiter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -65,7 +66,7 @@ impl MountState {
         let current = self.client.attr_at_once(ino);
         let attr = current.as_ref().map_or(attr, |(current, _)| current);
         if self.must_lower_size(attr) {
-            self.lower_size(attr, term, || ()).await;
+            self.lower_size(attr, term, Waiter::Getattr, || ()).await;
         }
 
         // The raise also discards the replies for permission checks in progress.

@@ -68,8 +68,9 @@ impl File {
         Self { open, opener, append, writes_directly, lockers, refusal, direct: OnceLock::new() }
     }
 
-    pub fn writes_through_pages(&self) -> bool {
-        self.open.flags.write && !self.writes_directly
+    /// Also with O_DIRECT, which fcntl(2) can clear.
+    pub fn may_write_pages(&self) -> bool {
+        self.open.flags.write && !self.is_direct()
     }
 
     /// Opened for direct I/O: nothing that is read or written stays in the kernel.

@@ -72,10 +72,7 @@ impl MountState {
                     self.drop_pages_of(ino, 0..1).await;
                 }
 
-                if self.has_size_helpers() && self.file(handle).is_ok_and(|file| file.writes_through_pages())
-                {
-                    self.wait_for_earlier_helper(ino).await;
-                }
+                self.wait_for_earlier_helper(handle).await;
 
                 if !answer.send(|reply| reply.opened(handle, open_mode)) {
                     self.close_unused(handle).await;
@@ -98,6 +95,7 @@ impl MountState {
             Err(error) => return answer.fail(&error),
         };
         let (handle, open_mode) = self.opened(open, flags, caller);
+        self.wait_for_earlier_helper(handle).await;
 
         match self.kernel_attr(&entry.attr) {
             Ok(shown) => {

@@ -1,6 +1,7 @@
 //! Reads that fill the kernel's page cache.
 
 use super::{File, InflightGuard};
+use crate::fuse::invalidation::size::Waiter;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use fuser::ReplyData;
@@ -69,7 +70,7 @@ impl MountState {
                 drop(waiting);
                 return reply();
             };
-            if Box::pin(self.lower_size(&attr, term, reply)).await {
+            if Box::pin(self.lower_size(&attr, term, Waiter::Read, reply)).await {
                 return;
             }
             self.requests.begin_read(ino, id, range.clone());
