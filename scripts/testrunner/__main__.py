@@ -81,7 +81,7 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     with timed(report, "build"):
         env |= scenarios.build_releases(chosen)
         cargo.adopt()
-        families = [name for name in ("unit", "sim") if name in selected]
+        families: list[str] = [name for name in ("unit", "sim") if name in selected]
         if full and "sim" in families:
             families.remove("sim")
             tests += rust_tests(cargo.build_optimised_simulator(), ["sim"], processors)
