@@ -84,9 +84,9 @@ impl MountState {
         (self.must_lower_size(&attr) && !self.helper_may_zero_a_write(&attr)).then_some(attr)
     }
 
-    /// Whether a helper must not run while a read keeps the last page locked. A write that waits for that page
-    /// unlocks it before the mount has read the data (`fuse_fill_write_pages` in fs/fuse/file.c). The helper
-    /// would be next, and zero that data.
+    /// Whether a helper must not run while a read keeps the last page locked. A write that waits for that
+    /// page unlocks it before the mount has read the data (`fuse_fill_write_pages` in fs/fuse/file.c). The
+    /// helper would be next, and zero that data.
     pub fn helper_may_zero_a_write(&self, attr: &Attr) -> bool {
         let ino = InodeNo(attr.ino);
         !attr.size.is_multiple_of(page_size())
