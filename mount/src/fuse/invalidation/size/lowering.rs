@@ -101,12 +101,7 @@ impl MountState {
         }
         let Some(file) = self.files.get(handle).filter(|file| file.may_write_pages()) else { return };
 
-        let ino = file.open.ino;
-        let began = Instant::now();
-        let is_running = || self.inodes.kernel_size(ino, |size| size.helper != Helper::None);
-        while is_running() && began.elapsed() < STORE_WAIT + EXIT_WAIT {
-            sleep(POLL).await;
-        }
+        self.wait_while_helper(file.open.ino, STORE_WAIT + EXIT_WAIT, |helper| helper != Helper::None).await;
     }
 
     /// Whether the kernel's size may exceed the file's, and a short read may fail to correct it.
@@ -205,8 +200,12 @@ impl MountState {
 
     /// Call before a change that can extend a file.
     pub async fn wait_for_size_helper(&self, ino: InodeNo) {
+        self.wait_while_helper(ino, EXIT_WAIT, |helper| helper == Helper::Truncating).await;
+    }
+
+    async fn wait_while_helper(&self, ino: InodeNo, limit: Duration, is_busy: fn(Helper) -> bool) {
         let began = Instant::now();
-        while self.is_helper_truncating(ino) && began.elapsed() < EXIT_WAIT {
+        while self.inodes.kernel_size(ino, |size| is_busy(size.helper)) && began.elapsed() < limit {
             sleep(POLL).await;
         }
     }
