@@ -79,10 +79,14 @@ impl Tenant {
     }
 
     async fn close(self: Arc<Self>) {
-        if let Some(fs) = self.session.get() {
-            // Every answered request is durable already.
-            let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
-        }
+        close_session(&self.session).await;
+    }
+}
+
+async fn close_session(session: &OnceCell<FileSystem>) {
+    if let Some(fs) = session.get() {
+        // Every answered request is durable already.
+        let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
     }
 }
 
@@ -226,12 +230,7 @@ impl Tenants {
 
     pub async fn close(&self) {
         let tenants = std::mem::take(&mut *self.by_identity.lock());
-        let own = async {
-            if let Some(fs) = self.own_session.get() {
-                let _closed = tokio::time::timeout(CLOSE_TIMEOUT, fs.shutdown()).await;
-            }
-        };
-        tokio::join!(join_all(tenants.into_values().map(Tenant::close)), own);
+        tokio::join!(join_all(tenants.into_values().map(Tenant::close)), close_session(&self.own_session));
     }
 }
 
