@@ -7,6 +7,7 @@ use crate::node::{self, Node};
 use crate::service;
 use clap::{Parser, Subcommand, ValueEnum};
 use csi_tonic::Code;
+use dfs_client::vfs::CLOSE_TIMEOUT;
 use dfs_client::{ClientConfig, settings};
 use dfs_env::Env;
 use dfs_env::tls::Credential;
@@ -21,8 +22,6 @@ use tracing_subscriber::EnvFilter;
 
 const FAILED: u8 = 1;
 const BAD_INPUT: u8 = 2;
-/// Closing a session can take a failover.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The CSI driver of dfs. It finds its cluster as `dfs` does.
 #[derive(Parser)]

@@ -21,6 +21,7 @@ use crate::throttle::Throttle;
 use crate::webdav::LockTable;
 use dfs_client::named_locks::NamedLocks;
 use dfs_client::v1::AccessKey;
+use dfs_client::vfs::CLOSE_TIMEOUT;
 use dfs_client::{Admin, ClientConfig, Cred, Delegation, ErrorCode, FileSystem, FsError, FsResult};
 use dfs_env::LogRateLimit;
 use futures::future::join_all;
@@ -36,8 +37,6 @@ use tokio::sync::OnceCell;
 const CONFIRMATION_TTL: Duration = Duration::from_secs(2);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Closing a session can take a failover.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 const TENANTS_MAX: usize = 256;
 
 pub struct Tenant {

@@ -9,6 +9,8 @@ use std::time::Duration;
 /// Long enough to notice a silent leader and find the next. A session that is not closed blocks other clients
 /// until it expires, and then keeps removed files while it is dormant.
 const FAILOVER_WAIT: Duration = Duration::from_secs(10);
+/// The time that a caller should allow for the shutdown of a client with nothing to flush.
+pub const CLOSE_TIMEOUT: Duration = FAILOVER_WAIT.saturating_add(Duration::from_secs(2));
 
 impl Client {
     /// Flushes everything and ends the session. Later calls fail.
