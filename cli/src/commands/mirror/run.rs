@@ -142,9 +142,9 @@ impl Runner<'_> {
     }
 
     async fn disconnect(&mut self) {
-        for remote in self.target.take().into_iter().chain(self.source.take()) {
-            remote.client.leave_patiently().await;
-        }
+        let remotes = [self.target.take(), self.source.take()];
+        let leaving = remotes.iter().flatten().map(|remote| remote.client.leave_patiently());
+        futures::future::join_all(leaving).await;
     }
 
     async fn target(&mut self) -> Result<Remote> {
