@@ -9,7 +9,7 @@ use dfs_proto::v1::{
     Answer, ClientFrame, Hello, MasterFrame, Mutation, Reply, Request, Welcome, mutation, query,
 };
 use parking_lot::Mutex;
-use scripted_master::{Act, World, obedient, refuse, silent_to_waits, test, welcome, welcome_of};
+use scripted_master::{Act, obedient, refuse, silent_to_waits, test, welcome, welcome_of};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::AtomicBool;
