@@ -28,18 +28,26 @@ def test_an_image_that_is_overwritten_ten_times_settles_in_long_slices(start):
     serials = [0] * BLOCKS
 
     def has_settled():
-        return merged_slices(cluster) and cluster.used() <= 2 * LENGTH
+        held = cluster.json("backup", "status")["reclaimable_bytes"]
+        return merged_slices(cluster) and cluster.used() - held <= 2 * LENGTH
 
     with open(cluster.top / "image", "wb", buffering=0) as image:
         image.writelines([bytes(MIB)] * (LENGTH // MIB))
         for serial in range(10 * BLOCKS):
             if serial % (BLOCKS // 16) == 0:
                 os.fsync(image.fileno())
+            # The schedule would take one only in a run of more than 15 minutes.
+            if serial == 5 * BLOCKS:
+                cluster.dfs("backup", "now")
+
             number = choose(BLOCKS)
             os.pwrite(image.fileno(), block(serial), number * BLOCK)
             serials[number] = serial
         os.fsync(image.fileno())
         cluster.wait_for("the image has settled", has_settled, size(900, 90), 1)
+
+        cluster.dfs("backup", "release", "--all")
+        cluster.wait_used(2 * LENGTH)
 
     assert len(cluster.slices("/image")) <= LENGTH // (32 << 10)
     expected = hashlib.sha1()
