@@ -105,6 +105,7 @@ EXTRA_PACKAGES = {
     "monitoring/monitor": {"tmux": "tmux"},
     "monitoring/prometheus": {"promtool": "prometheus"},
     "mount/deep_queues": {"fio": "fio"},
+    "mount/sizes": {"strace": "strace"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
 }
 HELM = ("kubernetes-helm", "4.2.0", "helm")

@@ -184,3 +184,22 @@ def test_a_local_writer_does_not_hide_a_new_mode(reader, written):
 
     with open(path, "r+b", buffering=0) as file:
         repeat_beside(change_mode, lambda: os.pwrite(file.fileno(), b"y", 0))
+
+
+@pytest.mark.needs("strace")
+def test_a_permission_check_waits_for_a_slow_helper(cluster, written):
+    """As on an overloaded machine."""
+    trace = cluster.home / "helper.trace"
+    delay = ["--trace=open_by_handle_at", "--inject=open_by_handle_at:delay_enter=3s"]
+    reader = cluster.mount("slow", wrapper=["strace", "-Df", "--seccomp-bpf", "-o", trace, *delay])
+    written.chmod(0o755)
+
+    with open(reader / written.name, "r+b", buffering=0) as file, ThreadPoolExecutor(1) as pool:
+        written.chmod(0o644)
+        # A lookup of the name would store the mode too.
+        is_executable = pool.submit(os.access, f"/proc/self/fd/{file.fileno()}", os.X_OK)
+        wait_for("the helper has started", lambda: "open_by_handle_at" in trace.read_text())
+
+        # It makes the kernel discard the reply to the check.
+        os.pwrite(file.fileno(), b"y", 0)
+        assert not is_executable.result()

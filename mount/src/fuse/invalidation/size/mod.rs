@@ -19,11 +19,10 @@ use dfs_proto::v1::{Attr, Kind};
 pub use lowering::Waiter;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// How long a request waits for the helper. Its caller may hold a lock that the helper needs.
 const HELPER_WAIT: Duration = Duration::from_secs(10);
-/// The same for a read or a seek, which also waits this long if `/proc` does not show the helper.
+/// The same for lowering a size, which also takes this long if `/proc` does not show the helper.
 const STORE_WAIT: Duration = Duration::from_secs(2);
 
 impl MountState {
@@ -97,10 +96,11 @@ impl MountState {
             && !self.relocations.is_helper(thread)
     }
 
+    /// Waits for as long as the helper may run: an earlier reply would leave the check with the old rights.
     pub async fn store_rights(&self, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         let _pin = self.client.pin_lease(ino);
-        let _in_time = timeout(STORE_WAIT, self.force_stat(attr)).await;
+        self.force_stat(attr).await;
         self.inodes.kernel_size(ino, |size| size.stored_rights(attr));
     }
 
