@@ -52,10 +52,33 @@ def take_a_lock_away(workers):
     wait_for_progress([victim])
 
 
-def report_faults(schedule):
+def all_have_progressed(workers, since):
+    progressed = {
+        worker.program
+        for worker in workers
+        if any(event.time > since for event in of_kind(worker.events(), "acknowledged"))
+    }
+    return progressed == set(PROGRAMS)
+
+
+def run_faults(cluster, workers, began):
+    """Adds the next seeds' schedules until each program has worked under faults. Returns the faults.
+
+    Elections can postpone the end of a killed mount's session for the whole of a short schedule.
+    """
+    fired = []
+    for seed in itertools.count(SEED):
+        schedule = Schedule(cluster, seed, SECONDS)
+        schedule.run()
+        fired += schedule.fired
+        if all_have_progressed(workers, began) or time.monotonic() - began > STALL_SECONDS:
+            return fired
+
+
+def report_faults(fired):
     for lane, kinds in LANES.items():
         for inject in kinds:
-            lengths = [one.seconds for one in schedule.fired if (one.lane, one.inject) == (lane, inject)]
+            lengths = [one.seconds for one in fired if (one.lane, one.inject) == (lane, inject)]
             assert lengths, f"{inject.__name__} of {lane} never fired"
             print(f"{inject.__name__} {lane}: {len(lengths)}, of {min(lengths):.0f} to {max(lengths):.0f} s")
 
@@ -102,11 +125,10 @@ def test_programs_lose_nothing(cluster):
     wait_for_progress(workers)
     take_a_lock_away([worker for worker in workers if worker.program is Sqlite])
 
-    schedule = Schedule(cluster, SEED, SECONDS)
     began = time.monotonic()
-    schedule.run()
+    fired = run_faults(cluster, workers, began)
     ended = time.monotonic()
-    report_faults(schedule)
+    report_faults(fired)
 
     cluster.wait_ready()
     wait_for_progress(workers)
