@@ -171,6 +171,9 @@ def test_takeovers_show_no_zeroes(cluster, written):
             repeat_beside(rewrite, read)
         takeovers.result()
 
+    # Its first process has exited, which the next test would take for a crash.
+    cluster.kill("replaced")
+
 
 def test_a_local_writer_does_not_hide_a_new_mode(reader, written):
     """The writer does not extend the file, during which the kernel would store no attributes at all."""
