@@ -44,7 +44,9 @@ def clone():
     variables = {
         f"CARGO_PROFILE_{name}_{key}": value for name in ("RELEASE", "DIST") for key, value in profile.items()
     }
-    variables |= {"CARGO_TARGET_DIR": str(TARGET), "RUSTFLAGS": "", "AWS_LC_SYS_NO_JITTER_ENTROPY": "1"}
+    variables |= {"CARGO_TARGET_DIR": str(TARGET), "AWS_LC_SYS_NO_JITTER_ENTROPY": "1"}
+    # The profiles' levels for single packages override the variables, but not this flag.
+    variables["RUSTFLAGS"] = "-Copt-level=0 -Cdebug-assertions=off"
 
     parent = os.environ.get("DFS_TEST_DIR", "/var/tmp")
     with tempfile.TemporaryDirectory(dir=parent) as work, pytest.MonkeyPatch.context() as patch:
