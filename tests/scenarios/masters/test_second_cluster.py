@@ -144,6 +144,8 @@ def test_a_recovered_master_with_new_data_outlasts_the_return_of_the_others(sand
     cluster = Cluster(sandbox, masters=3, chunkds=2, settings={"replicas": 1})
     cluster.start(*cluster.masters, "chunkd-1")
     cluster.wait_ready(1)
+    # The leader counts the daemon before it has stored the term. Without a term it would follow any master.
+    cluster.wait_logged("chunkd-1", "attached to the master")
     for name in ("master-2", "master-3"):
         cluster.wait_logged(name, "votes from now on")
     cluster.kill(*cluster.processes)
