@@ -151,6 +151,13 @@ impl ColdReads {
         };
         env.blocking(work).await.ok()
     }
+
+    /// Makes reads count as cold, and holds every prefetch back until the result is dropped.
+    #[cfg(test)]
+    pub fn stall(&self) -> tokio::sync::SemaphorePermit<'_> {
+        self.update(|_| COLD_OPERATIONS_MAX);
+        self.threads.try_acquire_many(THREADS.try_into().unwrap()).unwrap()
+    }
 }
 
 /// Runs a background task. While its reads are cold, its thread hands all other tasks over before each step.

@@ -117,11 +117,6 @@ impl Packer {
         }
     }
 
-    /// The term in which the last entry was begun.
-    pub fn term(&self) -> u64 {
-        self.stamps.term
-    }
-
     /// Begins an entry of `term`. `first` is the command that will be added first: it decides the batch
     /// version.
     pub fn begin(

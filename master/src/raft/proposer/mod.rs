@@ -92,6 +92,7 @@ impl Proposer {
         let mut packer = Packer::new();
         let mut budget = EntryBudget::new();
         let mut spaced_until: Option<Instant> = None;
+        let mut queued_term = 0;
         loop {
             while let Some((flow, proposals)) = cold.start() {
                 prefetches.push(self.prefetch(flow, &proposals));
@@ -102,15 +103,6 @@ impl Proposer {
                 changed = self.leadership.changed() => {
                     if changed.is_err() {
                         return;
-                    }
-                    let now = self.leadership.borrow_and_update().clone();
-                    if !now.leading || now.term != packer.term() {
-                        // Dropping them tells their callers that the outcome is unknown.
-                        under_way.clear();
-                        prefetches.clear();
-                        cold = PrefetchQueue::new();
-                        waiting = FairQueue::new();
-                        budget = EntryBudget::new();
                     }
                 }
                 Some(flight) = under_way.next(), if !under_way.is_empty() => {
@@ -129,10 +121,26 @@ impl Proposer {
                     if count == 0 {
                         return;
                     }
-                    for proposal in arrived.drain(..) {
-                        self.admit(proposal, &mut cold, &mut waiting);
-                    }
                 }
+            }
+
+            // A term's first proposals can arrive before its notification, so every pass checks the term.
+            let Leadership { leading, term, .. } = *self.leadership.borrow();
+            if !leading || term != queued_term {
+                // Dropping them tells their callers that the outcome is unknown.
+                under_way.clear();
+                prefetches.clear();
+                cold = PrefetchQueue::new();
+                waiting = FairQueue::new();
+                budget = EntryBudget::new();
+                queued_term = term;
+            }
+
+            if !leading {
+                refuse(arrived.drain(..).map(|proposal| proposal.answer), &self.not_leader(false));
+            }
+            for proposal in arrived.drain(..) {
+                self.admit(proposal, &mut cold, &mut waiting);
             }
 
             // Nothing is queued behind an entry beyond the budget: the next turn goes to whoever arrives
@@ -165,7 +173,7 @@ impl Proposer {
                 spaced_until = interval.map(|interval| Instant::now() + interval);
 
                 let packed =
-                    self.shared.cold_reads.watch(|| self.pack(&mut waiting, &mut packer, &mut budget));
+                    self.shared.cold_reads.watch(|| self.pack(term, &mut waiting, &mut packer, &mut budget));
                 match packed {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
@@ -179,7 +187,6 @@ impl Proposer {
 
                             // A majority that stores the entry has confirmed this leader since the proposal.
                             let shared = Arc::clone(&self.shared);
-                            let term = packer.term();
                             let applied = move || shared.leader_lease.renew(term, proposed_at);
                             let paused = budget.pause_filler();
                             let flight = Flight { paused, proposed_at, apply_time: self.apply_time() };
@@ -269,22 +276,23 @@ impl Proposer {
         NotLeader { leader: self.leadership.borrow().leader.clone(), unknown }
     }
 
-    /// Packs as many waiting commands as fit into an entry. None: all examined commands were refused.
+    /// Packs as many waiting commands as fit into an entry of `term`. None: all examined ones were refused.
     fn pack(
         &self,
+        term: u64,
         waiting: &mut FairQueue<Proposal>,
         packer: &mut Packer,
         budget: &mut EntryBudget,
     ) -> io::Result<Option<(Payload, Waiters)>> {
         let leadership = self.leadership.borrow().clone();
-        if !leadership.leading {
+        if !leadership.leading || leadership.term != term {
             let refusal = NotLeader { leader: leadership.leader, unknown: false };
             refuse(waiting.take_all().into_iter().map(|proposal| proposal.answer), &refusal);
             return Ok(None);
         }
 
         let first = waiting.front().map(|first| &*first.command);
-        let mut batch = packer.begin(&*self.kv, leadership.term, &*self.env.clock, first)?;
+        let mut batch = packer.begin(&*self.kv, term, &*self.env.clock, first)?;
         let mut waiters = Vec::new();
         while let Some(next) = waiting.front().filter(|next| !budget.is_paused(next.flow)) {
             let work = batch.estimate(&*self.kv, &mut next.command);

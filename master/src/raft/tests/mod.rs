@@ -3,6 +3,7 @@
 
 mod bit_flips;
 mod membership;
+mod proposals;
 mod suite_adapter;
 mod trusted_store;
 
@@ -166,14 +167,17 @@ fn command(op: Op) -> v1::Command {
     }
 }
 
-pub async fn init(node: &Node) {
-    let op = Op::Init(v1::Init {
+fn init_command() -> v1::Command {
+    command(Op::Init(v1::Init {
         hash_key: vec![7; 16].into(),
         replicas: 1,
         chunk_size: 1 << 20,
         ..v1::Init::default()
-    });
-    node.propose(command(op)).await.unwrap();
+    }))
+}
+
+pub async fn init(node: &Node) {
+    node.propose(init_command()).await.unwrap();
 }
 
 pub fn register(id: u64) -> v1::Command {
