@@ -3,7 +3,7 @@
 use super::pin::PIN_WAIT;
 use super::time_slice::{self, TimeSlice};
 use super::{HeldLease, Kind, Leases};
-use dfs_proto::InodeNo;
+use dfs_proto::{InodeNo, v1};
 use std::time::Duration;
 
 impl Leases {
@@ -31,8 +31,13 @@ impl Leases {
     }
 
     /// Begins the time slice of a write lease that a caller has waited for.
-    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, is_dir: bool) {
-        let limits = if is_dir { &time_slice::DIRECTORY } else { &time_slice::FILE };
+    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, leased: &v1::Leased) {
+        let limits = match leased.attr.map(|attr| attr.kind()) {
+            Some(v1::Kind::Dir) => &time_slice::DIRECTORY,
+            _ if leased.delegates_locks => &time_slice::LOCKED_FILE,
+            _ => &time_slice::FILE,
+        };
+
         if let Some(held) = self
             .shard(ino)
             .peek_mut(&ino)

@@ -199,3 +199,18 @@ async fn a_recall_waits_for_the_last_pin_but_not_forever() {
         assert_eq!(leases.finish_return(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
     }
 }
+
+#[test]
+fn only_a_file_with_delegated_locks_keeps_its_slice_after_one_write() {
+    for delegates_locks in [false, true] {
+        let (leases, _clock) = leases();
+        let leased = dfs_proto::v1::Leased { delegates_locks, ..Default::default() };
+        leases.granted(INO, Kind::Write, 1, SEEN);
+        leases.reserve(INO);
+        leases.begin_slice(INO, Duration::ZERO, &leased);
+        assert_eq!(leases.writing(INO, None, || ()), Some(()));
+
+        assert_eq!(leases.recalled(INO, 1, Some(Kind::Read)), Ok(Kind::Write));
+        assert_eq!(leases.may_write(INO), delegates_locks);
+    }
+}

@@ -14,6 +14,8 @@ pub(super) struct Limits {
     length_for_reader: Duration,
     /// The slice ends early when the lease is not used for this long.
     idle: Duration,
+    /// A recall that arrives after fewer uses does not wait.
+    uses_min: u32,
 }
 
 const fn limits(first_use: u64, length: u64, length_for_reader: u64, idle: u64) -> Limits {
@@ -22,11 +24,15 @@ const fn limits(first_use: u64, length: u64, length_for_reader: u64, idle: u64) 
         length: Duration::from_millis(length),
         length_for_reader: Duration::from_millis(length_for_reader),
         idle: Duration::from_millis(idle),
+        uses_min: 1,
     }
 }
 
-pub(super) const FILE: Limits = limits(20, 20, 20, 2);
-/// A directory costs more to hand over: its next holder lists it and acquires its entries.
+pub(super) const FILE: Limits = Limits { uses_min: BUSY, ..LOCKED_FILE };
+/// For a file whose lock waiters have yielded. Their recall follows the grant at once.
+pub(super) const LOCKED_FILE: Limits = limits(20, 20, 20, 2);
+/// A directory costs more to hand over: its next holder lists it and acquires its entries. A client asks for
+/// its lease only after a streak of changes.
 pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
 /// For the read lease of a directory that a program lists while another client changes it.
 pub(super) const READER: Limits = limits(0, 60, 60, 10);
@@ -106,9 +112,7 @@ impl TimeSlice {
 
     /// Whether a recall that arrives now has to wait.
     pub fn defers_recall(&self, now: Duration) -> bool {
-        // A client asks for a directory's lease only after a streak of changes.
-        let is_busy = self.uses >= BUSY || *self.limits == DIRECTORY;
-        is_busy && self.left(now, false).is_some()
+        self.uses >= self.limits.uses_min && self.left(now, false).is_some()
     }
 }
 

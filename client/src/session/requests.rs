@@ -450,11 +450,7 @@ impl SessionState {
                     && let Ok(Body::Leased(leased)) = &result
                 {
                     self.leasing.leases.reserve(InodeNo(take.ino));
-                    self.leasing.leases.begin_slice(
-                        InodeNo(take.ino),
-                        pending.since.elapsed(),
-                        leased.attr.is_some_and(|attr| attr.kind() == v1::Kind::Dir),
-                    );
+                    self.leasing.leases.begin_slice(InodeNo(take.ino), pending.since.elapsed(), leased);
                 }
 
                 if let Ok(Body::NameChanges(v1::NameChanges { dir: Some(dir), .. })) = &result
