@@ -1,6 +1,7 @@
 //! Tests of reconfiguration and leadership transfer, with whole nodes over loopback.
 
-use super::{Cluster, init, until};
+use super::cluster::Cluster;
+use super::{init, until};
 use crate::raft::{ChangeError, Node};
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};

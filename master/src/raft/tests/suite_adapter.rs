@@ -1,6 +1,6 @@
 //! The state machine as openraft's suite expects it: with a checkpoint, not the log's floor, as its snapshot.
 
-use super::storage_error;
+use super::storage_suite::storage_error;
 use crate::raft::checkpointer::write_checkpoint;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::{Answers, Entry, StorageError, TypeConfig};

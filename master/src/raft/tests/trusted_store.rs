@@ -1,6 +1,7 @@
 //! Masters with a durable state store: purging without checkpoints, and checkpoints on demand.
 
-use super::{Cluster, command, until};
+use super::cluster::Cluster;
+use super::{command, until};
 use crate::raft::log::LogStore;
 use crate::raft::log::sim::SimLog;
 use crate::raft::startup::reconcile_store;
