@@ -70,10 +70,15 @@ def test_a_cluster_that_is_four_fifths_live_keeps_working_until_it_is_full(start
         remove(cluster, numbers)
         write(cluster, numbers)
 
+    # While one daemon is full, the other two are a write quorum. A file may therefore have only two replicas.
     with pytest.raises(OSError, match="No space left"):
-        write(cluster, range(38, 48))
+        write(cluster, range(38, 3 * 48 // 2))
     assert len(cluster.digests) >= 43
-    cluster.wait_used(3 * 48 * MIB)
+
+    def are_within_capacity():
+        return all(sum(cluster.chunk_files(name).values()) <= 48 * MIB for name in cluster.chunkds)
+
+    cluster.wait_for("each daemon is within its capacity", are_within_capacity, seconds=240)
     cluster.compare()
 
 
