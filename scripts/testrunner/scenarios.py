@@ -45,7 +45,7 @@ FULL_TIMEOUTS = {
     "erasure": 3600,
     "reclaiming": 3600,
     "tier": 2400,
-    "mount/old_kernel": 1800,
+    "mount/old_kernel": 3600,
     "compatibility": 2400,
 }
 

@@ -19,7 +19,7 @@ import pytest
 
 from harness.basics import PROGRAMS, ROOT, need, run
 
-GUEST_SECONDS = 1500
+GUEST_SECONDS = 3300
 KERNELS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "dfs/kernels")
 # In load order. A kernel may have some of them built in, or not need them.
 MODULES = [

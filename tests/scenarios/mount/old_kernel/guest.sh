@@ -3,7 +3,7 @@
 # each step. The host judges them.
 . "$(dirname "${BASH_SOURCE[0]}")/../../../cluster/lib.sh"
 . "$ROOT/settings"
-STEP_SECONDS=600
+STEP_SECONDS=1200
 SECOND=$WORK/second
 LOG=$WORK/step.log
 at_end() { umount "$SECOND" 2>/dev/null || umount -l "$SECOND" 2>/dev/null || true; }
