@@ -15,6 +15,7 @@ mod classify;
 mod connection;
 mod delegation;
 mod fencing;
+mod handles;
 mod leader_discovery;
 mod master_clock;
 mod monitoring;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::leases::testing::leases;
-use dfs_proto::v1::EarlierSession;
+use dfs_proto::v1::{EarlierSession, mutation};
 
 const NOW: Duration = Duration::from_secs(1_000);
 
