@@ -1,40 +1,86 @@
-//! Whatever commands get into the log, the state machine answers each, panics at none, and keeps its
-//! invariants; then whatever is asked is answered.
+//! Sequences of generated commands and queries: the state machine answers each, and keeps its invariants.
+//! With `DFS_FUZZ_TRACE` set, it prints each step.
 #![no_main]
 
-use dfs_master::state::{BATCH_VERSION, Kv, MemKv, apply, check_invariants, query};
+mod apply {
+    pub mod cluster;
+    pub mod messages;
+}
+
+use apply::cluster::Cluster;
+use apply::messages::Generator;
+use dfs_master::state::{Applied, check_invariants, query};
 use dfs_proto::v1::{self, command::Body, system};
 use libfuzzer_sys::fuzz_target;
-use prost::Message;
+use std::fmt::Debug;
 
-/// A new cluster with a session.
-fn cluster() -> MemKv {
-    let kv = MemKv::new();
-    let hash_key = bytes::Bytes::from_static(&[7; 16]);
-    let init =
-        system::Op::Init(v1::Init { hash_key, replicas: 3, chunk_size: 1 << 20, ..Default::default() });
-    let open = system::Op::OpenSession(v1::OpenSession::default());
-    let commands = [init, open].map(|op| v1::Command {
-        body: Some(Body::System(v1::System { op: Some(op) })),
-        ..v1::Command::default()
-    });
+const STEPS_MAX: usize = 32;
 
-    // A version without pending replication changes: their invariant needs correct commands from the leader
-    // (SetWishes, Reviewed), and the fuzzer sends arbitrary ones.
-    let batch = v1::Batch { version: 1, commands: commands.into() };
-    kv.apply(&apply(&kv, &batch).expect("sound").0).expect("memory");
-    kv
+fn trace(step: &impl Debug) {
+    if std::env::var_os("DFS_FUZZ_TRACE").is_some() {
+        eprintln!("{step:?}");
+    }
+}
+
+fn caller(generator: &mut Generator<'_>) -> v1::Cred {
+    if generator.sometimes() { generator.message() } else { v1::Cred::default() }
+}
+
+fn run(cluster: &Cluster, generator: &mut Generator<'_>, command: v1::Command) {
+    trace(&command);
+    let (_, result) = cluster.run(command);
+    trace(&result);
+
+    if let Applied::Answer(answer) = &result {
+        generator.learn(answer);
+    }
+}
+
+fn mutate(cluster: &mut Cluster, generator: &mut Generator<'_>) {
+    let mut command = cluster.command(Body::Mutation(generator.message()));
+    command.cred = Some(caller(generator));
+    command.behind = generator.sometimes().then(|| generator.message());
+    command.scope = generator.sometimes().then(|| generator.message());
+    command.actor = generator.sometimes().then(v1::Actor::default);
+    run(cluster, generator, command);
+}
+
+fn maintain(cluster: &mut Cluster, generator: &mut Generator<'_>) {
+    // The leader takes these commands' numbers from the state, so they are never near an overflow.
+    let step: v1::System = generator.moderate_message();
+    // A repair overwrites counters with what fsck has found. Other values break the invariants by design.
+    if matches!(step.op, Some(system::Op::Mend(_))) {
+        return;
+    }
+
+    let command = cluster.command(Body::System(step));
+    run(cluster, generator, command);
+}
+
+fn ask(cluster: &Cluster, generator: &mut Generator<'_>) {
+    let request: v1::Query = generator.message();
+    trace(&request);
+
+    let answer = query(&cluster.kv, &caller(generator), &request).expect("no row is corrupt");
+    generator.learn(&answer);
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let Some((split, bytes)) = bytes.split_first() else { return };
-    let (batch, request) = bytes.split_at(bytes.len() * usize::from(*split) / 256);
-    let (Ok(batch), Ok(request)) = (v1::Batch::decode(batch), v1::Query::decode(request)) else { return };
-    let batch = v1::Batch { version: BATCH_VERSION, ..batch };
-    let kv = cluster();
-    let (writes, answers) = apply(&kv, &batch).expect("nothing of ours is damaged");
-    assert_eq!(answers.len(), batch.commands.len());
-    kv.apply(&writes).expect("memory");
-    assert_eq!(check_invariants(&kv), Vec::<String>::new());
-    let _ = query(&kv, &v1::Cred::default(), &request).expect("nothing of ours is damaged");
+    let mut cluster = Cluster::populated();
+    let mut generator = Generator::new(bytes);
+
+    for _ in 0..STEPS_MAX {
+        if generator.is_exhausted() {
+            break;
+        }
+
+        match generator.take::<u8>() % 8 {
+            0..4 => mutate(&mut cluster, &mut generator),
+            4..6 => maintain(&mut cluster, &mut generator),
+            6 => ask(&cluster, &mut generator),
+            _ => cluster.now_s += i64::from(generator.take::<u16>()),
+        }
+    }
+
+    assert_eq!(check_invariants(&cluster.kv), Vec::<String>::new());
 });
