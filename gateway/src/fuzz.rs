@@ -54,9 +54,19 @@ mod tests {
         })
     }
 
-    fn drive(target: fn(&[u8]), samples: &[&str]) {
+    /// The valid inputs from which libFuzzer also starts.
+    fn samples(name: &str) -> Vec<String> {
+        let dir = format!("{}/../tests/fuzz/seeds/{name}", env!("CARGO_MANIFEST_DIR"));
+        let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| std::fs::read_to_string(path).unwrap()).collect()
+    }
+
+    fn drive(target: fn(&[u8]), name: &str) {
+        let samples = samples(name);
+        assert!(!samples.is_empty());
+
         target(b"");
-        for sample in samples {
+        for sample in &samples {
             target(sample.as_bytes());
             proptest!(|(inputs in vec(damaged(sample), 1..2 * INPUTS_PER_CASE))| {
                 for input in inputs {
@@ -68,73 +78,41 @@ mod tests {
 
     #[test]
     fn forms() {
-        drive(form, &["path=/a+b%FF&flag&&c%3D=d=e"]);
+        drive(form, "form");
     }
 
     #[test]
     fn console_requests() {
-        drive(
-            console_request,
-            &[
-                "POST /?user=1:2\nx-dfs-console: 1\ncookie: a=b; dfs-c=t",
-                "GET /\nrange: bytes=2-40\nif-range: e",
-            ],
-        );
+        drive(console_request, "console_request");
     }
 
     #[test]
     fn s3_requests() {
-        drive(
-            s3_request,
-            &[
-                "PUT /\nauthorization: Credential=K/1/US, SignedHeaders=host;x-amz-a\nhost: h\nx-amz-a: 1",
-                "GET /?X-Amz-Signature&X-Amz-Credential=K&X-Amz-SignedHeaders=host&X-Amz-Expires=9\nhost: h",
-                "PUT /\nx-amz-meta-a: b\ncontent-encoding: aws-chunked,gzip\nx-amz-tagging: a=b&c",
-                "GET /\nrange: bytes=2-8\nif-match: W/\"e\", x",
-                "GET /\nif-modified-since: Thu, 01 Jan 1970 00:00:01 GMT",
-            ],
-        );
+        drive(s3_request, "s3_request");
     }
 
     #[test]
     fn s3_keys() {
-        drive(s3_key, &["bucket\na/é/.c/\na/\n/", "YWJj", "12-ff"]);
+        drive(s3_key, "s3_key");
     }
 
     #[test]
     fn s3_chunks() {
-        drive(
-            s3_chunked,
-            &["\x023;s=1\r\nabc\r\n0;s=2\r\n\r\n", "\x04a\r\n0123456789\r\n1\r\nx\r\n0\r\nsum:1\r\n"],
-        );
+        drive(s3_chunked, "s3_chunked");
     }
 
     #[test]
     fn s3_records() {
-        drive(
-            s3_record,
-            &[
-                r#"{"headers":{"x-amz-meta-a":"b","expires":"c","set-cookie":"d"},"tags":{"k":"v"}}"#,
-                r#"{"content":{"etag":"a-2","checksum":["x-amz-checksum-sha1","s"],"parts":[[4,2],[9,1]]}}"#,
-            ],
-        );
+        drive(s3_record, "s3_record");
     }
 
     #[test]
     fn webdav_requests() {
-        drive(
-            webdav_request,
-            &[
-                "MOVE /a/./b%20/\ndestination: /a/c/../d\nauthorization: Basic YTpi",
-                "PUT /a\nif: <http://localhost/a> (<urn:t> [\"e\"]) (Not [W/\"f\"])",
-                "PUT /a\nif-match: \"e\", W/\"f\"\nif-none-match: \"g\"",
-            ],
-        );
+        drive(webdav_request, "webdav_request");
     }
 
     #[test]
     fn webdav_documents() {
-        let deep = "<a>".repeat(33) + &"</a>".repeat(33);
-        drive(webdav_xml, &[r#"["<p:a xmlns:p='urn:x'>b&amp;</p:a>","<c/>"]"#, "<!DOCTYPE a><a/>", &deep]);
+        drive(webdav_xml, "webdav_xml");
     }
 }

@@ -14,7 +14,7 @@ use crate::fuzz::assert_plain_path;
 use crate::http::{Parameters, testing, text_header};
 use bytes::Bytes;
 use dfs_client::Attr;
-use hyper::header::HeaderName;
+use hyper::header::{HeaderName, HeaderValue};
 use s3s::dto::ETag;
 
 const OBJECT_SIZE: u64 = 10;
@@ -34,7 +34,8 @@ pub fn s3_request(input: &[u8]) {
     let object = Validators { etag: ETag::Strong("e".into()), modified: super::time(None) };
     let verdict = object.is_wanted(headers, "");
     if let Some(list) = text_header(headers, "if-match") {
-        assert!(verdict.is_err() || list.contains(['e', '*']));
+        let mut listed = headers.get_all("if-match").iter().flat_map(HeaderValue::as_bytes);
+        assert!(verdict.is_err() || listed.any(|byte| b"e*".contains(byte)));
         assert!(lists_etag(&format!("{list}, \"e\""), &object.etag));
     }
 
