@@ -399,7 +399,9 @@ impl Trailer {
         if found != chunk || end != Some(file_len) {
             return Err(FormatError::Place);
         }
-        Ok(trailer)
+
+        let payload_fits = trailer.length.get() <= trailer.index_position;
+        if payload_fits { Ok(trailer) } else { Err(FormatError::Field) }
     }
 
     /// The index in front of this trailer: entries without gaps from offset 0 to the length.
@@ -415,14 +417,21 @@ impl Trailer {
         }
 
         let mut next = 0;
+        let mut previous_end = FILE_HEADER as u64;
         let mut index = Vec::with_capacity(bytes.len() / INDEX_ENTRY);
         for entry in bytes.chunks_exact(INDEX_ENTRY) {
             let mut fields = Fields(entry);
             let entry = Entry { offset: fields.u64(), position: fields.u64(), length: fields.u32() };
-            if entry.offset != next || entry.length as usize > RECORD_MAX {
+            let has_valid_length = (1..=RECORD_MAX).contains(&(entry.length as usize));
+            // Epoch records may lie between two entries. A reader sizes its buffer by these positions.
+            let is_in_place = (previous_end..self.index_position).contains(&entry.position)
+                && entry.end_position() <= self.index_position;
+            if entry.offset != next || !has_valid_length || !is_in_place {
                 return Err(FormatError::Field);
             }
+
             next = entry.end();
+            previous_end = entry.end_position();
             index.push(entry);
         }
         if next == self.length.get() { Ok(index) } else { Err(FormatError::Field) }
@@ -465,6 +474,35 @@ mod tests {
         assert_eq!(bytes[56..64], 13_u64.to_le_bytes());
         // hello's CRC-32C, as other programs compute it
         assert_eq!(bytes[64..68], 0x9a71_bb4c_u32.to_le_bytes());
+    }
+
+    #[test]
+    fn a_trailer_that_claims_more_payload_than_its_file_holds_is_invalid() {
+        let index = [Entry { offset: 0, position: 64, length: 5000 }];
+        let footer = encode_footer(ChunkId(7), Epoch(3), 200, &index, 5);
+        let file_len = 200 + footer.len() as u64;
+
+        let decoded = Trailer::decode(&footer[INDEX_ENTRY..], ChunkId(7), file_len);
+        assert_eq!(decoded, Err(FormatError::Field));
+    }
+
+    #[test]
+    fn an_indexed_record_lies_between_the_previous_one_and_the_index() {
+        let first = Entry { offset: 0, position: 64, length: 4 };
+        let decode_second = |position, length| {
+            let index = [first, Entry { offset: 4, position, length }];
+            let footer = encode_footer(ChunkId(7), Epoch(3), 1000, &index, 5);
+            let (entries, trailer) = footer.split_at(2 * INDEX_ENTRY);
+            Trailer::decode(trailer, ChunkId(7), 1000 + footer.len() as u64)?.decode_index(entries).map(drop)
+        };
+
+        for position in [140, 140 + RECORD_HEADER as u64, 924] {
+            assert_eq!(decode_second(position, 4), Ok(()), "{position}");
+        }
+        for position in [0, 139, 925, 1 << 60, u64::MAX] {
+            assert_eq!(decode_second(position, 4), Err(FormatError::Field), "{position}");
+        }
+        assert_eq!(decode_second(140, 0), Err(FormatError::Field));
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 
 use dfs_chunkd::store::recovery::{self, Condition, Opened};
 use dfs_chunkfile::ChunkFile;
+use dfs_chunkfile::format::chunk_length;
 use dfs_env::disk::{Disk, OpenMode, RealDisk};
 use dfs_proto::ChunkId;
 use libfuzzer_sys::fuzz_target;
@@ -25,7 +26,12 @@ fuzz_target!(|bytes: &[u8]| {
         }
     }
     if let Ok(file) = RealDisk.open(&path, OpenMode::Read) {
-        let _ = ChunkFile { file: &*file, chunk: ChunkId(7) }.footer().expect("the disk is sound");
+        let file = ChunkFile { file: &*file, chunk: ChunkId(7) };
+        if let Ok(index) = file.footer().expect("the disk is sound")
+            && let Ok(piece) = file.units(&index, 0, chunk_length(&index))
+        {
+            assert_eq!(piece.data.len() as u64, chunk_length(&index));
+        }
     }
     let _ = RealDisk.remove(&path);
 });
