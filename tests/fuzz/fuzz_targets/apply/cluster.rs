@@ -56,8 +56,10 @@ impl Cluster {
     pub fn run(&self, command: v1::Command) -> (WriteSet, Applied) {
         let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command] };
         let (writes, mut results) = apply(&self.kv, &batch).expect("no row is corrupt");
+        assert_eq!(results.len(), batch.commands.len());
+
         self.kv.apply(&writes).expect("memory");
-        (writes, results.pop().expect("each command has a result"))
+        (writes, results.remove(0))
     }
 }
 
