@@ -101,10 +101,14 @@ impl ChunkFile<'_> {
     /// # Errors
     /// What the disk says.
     pub fn trailer(&self, file_len: u64) -> io::Result<Option<Trailer>> {
-        let Some(at) = file_len.checked_sub(TRAILER as u64) else { return Ok(None) };
+        Ok(self.read_trailer(file_len)?.ok())
+    }
+
+    fn read_trailer(&self, file_len: u64) -> io::Result<Result<Trailer, FormatError>> {
+        let Some(at) = file_len.checked_sub(TRAILER as u64) else { return Ok(Err(FormatError::Short)) };
         let mut bytes = [0; TRAILER];
         self.file.read_exact_at(&mut bytes, at)?;
-        Ok(Trailer::decode(&bytes, self.chunk, file_len).ok())
+        Ok(Trailer::decode(&bytes, self.chunk, file_len))
     }
 
     /// A sealed file's index from its footer, or why there is none.
@@ -113,7 +117,11 @@ impl ChunkFile<'_> {
     /// What the disk says.
     pub fn footer(&self) -> io::Result<Result<Vec<Entry>, FormatError>> {
         let file_len = self.file.len()?;
-        let Some(trailer) = self.trailer(file_len)? else { return Ok(Err(FormatError::Magic)) };
+        let trailer = match self.read_trailer(file_len)? {
+            Ok(trailer) => trailer,
+            Err(cause) => return Ok(Err(cause)),
+        };
+
         let length = file_len - TRAILER as u64 - trailer.index_position;
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, trailer.index_position)?;
@@ -247,4 +255,28 @@ pub fn unreadable(chunk: ChunkId, offset: u64, error: &io::Error) -> FsError {
         return corrupt(chunk, offset, error);
     }
     FsError::new(ErrorCode::ErrorIo, format!("chunk {chunk}: reading at offset {offset}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::encode_footer;
+    use dfs_env::disk::{Disk, OpenMode, RealDisk};
+    use dfs_proto::Epoch;
+
+    #[test]
+    fn a_rejected_trailer_names_its_cause() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = RealDisk.open(&directory.path().join("chunk"), OpenMode::CreateNew).unwrap();
+        let footer_of = |chunk| ChunkFile { file: &*file, chunk: ChunkId(chunk) }.footer().unwrap();
+        assert_eq!(footer_of(7), Err(FormatError::Short));
+
+        let position = FILE_HEADER as u64;
+        file.write_all_at(&encode_footer(ChunkId(7), Epoch(1), position, &[], 0), position).unwrap();
+        assert_eq!(footer_of(7), Ok(Vec::new()));
+        assert_eq!(footer_of(8), Err(FormatError::Place));
+
+        file.write_all_at(&[0xff], position + TRAILER as u64 / 2).unwrap();
+        assert_eq!(footer_of(7), Err(FormatError::Checksum));
+    }
 }
