@@ -7,7 +7,7 @@ mod apply {
     pub mod messages;
 }
 
-use apply::cluster::Cluster;
+use apply::cluster::{Cluster, SESSIONS};
 use apply::messages::Generator;
 use dfs_master::state::{Applied, check_invariants, query};
 use dfs_proto::v1::{self, command::Body, system};
@@ -15,6 +15,9 @@ use libfuzzer_sys::fuzz_target;
 use std::fmt::Debug;
 
 const STEPS_MAX: usize = 32;
+/// A step's first byte selects its kind with the low bits, and has these flags.
+const SECOND_SESSION: u8 = 1 << 6;
+const BATCH_CONTINUES: u8 = 1 << 7;
 
 fn trace(step: &impl Debug) {
     if std::env::var_os("DFS_FUZZ_TRACE").is_some() {
@@ -22,65 +25,101 @@ fn trace(step: &impl Debug) {
     }
 }
 
-fn caller(generator: &mut Generator<'_>) -> v1::Cred {
-    if generator.sometimes() { generator.message() } else { v1::Cred::default() }
+struct Run<'a> {
+    cluster: Cluster,
+    generator: Generator<'a>,
+    batch: Vec<v1::Command>,
+    /// The state machine trusts the leader's scan for a chunk's replication factor.
+    has_invented_factors: bool,
 }
 
-fn run(cluster: &Cluster, generator: &mut Generator<'_>, command: v1::Command) {
-    trace(&command);
-    let (_, result) = cluster.run(command);
-    trace(&result);
+impl Run<'_> {
+    fn step(&mut self) {
+        let choice: u8 = self.generator.take();
+        match choice % 8 {
+            0..4 => self.mutate(SESSIONS[usize::from(choice & SECOND_SESSION != 0)]),
+            4..6 => self.maintain(),
+            6 => self.ask(),
+            _ => self.cluster.now_s += i64::from(self.generator.take::<u16>()),
+        }
 
-    if let Applied::Answer(answer) = &result {
-        generator.learn(answer);
-    }
-}
-
-fn mutate(cluster: &mut Cluster, generator: &mut Generator<'_>) {
-    let mut command = cluster.command(Body::Mutation(generator.message()));
-    command.cred = Some(caller(generator));
-    command.behind = generator.sometimes().then(|| generator.message());
-    command.scope = generator.sometimes().then(|| generator.message());
-    command.actor = generator.sometimes().then(v1::Actor::default);
-    run(cluster, generator, command);
-}
-
-fn maintain(cluster: &mut Cluster, generator: &mut Generator<'_>) {
-    // The leader takes these commands' numbers from the state, so they are never near an overflow.
-    let step: v1::System = generator.moderate_message();
-    // A repair overwrites counters with what fsck has found. Other values break the invariants by design.
-    if matches!(step.op, Some(system::Op::Mend(_))) {
-        return;
+        if choice & BATCH_CONTINUES == 0 {
+            self.apply_batch();
+        }
     }
 
-    let command = cluster.command(Body::System(step));
-    run(cluster, generator, command);
-}
+    fn mutate(&mut self, session: u64) {
+        let mut command = self.cluster.command(Body::Mutation(self.generator.message()));
+        command.session = session;
+        command.cred = Some(self.generator.optional_message().unwrap_or_default());
+        command.behind = self.generator.optional_message();
+        command.scope = self.generator.optional_message();
+        command.actor = self.generator.sometimes().then(v1::Actor::default);
+        self.batch.push(command);
+    }
 
-fn ask(cluster: &Cluster, generator: &mut Generator<'_>) {
-    let request: v1::Query = generator.message();
-    trace(&request);
+    fn maintain(&mut self) {
+        // The leader takes these commands' numbers from the state, so they are never near an overflow.
+        let step: v1::System = self.generator.moderate_message();
+        match step.op {
+            // A repair overwrites counters with what fsck has found. Other values break the invariants.
+            Some(system::Op::Mend(_)) => return,
+            Some(system::Op::SetWishes(_) | system::Op::Reviewed(_)) => self.has_invented_factors = true,
+            _ => {}
+        }
 
-    let answer = query(&cluster.kv, &caller(generator), &request).expect("no row is corrupt");
-    generator.learn(&answer);
+        self.batch.push(self.cluster.command(Body::System(step)));
+    }
+
+    fn ask(&mut self) {
+        let request: v1::Query = self.generator.message();
+        let caller: v1::Cred = self.generator.optional_message().unwrap_or_default();
+        trace(&request);
+
+        let answer = query(&self.cluster.kv, &caller, &request).expect("no row is corrupt");
+        self.generator.learn(&answer);
+    }
+
+    fn apply_batch(&mut self) {
+        if self.batch.is_empty() {
+            return;
+        }
+
+        trace(&self.batch);
+        let (_, results) = self.cluster.run(std::mem::take(&mut self.batch));
+        trace(&results);
+
+        for result in &results {
+            if let Applied::Answer(answer) = result {
+                self.generator.learn(answer);
+            }
+        }
+    }
+
+    fn violations(&self) -> Vec<String> {
+        let mut violations = check_invariants(&self.cluster.kv);
+        if self.has_invented_factors {
+            violations.retain(|violation| !violation.contains("has replication factor"));
+        }
+        violations
+    }
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let mut cluster = Cluster::populated();
-    let mut generator = Generator::new(bytes);
+    let mut run = Run {
+        cluster: Cluster::populated(),
+        generator: Generator::new(bytes),
+        batch: Vec::new(),
+        has_invented_factors: false,
+    };
 
     for _ in 0..STEPS_MAX {
-        if generator.is_exhausted() {
+        if run.generator.is_exhausted() {
             break;
         }
-
-        match generator.take::<u8>() % 8 {
-            0..4 => mutate(&mut cluster, &mut generator),
-            4..6 => maintain(&mut cluster, &mut generator),
-            6 => ask(&cluster, &mut generator),
-            _ => cluster.now_s += i64::from(generator.take::<u16>()),
-        }
+        run.step();
     }
 
-    assert_eq!(check_invariants(&cluster.kv), Vec::<String>::new());
+    run.apply_batch();
+    assert_eq!(run.violations(), Vec::<String>::new());
 });

@@ -4,7 +4,8 @@ use dfs_master::state::{Applied, BATCH_VERSION, Kv, MemKv, WriteSet, apply};
 use dfs_proto::v1::{self, Kind, answer, command::Body, mutation, system, system_answer, tree_step};
 use std::sync::LazyLock;
 
-const SESSION: u64 = 1;
+/// The first has created the files.
+pub const SESSIONS: [u64; 2] = [1, 2];
 const START_S: i64 = 1_000_000;
 const NODES: [u64; 3] = [1, 2, 3];
 const ROOT: u64 = 1;
@@ -18,8 +19,8 @@ static POPULATED: LazyLock<(WriteSet, u64)> = LazyLock::new(|| {
 
     for body in first_commands() {
         let command = cluster.command(body);
-        let (writes, result) = cluster.run(command);
-        assert!(!is_refusal(&result), "command {} was refused: {result:?}", cluster.seq);
+        let (writes, results) = cluster.run(vec![command]);
+        assert!(!results.iter().any(is_refusal), "command {} was refused: {results:?}", cluster.seq);
         rows.extend(writes);
     }
     (rows, cluster.seq)
@@ -43,7 +44,7 @@ impl Cluster {
     pub fn command(&mut self, body: Body) -> v1::Command {
         self.seq += 1;
         v1::Command {
-            session: if matches!(body, Body::Mutation(_)) { SESSION } else { 0 },
+            session: if matches!(body, Body::Mutation(_)) { SESSIONS[0] } else { 0 },
             seq: self.seq,
             lowest_unanswered: self.seq,
             now: Some(v1::Timestamp { seconds: self.now_s, nanos: 0 }),
@@ -53,13 +54,14 @@ impl Cluster {
         }
     }
 
-    pub fn run(&self, command: v1::Command) -> (WriteSet, Applied) {
-        let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command] };
-        let (writes, mut results) = apply(&self.kv, &batch).expect("no row is corrupt");
+    /// Applies one batch.
+    pub fn run(&self, commands: Vec<v1::Command>) -> (WriteSet, Vec<Applied>) {
+        let batch = v1::Batch { version: BATCH_VERSION, commands };
+        let (writes, results) = apply(&self.kv, &batch).expect("no row is corrupt");
         assert_eq!(results.len(), batch.commands.len());
 
         self.kv.apply(&writes).expect("memory");
-        (writes, results.remove(0))
+        (writes, results)
     }
 }
 
@@ -79,15 +81,16 @@ fn founding() -> Vec<system::Op> {
     let hash_key = bytes::Bytes::from_static(&[7; 16]);
     let init = v1::Init { hash_key, replicas: 3, chunk_size: 1 << 20, trash_s: 10, ..Default::default() };
     let count = v1::TreeStep { op: Some(tree_step::Op::CountUsage(v1::CountUsage {})) };
+    let open = |nonce| v1::OpenSession { nonce, ..Default::default() };
     let register =
         |node| v1::RegisterNode { node, address: format!("node{node}:7200"), ..Default::default() };
 
     let mut steps = vec![
         system::Op::Init(init),
-        system::Op::OpenSession(v1::OpenSession::default()),
         system::Op::IndexParents(v1::IndexParents::default()),
         system::Op::TreeStep(count),
     ];
+    steps.extend(SESSIONS.map(open).map(system::Op::OpenSession));
     steps.extend(NODES.map(register).map(system::Op::RegisterNode));
     steps
 }

@@ -62,6 +62,10 @@ impl<'a> Generator<'a> {
         self.fill(&descriptor::<M>()).transcode_to().expect("its own descriptor")
     }
 
+    pub fn optional_message<M: Message + Default>(&mut self) -> Option<M> {
+        self.sometimes().then(|| self.message())
+    }
+
     /// A message with only small numbers.
     pub fn moderate_message<M: Message + Default>(&mut self) -> M {
         self.is_moderate = true;
