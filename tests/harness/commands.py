@@ -30,6 +30,14 @@ class Commands:
     def status(self):
         return self.json("status")
 
+    def wait_all_under_key(self, key):
+        """Waits until the cluster has rewritten all data under this data key."""
+
+        def keys_in_use():
+            return [row["id"] for row in self.json("keys", "ls")["keys"] if row["bytes"]]
+
+        assert poll(lambda: keys_in_use() == [key]), self.dfs("keys", "ls").stdout
+
     def wait_shown(self, pattern):
         """Waits until the text of `dfs status` matches."""
 

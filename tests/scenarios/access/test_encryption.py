@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.basics import poll, refused, run
+from harness.basics import refused, run
 from harness.calls import write_synced
 from harness.loopback import Cluster
 from harness.samples import Samples, files_below
@@ -71,13 +71,6 @@ def find_on_disks(cluster, marker):
                 if marker.encode() in path.read_bytes():
                     found.append(path)
     return found
-
-
-def wait_all_under_key(cluster, key):
-    def keys_in_use():
-        return [row["id"] for row in cluster.json("keys", "ls")["keys"] if row["bytes"]]
-
-    assert poll(lambda: keys_in_use() == [key]), cluster.dfs("keys", "ls").stdout
 
 
 @contextlib.contextmanager
@@ -148,7 +141,7 @@ def test_running_mounts_switch_over_and_plain_data_is_rewritten(cluster):
         write_layouts(directory)
     assert find_on_disks(cluster, AFTER) == []
 
-    wait_all_under_key(cluster, 1)
+    cluster.wait_all_under_key(1)
     run("diff", "-r", samples.directory, top)
     cluster.stop("mount", "idle")
     samples.verify()
@@ -205,7 +198,7 @@ def test_a_new_data_key_retires_the_old_one_despite_changed_replicas(cluster, en
         toggle_damage(cluster, name, chunk, unit=1)
 
     cluster.dfs("keys", "rotate")
-    wait_all_under_key(cluster, 2)
+    cluster.wait_all_under_key(2)
     assert cluster.dfs("keys", "ls").stdout
     encrypted_files.verify()
     assert find_on_disks(cluster, MARKER) == []
@@ -213,7 +206,7 @@ def test_a_new_data_key_retires_the_old_one_despite_changed_replicas(cluster, en
 
 def test_every_master_needs_the_current_wrapping_key(cluster, encrypted_files, key_file):
     cluster.dfs("keys", "rotate")
-    wait_all_under_key(cluster, 2)
+    cluster.wait_all_under_key(2)
     old_key = key_file.read_text()
     second_key_file = write_key(cluster.home / "master-2.key")
     cluster.configure_extra_master(
@@ -250,7 +243,7 @@ def test_a_backup_is_encrypted_and_restores_with_the_key_of_its_time(cluster, en
     master = cluster.command("master-1")
     backup = cluster.home / "backup"
     cluster.dfs("keys", "rotate")
-    wait_all_under_key(cluster, 2)
+    cluster.wait_all_under_key(2)
     run(*master, "backup", backup)
     assert MARKER.encode() not in backup.read_bytes()
 

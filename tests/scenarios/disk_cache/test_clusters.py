@@ -123,6 +123,9 @@ def test_plaintext_leaves_when_encryption_is_switched_on(sandbox):
 
     written = cluster.write("new", [3 * MIB + 1], 20)
     assert cache.read() >= written
+
+    # The daemon also counts the bytes that it reads to encrypt the old files.
+    cluster.wait_all_under_key(1)
     assert cache.mount().read("new") == 0
     assert not cache.holds(PLAINTEXT)
 
