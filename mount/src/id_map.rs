@@ -2,9 +2,20 @@
 //! keys, so one multiplication replaces SipHash.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 pub type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
+
+/// A map keeps room for this many entries, so that a recurring burst does not resize it each time.
+const RETAINED: usize = 4096;
+
+/// Frees most of a map that removals have left almost empty. A hash map never does that by itself.
+pub fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut IdMap<K, V>) {
+    let wanted = (2 * map.len()).max(RETAINED);
+    if map.capacity() > 4 * wanted {
+        map.shrink_to(wanted);
+    }
+}
 
 /// Fibonacci hashing (Knuth, TAOCP 6.4).
 #[derive(Default)]

@@ -12,6 +12,7 @@ FULL_LOADS: dict[str, float] = {"mirror/site_loss": 1.5}
 LOADS: dict[str, float] = {
     "install/from_source": 2,
     "mount/old_kernel": 1.5,
+    "mount/memory": 2,
     "faults/programs": BUSY,
     "faults/outages": BUSY,
     "cluster/repair": WAITING,

@@ -32,6 +32,8 @@ FULL_ONLY |= {"engines/scripts"}
 FULL_ONLY |= {"kubernetes/cluster"}
 # It needs an audit log that is larger than all buffers.
 FULL_ONLY |= {"console/long_export"}
+# It creates a million files.
+FULL_ONLY |= {"mount/memory"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
 # In the gate this part has only one test.
@@ -45,6 +47,7 @@ FULL_TIMEOUTS = {
     "erasure": 3600,
     "reclaiming": 3600,
     "tier": 2400,
+    "mount/memory": 2400,
     "mount/old_kernel": 3600,
     "compatibility": 2400,
 }

@@ -84,6 +84,11 @@ def wait_for(what, condition, seconds=PATIENCE, interval=None):
     return value
 
 
+def memory(process, figure):
+    """A figure in bytes, such as VmHWM, from a process's directory in /proc."""
+    return int(re.search(rf"{figure}:\s+(\d+)", (process / "status").read_text())[1]) * 1024
+
+
 def mount_points():
     lines = Path("/proc/thread-self/mountinfo").read_bytes().splitlines()
     escape = re.compile(rb"\\(\d{3})")

@@ -4,7 +4,7 @@
 //! resolved. So an inode that another client has moved can be in the kernel under its former name as well.
 
 use super::names::DELIVERY_MAX;
-use crate::id_map::IdMap;
+use crate::id_map::{IdMap, shrink_if_sparse};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 use parking_lot::{Mutex, MutexGuard};
@@ -191,6 +191,9 @@ impl AliasTable {
         for alias in state.by_inode.remove(&ino).unwrap_or_default() {
             state.unbind(ino, alias.key);
         }
+
+        shrink_if_sparse(&mut state.by_inode);
+        shrink_if_sparse(&mut state.by_name);
     }
 
     /// The `wanted` aliases from which an inode may have moved to the name under which it was just found.
@@ -253,6 +256,18 @@ mod tests {
 
     fn former(table: &AliasTable, found: &Attr, name: &[u8]) -> usize {
         table.former(found, NameKey::of(DIR, name), |_| true).len()
+    }
+
+    #[test]
+    fn forgotten_inodes_free_their_buckets() {
+        let table = AliasTable::default();
+        for ino in 0..60_000_u64 {
+            table.record((DIR, &ino.to_le_bytes()), &Attr { ino, ..file(1, 1) }, Duration::ZERO, 1);
+        }
+        (0..60_000).for_each(|ino| table.forget(InodeNo(ino)));
+
+        let state = table.lock();
+        assert!(state.by_inode.capacity().max(state.by_name.capacity()) <= 16_384);
     }
 
     #[test]

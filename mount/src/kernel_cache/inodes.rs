@@ -7,7 +7,7 @@ use super::aliases::AliasTable;
 use super::names::{NameReply, NameTable};
 use super::node_ids::NodeIds;
 use super::size::KernelSize;
-use crate::id_map::IdMap;
+use crate::id_map::{IdMap, shrink_if_sparse};
 use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
@@ -34,8 +34,11 @@ pub struct InodeTable {
     is_incomplete: AtomicBool,
     pub names: NameTable,
     pub aliases: AliasTable,
-    shards: Vec<Mutex<IdMap<InodeNo, InodeEntry>>>,
+    shards: Vec<Mutex<Shard>>,
 }
+
+/// The entries are boxed: the kernel may reference millions, and more than half of the buckets may be empty.
+type Shard = IdMap<InodeNo, Box<InodeEntry>>;
 
 #[derive(Default)]
 struct InodeEntry {
@@ -224,10 +227,8 @@ impl InodeTable {
         if self.is_incomplete.load(Ordering::Relaxed) {
             let cached =
                 InodeEntry { has_pages: true, reads_pages: true, has_attr: true, ..InodeEntry::default() };
-            self.shard(ino).entry(ino).or_insert(InodeEntry {
-                lookups: 1,
-                kernel_size: KernelSize::inherited(u64::MAX),
-                ..cached
+            self.shard(ino).entry(ino).or_insert_with(|| {
+                Box::new(InodeEntry { lookups: 1, kernel_size: KernelSize::inherited(u64::MAX), ..cached })
             });
         }
     }
@@ -407,6 +408,7 @@ impl InodeTable {
         known.lookups = known.lookups.saturating_sub(lookups);
         if known.lookups == 0 && ino != self.root {
             shard.remove(&ino);
+            shrink_if_sparse(&mut shard);
             // Under the lock, so that this cannot remove the name of a later lookup.
             self.names.forget(ino);
             self.aliases.forget(ino);
@@ -463,7 +465,7 @@ impl InodeTable {
         for shard in &self.shards {
             let shard = shard.lock();
             saved.extend(shard.iter().map(|(ino, known)| {
-                let InodeEntry { lookups, is_dir, has_pages, gives_rights, .. } = *known;
+                let InodeEntry { lookups, is_dir, has_pages, gives_rights, .. } = **known;
                 let size = known.size.max(known.kernel_size.largest());
                 let names = self.names_to_save(*ino, is_dir);
                 let owner = known.owner.map(|(uid, settled_at)| (uid, settled_at <= now));
@@ -506,7 +508,7 @@ impl InodeTable {
                 owner: owner.map(|(uid, is_settled)| (uid, if is_settled { 0 } else { soon })),
                 ..InodeEntry::default()
             };
-            self.shard(ino).insert(ino, known);
+            self.shard(ino).insert(ino, Box::new(known));
 
             for SavedName { parent, name, left } in names {
                 // The owner is unknown.
@@ -517,7 +519,7 @@ impl InodeTable {
         }
     }
 
-    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, IdMap<InodeNo, InodeEntry>> {
+    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, Shard> {
         let index = usize::try_from(ino.get() % SHARDS as u64).expect("below 16");
         self.shards[index].lock()
     }
@@ -567,6 +569,17 @@ mod tests {
         let whole = InodeTable::new(InodeNo::ROOT);
         assert_eq!(whole.node(InodeNo::ROOT), Ok(fuser::INodeNo(1)));
         assert_eq!(whole.known(InodeNo::ROOT), Some(Cached { is_dir: true, has_pages: false }));
+    }
+
+    #[test]
+    fn forgotten_inodes_free_their_buckets() {
+        let inodes = InodeTable::new(InodeNo::ROOT);
+        let in_one_shard = (0..60_000).map(|index| InodeNo(INO.get() + index * SHARDS as u64));
+        in_one_shard.clone().for_each(|ino| inodes.looked_up(ino, false, 1));
+        in_one_shard.skip(1).for_each(|ino| inodes.forget(ino, 1));
+
+        assert!(inodes.shard(INO).capacity() <= 16_384);
+        assert!(inodes.known(INO).is_some());
     }
 
     #[test]

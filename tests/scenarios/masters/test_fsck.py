@@ -1,18 +1,13 @@
 """`dfs fsck` on a namespace that needs scratch files: its memory, its progress and an interruption."""
 
 import os
-import re
 import signal
 from pathlib import Path
 
-from harness.basics import MIB
+from harness.basics import MIB, memory
 from harness.loopback import Cluster
 
 FILES = 30_000
-
-
-def memory(process, figure):
-    return int(re.search(rf"{figure}:\s+(\d+)", (process / "status").read_text())[1]) * 1024
 
 
 def test_a_check_takes_little_memory_and_can_be_interrupted(sandbox):
