@@ -2,13 +2,12 @@
 
 import argparse
 import os
-import re
 import signal
 import zipfile
 from pathlib import Path
 from statistics import median
 
-from harness.basics import MIB, run
+from harness.basics import MIB, memory, run
 from harness.sandbox import Sandbox
 from scenarios.console.browser import chromium, open_page
 from scenarios.gateway.site import User, start_site
@@ -59,7 +58,7 @@ def listing(site, options):
 
 
 def gateway_mib(site, key):
-    return int(re.search(rf"{key}:\s*(\d+)", Path(f"/proc/{site.pid('gateway')}/status").read_text())[1]) / 1024
+    return memory(Path(f"/proc/{site.pid('gateway')}"), key) / MIB
 
 
 def archive(site, options):

@@ -13,7 +13,8 @@ from pathlib import Path
 from unittest import SkipTest
 
 from .basics import ROOT, need, run, wait_for
-from .sandbox import NAMESPACES, call_libc, kill_processes, new_namespace
+from .libc import call_libc
+from .sandbox import NAMESPACES, kill_processes, new_namespace
 
 ROUND_TRIP_MS = 50
 BITS_PER_SECOND = 100_000_000

@@ -12,7 +12,8 @@ from namespaces import PORT
 
 from .actor import PATIENCE, Actor
 from .basics import PROGRAMS, detach, mounted, need, run, wait_for
-from .sandbox import NAMESPACES, call_libc
+from .libc import call_libc
+from .sandbox import NAMESPACES
 from .settings import write_settings
 
 # The `dfs` command runs on the last of these machines, which no fault reaches.

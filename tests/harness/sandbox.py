@@ -5,7 +5,6 @@ client reaches another machine. It also tells which processes a test has started
 """
 
 import contextlib
-import ctypes
 import os
 import re
 import shutil
@@ -16,8 +15,8 @@ from pathlib import Path
 from unittest import SkipTest
 
 from .basics import PROGRAMS, detach, has_ended, mount_points, need, run, wait_for
+from .libc import LIBC, call_libc
 
-LIBC = ctypes.CDLL(None, use_errno=True)
 CLONE_FS = 0x200
 MNT_DETACH = 2
 NAMESPACES = {"mnt": 0x20000, "uts": 0x4000000, "net": 0x40000000}
@@ -27,11 +26,6 @@ FOREIGN_VARIABLES = (
     *("AWS_", "OTEL_", "RCLONE_", "RUST_LOG", "DFS_MASTER", "DFS_CHUNKD", "DFS_CREDENTIAL", "DFS_CONFIG"),
     *("DFS_AUTHORITY", "DFS_CLUSTER_KEY", "DFS_METRICS", "DFS_OTLP", "DFS_NO_GATEWAY"),
 )
-
-
-def call_libc(name, *arguments):
-    if getattr(LIBC, name)(*arguments) != 0:
-        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
 
 
 @contextlib.contextmanager

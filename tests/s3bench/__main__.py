@@ -3,13 +3,13 @@
 import argparse
 import os
 import random
-import re
 import shutil
 import signal
 import statistics
 from collections import defaultdict
 from pathlib import Path
 
+from harness.basics import MIB, memory
 from harness.local import LocalCluster
 from harness.sandbox import Sandbox
 
@@ -76,8 +76,8 @@ def main():
 
         for work in rates:
             report(work, rates[work])
-        peak = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{site.pid('gateway')}/status").read_text())
-        print(f"the gateway's peak memory: {int(peak[1]) >> 10} MiB")
+        peak = memory(Path(f"/proc/{site.pid('gateway')}"), "VmHWM")
+        print(f"the gateway's peak memory: {peak // MIB} MiB")
 
 
 main()

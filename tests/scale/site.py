@@ -4,14 +4,13 @@ import contextlib
 import itertools
 import mmap
 import os
-import re
 import shutil
 import subprocess
 import time
 from pathlib import Path
 from types import SimpleNamespace
 
-from harness.basics import PROGRAMS, run
+from harness.basics import MIB, PROGRAMS, memory, run
 from harness.loopback import Cluster, simulate_reboot
 
 HOURS = 6 * 3600
@@ -140,6 +139,6 @@ class Site(Cluster):
     def take_peak(self, name="master-1"):
         """The highest resident MiB since the last call, or since the process started."""
         process = Path(f"/proc/{self.processes[name].pid}")
-        peak = int(re.search(r"VmHWM:\s+(\d+)", (process / "status").read_text())[1])
+        peak = memory(process, "VmHWM")
         (process / "clear_refs").write_text("5")
-        return peak / 1024
+        return peak / MIB

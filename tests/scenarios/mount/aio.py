@@ -9,19 +9,17 @@ import struct
 import threading
 import time
 
+from harness.libc import call_libc
+
 PAGE = 4096
 SETUP, GET_EVENTS, SUBMIT = {"x86_64": (206, 208, 209), "aarch64": (0, 4, 2)}[platform.machine()]
 READ, WRITE = 0, 1
-LIBC = ctypes.CDLL(None, use_errno=True)
 # The operation and the buffer of each call that has not been reaped.
 submitted = []
 
 
 def syscall(*arguments):
-    result = LIBC.syscall(*(ctypes.c_long(one) if isinstance(one, int) else one for one in arguments))
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
+    return call_libc("syscall", *(ctypes.c_long(one) if isinstance(one, int) else one for one in arguments))
 
 
 @functools.cache

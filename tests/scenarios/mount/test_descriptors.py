@@ -12,9 +12,9 @@ from contextlib import ExitStack
 import pytest
 
 from harness.basics import size
+from harness.libc import call_libc
 from harness.loopback import Cluster
 
-LIBC = ctypes.CDLL(None, use_errno=True)
 LENGTHS = [1, 100, 4096, 5000, 20000]
 KEEP_SIZE = 1
 PUNCH_HOLE = 2
@@ -87,8 +87,7 @@ CALLS = ["write"] * 6 + ["read", "read_all", "truncate"] * 2 + ["allocate", "zer
 
 
 def fallocate(fd, mode, offset, length):
-    result = LIBC.fallocate(fd, mode, ctypes.c_long(offset), ctypes.c_long(length))
-    assert result == 0, os.strerror(ctypes.get_errno())
+    call_libc("fallocate", fd, mode, ctypes.c_long(offset), ctypes.c_long(length))
 
 
 def open_as(stack, path, kind):

@@ -7,28 +7,23 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness.basics import MIB, memory
+from harness.libc import call_libc
 from harness.loopback import Cluster
 
 FAN_UNLIMITED_MARKS = 0x20
 FAN_MARK_ADD = 1
 FAN_MODIFY = 2
-LIBC = ctypes.CDLL(None, use_errno=True)
 FILES_PER_DIRECTORY = 10_000
 DIRECTORIES = 50
-
-
-def checked(result):
-    assert result >= 0, os.strerror(ctypes.get_errno())
-    return result
 
 
 @contextlib.contextmanager
 def pinning():
     """Yields a function that keeps the kernel from evicting a descriptor's inode."""
-    group = checked(LIBC.fanotify_init(FAN_UNLIMITED_MARKS, os.O_RDONLY))
+    group = call_libc("fanotify_init", FAN_UNLIMITED_MARKS, os.O_RDONLY)
     mask = ctypes.c_uint64(FAN_MODIFY)
     try:
-        yield lambda fd: checked(LIBC.fanotify_mark(group, FAN_MARK_ADD, mask, fd, None))
+        yield lambda fd: call_libc("fanotify_mark", group, FAN_MARK_ADD, mask, fd, None)
     finally:
         os.close(group)
 
