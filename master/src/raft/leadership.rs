@@ -2,6 +2,7 @@
 
 use super::Leadership;
 use super::node::STOP_TIME;
+use super::replica::ReplicaState;
 use super::transport::network::Network;
 use super::types::Raft;
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
@@ -65,6 +66,7 @@ pub(super) struct LeadershipWatcher {
     pub id: u64,
     pub raft: Raft,
     pub network: Network,
+    pub shared: Arc<ReplicaState>,
     pub lead: Arc<PublishedLeadership>,
     pub fails: watch::Sender<Option<String>>,
     pub sole_voter: Arc<AtomicBool>,
@@ -129,9 +131,10 @@ impl LeadershipWatcher {
         let running = self.raft.metrics().borrow().running_state.clone();
         let reason = match running {
             Err(Fatal::Stopped) => return,
-            Err(error) => error.to_string().replace('\n', " "),
+            Err(error) => self.shared.machine_failure.get().cloned().unwrap_or_else(|| error.to_string()),
             Ok(()) => "Raft has ended unexpectedly".to_owned(),
         };
+        let reason = reason.replace('\n', " ");
         tracing::error!(%reason, "fatal error; this master is stopping");
         self.fails.send_replace(Some(reason));
     }

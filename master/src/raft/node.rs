@@ -186,6 +186,7 @@ impl Node {
             id: config.id,
             raft: raft.clone(),
             network: network.clone(),
+            shared: Arc::clone(&shared),
             lead: Arc::clone(&lead),
             fails: fails.clone(),
             sole_voter: Arc::clone(&sole_voter),

@@ -27,8 +27,8 @@ use openraft::EntryPayload;
 use parking_lot::Mutex;
 use prost::Message;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -90,6 +90,9 @@ pub struct ReplicaState {
     pub(super) inbox: Mutex<Inbox>,
     /// Held while a leader's checkpoint replaces the state. Locked before all others.
     pub(super) installing: Mutex<()>,
+    /// Why the state machine has stopped. openraft reports only a closed channel if it sends the state
+    /// machine further work before it reads the error.
+    pub(super) machine_failure: OnceLock<String>,
 }
 
 /// Limits checkpoint writes to about this many bytes per entry, so a large state is written less often.
@@ -161,6 +164,7 @@ impl ReplicaState {
             retention: Mutex::default(),
             inbox: Mutex::default(),
             installing: Mutex::default(),
+            machine_failure: OnceLock::new(),
         })
     }
 

@@ -30,6 +30,15 @@ fn estimate_cost(entry: &Entry) -> (Option<Decoded>, bool) {
 /// The state machine.
 pub struct StateMachine(pub Arc<ReplicaState>);
 
+impl StateMachine {
+    /// Records an error that stops this master.
+    fn fail(&self, error: StorageIOError) -> StorageError {
+        self.0.machine_failure.get_or_init(|| error.to_string());
+        self.0.store.mark_for_rebuild();
+        error.into()
+    }
+}
+
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Floor;
 
@@ -58,10 +67,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
             match applied {
                 Ok(answer) => answers.push(answer),
-                Err(error) => {
-                    self.0.store.mark_for_rebuild();
-                    return Err(StorageIOError::apply(log_id, AnyError::new(&error)).into());
-                }
+                Err(error) => return Err(self.fail(StorageIOError::apply(log_id, AnyError::new(&error)))),
             }
 
             // Let the queries that arrived meanwhile run.
@@ -87,8 +93,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let shared = Arc::clone(&self.0);
         let installed = self.0.env.blocking(move || shared.install(&data)).await;
         installed.map_err(|error| {
-            self.0.store.mark_for_rebuild();
-            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
+            self.fail(StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error)))
         })
     }
 

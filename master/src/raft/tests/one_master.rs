@@ -4,6 +4,8 @@ use super::{
     copy_tree, everything, init, leads, register, register_all, registered, remove_state, single_master,
     until,
 };
+use crate::commands::Decoded;
+use crate::raft::types::Payload;
 use crate::raft::{Node, NotLeader, RaftConfig, Storage};
 use crate::start_error::StartError;
 use crate::state::Applied;
@@ -180,6 +182,24 @@ async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
     let mut hasty = single_master(home.path());
     hasty.election = (Duration::from_millis(50), Duration::from_millis(90));
     assert!(matches!(Node::start(Env::real(), hasty).await.err(), Some(StartError::Usage(_))));
+}
+
+/// On one thread, all entries are queued before Raft takes the first.
+#[tokio::test]
+async fn a_busy_master_reports_why_its_state_machine_failed() {
+    let home = tempfile::tempdir().unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
+    leads(&node).await;
+    let garbage = bytes::Bytes::from_static(&[0xff; 16]);
+    let cause = Decoded::of(garbage.clone()).err().unwrap().to_string();
+
+    for _ in 0..20 {
+        drop(node.raft.client_write_ff(Payload(garbage.clone())).await.unwrap());
+    }
+
+    let reason = timeout(Duration::from_secs(60), node.failed()).await.unwrap();
+    assert!(reason.contains(&cause), "{reason}");
+    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
