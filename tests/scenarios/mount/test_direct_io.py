@@ -254,21 +254,34 @@ def test_writes_in_flight_hide_no_truncation(cluster, file, program, peer, reads
     peer.result()
 
 
-def test_files_of_one_mount_need_no_helper_process(cluster, file, program):
-    def helpers():
-        # Each opens the mount's root.
-        return cluster.metric("own", 'dfs_mount_request_duration_seconds_count{op="opendir"}')
+def helpers(cluster):
+    """Counts helper processes, each of which opens the mount's root."""
+    return cluster.metric("own", 'dfs_mount_request_duration_seconds_count{op="opendir"}')
 
+
+def test_a_chmod_is_stored_before_the_first_direct_read(cluster, file, program):
+    """That read could complete at any moment, and make the kernel discard a reply with the new mode."""
+    other = program(calls.create, file.other, OLD)
+    fd = program(os.open, file.own, os.O_RDONLY | os.O_DIRECT)
+    os.listdir(file.own.parent)
+    before = helpers(cluster)
+
+    program(os.fchmod, other, 0o755)
+    assert program(os.access, f"/proc/self/fd/{fd}", os.X_OK)
+    wait_for("a helper stores the mode", lambda: helpers(cluster) > before, 10)
+
+
+def test_files_of_one_mount_need_no_helper_process(cluster, file, program):
     file.own.mkdir()
     os.listdir(file.own)
-    before = helpers()
+    before = helpers(cluster)
     assert before > 0
     for number in range(20):
         fd = program(calls.create, file.own / str(number), OLD, os.O_CREAT | os.O_DIRECT)
         assert program(os.fstat, fd).st_size == PAGE
 
     # A create brings no lease until the leader has logged a hint.
-    assert helpers() - before < 10
+    assert helpers(cluster) - before < 10
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o2755])

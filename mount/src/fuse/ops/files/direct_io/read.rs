@@ -29,7 +29,7 @@ impl MountState {
             return answer.send_result(read.await, |reply, bytes| reply.data(&bytes));
         };
 
-        direct.has_requests.store(true, Ordering::Relaxed);
+        direct.expects_requests.store(true, Ordering::Relaxed);
         let _slot = tokio::select! {
             biased;
             slot = direct.read_slots.acquire() => slot,
@@ -42,7 +42,7 @@ impl MountState {
     }
 
     pub(super) fn with_direct_requests(&self, ino: InodeNo) -> Option<Arc<DirectFile>> {
-        self.direct_files.get(ino).filter(|direct| direct.has_requests.load(Ordering::Relaxed))
+        self.direct_files.get(ino).filter(|direct| direct.expects_requests.load(Ordering::Relaxed))
     }
 
     /// Whether the kernel might run a program with privileges that its file has lost. A refresh can fail.

@@ -16,8 +16,8 @@ const READS_MAX: usize = 128;
 pub struct DirectFile {
     pub writes: WriteQueue,
     pub read_slots: Semaphore,
-    /// It has had a read or write with O_DIRECT, which may be asynchronous.
-    pub has_requests: AtomicBool,
+    /// It was opened, read or written with O_DIRECT, so an asynchronous call may complete at any time.
+    pub expects_requests: AtomicBool,
     /// A refresh locks this, so that no direct request completes.
     pub replies: tokio::sync::RwLock<()>,
     pub stored: Mutex<StoredAttr>,
@@ -55,7 +55,7 @@ impl DirectFiles {
         let file = Arc::new(DirectFile {
             writes: WriteQueue::default(),
             read_slots: Semaphore::new(READS_MAX),
-            has_requests: AtomicBool::new(false),
+            expects_requests: AtomicBool::new(false),
             replies: tokio::sync::RwLock::default(),
             stored: Mutex::default(),
             helper: Mutex::default(),

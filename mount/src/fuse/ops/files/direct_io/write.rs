@@ -65,7 +65,7 @@ impl MountState {
 
         let direct = self.direct_file(&file)?;
         if to.open_flags & libc::O_DIRECT != 0 {
-            direct.has_requests.store(true, Ordering::Relaxed);
+            direct.expects_requests.store(true, Ordering::Relaxed);
         }
 
         let target = if part.appends { Target::End } else { Target::Range(part.range()) };
