@@ -25,6 +25,8 @@ pub struct Memory {
     pub sealed: BTreeMap<u64, u64>,
     /// Those that it reports as damaged when it starts.
     pub damaged: BTreeSet<u64>,
+    /// Chunks that no daemon has. A copy of any other chunk succeeds without reading a source.
+    pub without_source: BTreeSet<u64>,
     /// Bytes of its capacity that other programs use.
     pub taken: u64,
     pub orders: Vec<Order>,
@@ -188,6 +190,9 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
         order::Op::Copy(copy) if CAPACITY - memory.taken < copy.length => {
             done.failure = Some(FsError::new(ErrorCode::ErrorNoSpace, "its disk is full").into());
         }
+        order::Op::Copy(copy) if memory.without_source.contains(&copy.chunk) => {
+            done.failure = Some(FsError::new(ErrorCode::ErrorNoChunk, "no source has it").into());
+        }
         order::Op::Copy(copy) => {
             memory.lengths.insert(copy.chunk, copy.length);
             memory.sealed.insert(copy.chunk, copy.length);
@@ -213,6 +218,12 @@ impl Daemon {
         let mut memory = self.memory.lock();
         memory.lengths.remove(&chunk);
         memory.sealed.remove(&chunk);
+    }
+
+    /// The same for a chunk that all daemons lose, so that it cannot be copied back.
+    pub fn lose_without_source(&self, chunk: u64) {
+        self.memory.lock().without_source.insert(chunk);
+        self.lose(chunk);
     }
 
     /// Sets the free space that other programs leave it.

@@ -110,7 +110,7 @@ async fn a_file_of_which_nothing_is_left_is_named_and_holds_up_no_repair() {
     let is_sealed = |chunk| daemons.iter().all(|daemon| daemon.sealed(chunk) == Some(100));
     eventually("they are sealed", || async { chunks.iter().all(|access| is_sealed(access.chunk)) }).await;
 
-    daemons.iter().for_each(|daemon| daemon.lose(chunks[0].chunk));
+    daemons.iter().for_each(|daemon| daemon.lose_without_source(chunks[0].chunk));
     daemons[0].lose(chunks[1].chunk);
     let reply = fsck(&address, true).await;
     assert_eq!((reply.mended.len(), reply.problems.len()), (1, 1), "{reply:?}");
