@@ -121,6 +121,6 @@ def test_each_call_sees_all_earlier_ones(mounts, kinds, seed):
             history.append(f"size {len(model.data)}: {where}: {call} {offset} {length}")
             try:
                 getattr(model, call)(fds[where], offset, length)
-            except AssertionError as error:
+            except (AssertionError, OSError) as error:
                 error.add_note("\n".join(history[-8:]))
                 raise
