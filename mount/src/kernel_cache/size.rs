@@ -14,6 +14,17 @@ pub enum Helper {
     Truncating,
 }
 
+/// Whether the kernel has the mode, owner and group that were reported last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RightsState {
+    #[default]
+    Stored,
+    /// It may have those that another dfs-mount process reported.
+    Inherited,
+    /// Another client may have changed them, and no helper has made the kernel store them.
+    New,
+}
+
 /// Bounds on the kernel's size. Only another client's change can make that size wrong.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KernelSize {
@@ -23,8 +34,7 @@ pub struct KernelSize {
     may_be_larger: bool,
     /// The mode, owner and group that were reported last.
     rights: Option<[u32; 3]>,
-    /// Another client may have changed them, and no helper has made the kernel store them.
-    pub has_new_rights: bool,
+    pub rights_state: RightsState,
     pub helper: Helper,
 }
 
@@ -36,7 +46,13 @@ impl KernelSize {
     /// Of an inode from another dfs-mount process.
     #[must_use]
     pub fn inherited(largest: u64) -> Self {
-        Self { largest, may_be_smaller: true, may_be_larger: true, ..Self::default() }
+        Self {
+            largest,
+            may_be_smaller: true,
+            may_be_larger: true,
+            rights_state: RightsState::Inherited,
+            ..Self::default()
+        }
     }
 
     /// The kernel may take this size, from a reply or from a write.
@@ -48,19 +64,23 @@ impl KernelSize {
     pub fn report(&mut self, attr: &Attr) {
         let rights = rights_of(attr);
         let differ = self.rights.replace(rights).is_some_and(|before| before != rights);
-        self.has_new_rights |= differ && self.may_be_smaller;
+        if differ && self.may_be_smaller {
+            self.rights_state = RightsState::New;
+        }
         self.include(attr.size);
     }
 
     /// A helper has run since these attributes were read.
     pub fn stored_rights(&mut self, attr: &Attr) {
-        self.has_new_rights &= self.rights != Some(rights_of(attr));
+        if self.rights == Some(rights_of(attr)) {
+            self.rights_state = RightsState::Stored;
+        }
     }
 
     /// The kernel stores the reply to a SETATTR unconditionally.
     pub fn set_locally(&mut self, attr: &Attr) {
         self.rights = Some(rights_of(attr));
-        self.has_new_rights = false;
+        self.rights_state = RightsState::Stored;
     }
 
     #[must_use]
@@ -94,6 +114,12 @@ impl KernelSize {
     /// The helper has failed, and is not started again under this lease.
     pub fn not_lowered(&mut self) {
         self.may_be_larger = false;
+    }
+
+    /// Whether the kernel may have missed any change by another client.
+    #[must_use]
+    pub fn may_be_stale(&self) -> bool {
+        self.may_be_smaller || self.may_be_larger || self.rights_state != RightsState::Stored
     }
 
     #[must_use]
@@ -155,17 +181,30 @@ mod tests {
         size.report(&with_mode(0o644));
         size.mark_stale();
         size.report(&with_mode(0o644));
-        assert!(!size.has_new_rights);
+        assert_eq!(size.rights_state, RightsState::Stored);
 
         size.report(&with_mode(0o600));
         size.report(&with_mode(0o600));
-        assert!(size.has_new_rights);
+        assert_eq!(size.rights_state, RightsState::New);
 
         size.stored_rights(&with_mode(0o644));
-        assert!(size.has_new_rights, "that helper ran for an earlier mode");
+        assert_eq!(size.rights_state, RightsState::New, "that helper ran for an earlier mode");
 
         size.set_locally(&with_mode(0o400));
         size.report(&with_mode(0o400));
-        assert!(!size.has_new_rights);
+        assert_eq!(size.rights_state, RightsState::Stored);
+    }
+
+    #[test]
+    fn inherited_rights_are_stale_until_a_helper_has_run() {
+        let attr = Attr::default();
+        let mut size = KernelSize::inherited(0);
+        size.report(&attr);
+        size.raised();
+        size.lowered(0);
+        assert!(size.may_be_stale());
+
+        size.stored_rights(&attr);
+        assert!(!size.may_be_stale());
     }
 }

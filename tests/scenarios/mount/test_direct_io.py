@@ -35,6 +35,7 @@ def cluster(module_sandbox):
     cluster.up()
     cluster.mount("own", options="hard,noatime,suid", settings={"local_reads": False})
     cluster.mount("other", options="hard,noatime,sync_dio")
+    cluster.mount("replaced", options="hard,noatime")
     cluster.mount("confined", options="hard,noatime", wrapper=["setpriv", "--bounding-set=-dac_read_search"])
     return cluster
 
@@ -259,16 +260,57 @@ def helpers(cluster):
     return cluster.metric("own", 'dfs_mount_request_duration_seconds_count{op="opendir"}')
 
 
-def test_a_chmod_is_stored_before_the_first_direct_read(cluster, file, program):
-    """That read could complete at any moment, and make the kernel discard a reply with the new mode."""
+def take_over(cluster, mount):
+    old = cluster.processes.pop(mount, None)
+    command = ("dfs-mount", "--takeover", cluster.place(mount))
+    wait_for("a takeover", lambda: cluster.run(*command, check=False).returncode == 0)
+    if old:
+        old.wait(60)
+
+
+@pytest.mark.parametrize("start", ["open", "fcntl", "takeover"])
+@pytest.mark.parametrize("change", ["chmod", "truncate"])
+@pytest.mark.parametrize("call", ["read", "write"])
+def test_a_change_is_stored_before_the_first_direct_reply(cluster, file, program, call, change, start):
+    """That reply makes the kernel discard attributes that another thread has received but not yet stored."""
+    path = cluster.place("replaced") / file.own.name
+    other = program(calls.create, file.other, OLD * 2)
+    access = os.O_RDONLY if call == "read" else os.O_RDWR
+    fd = program(os.open, path, access | (0 if start == "fcntl" else os.O_DIRECT))
+    if start == "takeover":
+        take_over(cluster, "replaced")
+
+    if change == "chmod":
+        program(os.fchmod, other, 0o755)
+    else:
+        program(os.ftruncate, other, PAGE)
+
+    if start == "fcntl":
+        program(fcntl.fcntl, fd, fcntl.F_SETFL, os.O_DIRECT)
+
+    if call == "read":
+        assert program(os.pread, fd, PAGE, 0) == OLD
+    else:
+        assert program(os.pwrite, fd, NEW, 0) == PAGE
+
+    stored = run("stat", "-L", "--cached=always", "--format=%a %s", f"/proc/{program(os.getpid)}/fd/{fd}")
+    wanted = program(os.fstat, other)
+    assert stored.stdout.split() == [f"{wanted.st_mode & 0o777:o}", str(wanted.st_size)]
+
+
+def test_a_chmod_just_before_the_open_needs_one_helper(cluster, file, program):
+    """The mount cannot tell whether the kernel has stored the reply to the open's permission check."""
     other = program(calls.create, file.other, OLD)
-    fd = program(os.open, file.own, os.O_RDONLY | os.O_DIRECT)
+    program(os.stat, file.own)
     os.listdir(file.own.parent)
     before = helpers(cluster)
 
     program(os.fchmod, other, 0o755)
-    assert program(os.access, f"/proc/self/fd/{fd}", os.X_OK)
-    wait_for("a helper stores the mode", lambda: helpers(cluster) > before, 10)
+    for _ in range(10):
+        fd = program(os.open, file.own, os.O_RDONLY | os.O_DIRECT)
+        assert program(os.pread, fd, PAGE, 0) == OLD
+        program(os.close, fd)
+    assert 0 < helpers(cluster) - before < 5
 
 
 def test_files_of_one_mount_need_no_helper_process(cluster, file, program):

@@ -211,7 +211,7 @@ impl MountState {
     }
 
     /// Local writes may have extended the file since `attr` was read.
-    fn record_lowered(&self, attr: &Attr, term: Option<Term>) {
+    pub(super) fn record_lowered(&self, attr: &Attr, term: Option<Term>) {
         let ino = InodeNo(attr.ino);
         let end = self.client.attr_at_once(ino).map_or(attr.size, |(now, _)| now.size.max(attr.size));
         self.record_correction(ino, term, |size| size.lowered(end));

@@ -12,7 +12,7 @@ mod lowering;
 
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;
-use crate::kernel_cache::size::{Helper, KernelSize};
+use crate::kernel_cache::size::{Helper, KernelSize, RightsState};
 use dfs_client::leases::Term;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
@@ -83,8 +83,27 @@ impl MountState {
     fn has_new_rights(&self, attr: &Attr) -> bool {
         self.inodes.kernel_size(InodeNo(attr.ino), |size| {
             size.report(attr);
-            size.has_new_rights
+            size.rights_state == RightsState::New
         })
+    }
+
+    /// Whether the kernel may still have other rights than these, or a larger size.
+    pub fn kernel_may_lack(&self, attr: &Attr) -> bool {
+        self.inodes.kernel_size(InodeNo(attr.ino), |size| {
+            size.report(attr);
+            size.rights_state != RightsState::Stored || size.may_exceed(attr.size)
+        })
+    }
+
+    /// Records that a helper, which began under `term`, has made the kernel store these attributes.
+    pub fn record_stored(&self, attr: &Attr, term: Option<Term>) {
+        let ino = InodeNo(attr.ino);
+        self.inodes.kernel_size(ino, |size| size.stored_rights(attr));
+
+        let may_have_grown = !self.lease_lasts(ino, term) || self.client.is_written(ino);
+        if !may_have_grown {
+            self.record_lowered(attr, term);
+        }
     }
 
     /// Whether a local write may make the kernel discard another client's new mode or owner. A permission

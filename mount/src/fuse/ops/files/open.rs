@@ -12,7 +12,6 @@ use dfs_client::OpenFile;
 use dfs_proto::{InodeNo, v1};
 use fuser::{Errno, FileHandle, FopenFlags, Generation, InitFlags, Owner, ReplyCreate, ReplyOpen, Request};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Dfs {
@@ -163,12 +162,10 @@ impl MountState {
         // Now, or a request could overtake the first write.
         if flags & libc::O_DIRECT != 0
             && let Some(direct) = self.direct_file(&file)
+            && !self.needs_refresh(ino)
+            && has_current_attr()
         {
-            if !self.needs_refresh(ino) && has_current_attr() {
-                direct.stored.lock().term = self.client.lease_term(ino);
-            }
-            // The first request may complete before another thread has stored an earlier reply's attributes.
-            direct.expects_requests.store(true, Ordering::Relaxed);
+            direct.stored.lock().term = self.client.lease_term(ino);
         }
 
         let handle = self.files.insert(file);

@@ -29,7 +29,7 @@ impl MountState {
             return answer.send_result(read.await, |reply, bytes| reply.data(&bytes));
         };
 
-        direct.expects_requests.store(true, Ordering::Relaxed);
+        direct.has_requests.store(true, Ordering::Relaxed);
         let _slot = tokio::select! {
             biased;
             slot = direct.read_slots.acquire() => slot,
@@ -37,12 +37,12 @@ impl MountState {
         };
 
         let read = read.await;
-        let _not_paused = direct.replies.read().await;
+        let _not_paused = self.wait_for_refresh(file.open.ino, direct).await;
         answer.send_result(read, |reply, bytes| reply.data(&bytes));
     }
 
     pub(super) fn with_direct_requests(&self, ino: InodeNo) -> Option<Arc<DirectFile>> {
-        self.direct_files.get(ino).filter(|direct| direct.expects_requests.load(Ordering::Relaxed))
+        self.direct_files.get(ino).filter(|direct| direct.has_requests.load(Ordering::Relaxed))
     }
 
     /// Whether the kernel might run a program with privileges that its file has lost. A refresh can fail.

@@ -10,14 +10,19 @@
 //!   direct I/O        └── replies wait ··············· resume ──┘
 //!   helper                  └── statx: the kernel stores ──┘
 //! ```
+//!
+//! The first completion can also meet a reply that was sent before there was any direct I/O. So it waits for
+//! a helper too, if the kernel may lack a change.
 
 use super::table::{DirectFile, StoredAttr};
 use crate::fuse::state::MountState;
 use crate::procfs::{self, ThreadActivity};
-use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
+use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::RwLockReadGuard;
 
 const POLL: Duration = Duration::from_millis(1);
 
@@ -83,6 +88,33 @@ impl MountState {
         }
     }
 
+    /// Call before the reply to a direct request. No refresh begins while the guard lives.
+    pub(super) async fn wait_for_refresh<'d>(
+        &self,
+        ino: InodeNo,
+        direct: &'d DirectFile,
+    ) -> RwLockReadGuard<'d, ()> {
+        if direct.has_requests.load(Ordering::Relaxed) {
+            // After an error, the next request tries again.
+            let _result =
+                direct.started.get_or_try_init(|| Box::pin(self.refresh_at_start(ino, direct))).await;
+        }
+        direct.replies.read().await
+    }
+
+    async fn refresh_at_start(&self, ino: InodeNo, direct: &DirectFile) -> FsResult<()> {
+        if !self.inodes.kernel_size(ino, |size| size.may_be_stale()) {
+            return Ok(());
+        }
+
+        let attr = self.client.getattr(ino).await?;
+        let _paused = direct.replies.write().await;
+        if self.kernel_may_lack(&attr) {
+            self.stat_in_helper(direct, &attr).await;
+        }
+        Ok(())
+    }
+
     /// A failure is not repeated under the same lease.
     async fn refresh(self: &Arc<Self>, direct: &DirectFile, attr: &Attr) {
         let ino = InodeNo(attr.ino);
@@ -102,6 +134,7 @@ impl MountState {
     }
 
     async fn stat_in_helper(&self, direct: &DirectFile, attr: &Attr) {
+        let term = self.client.lease_term(InodeNo(attr.ino));
         *direct.helper.lock() = None;
 
         // During a takeover, no thread reads the helper's requests.
@@ -113,7 +146,11 @@ impl MountState {
         tokio::select! {
             biased;
             () = cannot_end => {}
-            _is_stored = self.force_stat(attr) => {}
+            is_stored = self.force_stat(attr) => {
+                if is_stored {
+                    self.record_stored(attr, term);
+                }
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use dfs_proto::InodeNo;
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 /// How many direct reads of one file run at once. Each may hold 1 MiB.
 const READS_MAX: usize = 128;
@@ -16,8 +16,10 @@ const READS_MAX: usize = 128;
 pub struct DirectFile {
     pub writes: WriteQueue,
     pub read_slots: Semaphore,
-    /// It was opened, read or written with O_DIRECT, so an asynchronous call may complete at any time.
-    pub expects_requests: AtomicBool,
+    /// It has had a read or write with O_DIRECT, which may be asynchronous.
+    pub has_requests: AtomicBool,
+    /// Set once the first of them may complete.
+    pub started: OnceCell<()>,
     /// A refresh locks this, so that no direct request completes.
     pub replies: tokio::sync::RwLock<()>,
     pub stored: Mutex<StoredAttr>,
@@ -55,7 +57,8 @@ impl DirectFiles {
         let file = Arc::new(DirectFile {
             writes: WriteQueue::default(),
             read_slots: Semaphore::new(READS_MAX),
-            expects_requests: AtomicBool::new(false),
+            has_requests: AtomicBool::new(false),
+            started: OnceCell::new(),
             replies: tokio::sync::RwLock::default(),
             stored: Mutex::default(),
             helper: Mutex::default(),

@@ -65,7 +65,7 @@ impl MountState {
 
         let direct = self.direct_file(&file)?;
         if to.open_flags & libc::O_DIRECT != 0 {
-            direct.expects_requests.store(true, Ordering::Relaxed);
+            direct.has_requests.store(true, Ordering::Relaxed);
         }
 
         let target = if part.appends { Target::End } else { Target::Range(part.range()) };
@@ -199,7 +199,7 @@ impl MountState {
 
         // The helper of a refresh outlasts the writes that have passed here.
         if let Some(direct) = file.direct.get() {
-            drop(direct.replies.read().await);
+            drop(self.wait_for_refresh(ino, direct).await);
         }
 
         self.invalidate_attr(ino);
