@@ -197,6 +197,15 @@ def test_bad_input_gets_one_line(cluster, cache):
     assert not cache.directory.exists()
 
 
+def test_warming_a_killed_mount_names_the_cause(cluster):
+    top = cluster.mount("killed")
+    cluster.processes["killed"].kill()
+    cluster.processes["killed"].wait()
+
+    cluster.refused(1, "not connected", "cache", "warm", top)
+    cluster.kill("killed")
+
+
 # It comes last: changes would wait for the leases of the killed process.
 def test_it_survives_a_takeover_and_a_kill(cluster, cache):
     pid_file = cluster.home / "pid"

@@ -31,7 +31,9 @@ fn warm(output: Output, typed: &Path) -> Result {
     if mount_table::dfs_mount_of(&path).is_none() {
         return Err(CliError::Usage(format!("{name}: not in a dfs mount")));
     }
-    if !path.is_file() && !path.is_dir() {
+
+    let metadata = path.metadata().about(&name)?;
+    if !metadata.is_file() && !metadata.is_dir() {
         return Err(CliError::Usage(format!("{name}: neither a file nor a directory")));
     }
 
