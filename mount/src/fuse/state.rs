@@ -16,6 +16,7 @@ use super::ops::files::direct_io::table::DirectFiles;
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
 use super::xattr_cache::XattrCache;
+use crate::id_map::IdMap;
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
@@ -23,6 +24,7 @@ use crate::kernel_cache::notify::KernelNotifier;
 use crate::kernel_cache::walks::Walks;
 use crate::procfs;
 use dfs_client::Client;
+use dfs_client::leases::Term;
 use dfs_client::vfs::removals::RemovalTracker;
 use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
@@ -120,6 +122,8 @@ pub struct MountState {
     pub size_recipients: SizeRecipients,
     /// How many helper processes are lowering a size.
     pub size_helpers: AtomicUsize,
+    /// The files whose last pages are about to be dropped, with the lease under which they were read.
+    pub expiring_pages: Mutex<IdMap<InodeNo, Option<Term>>>,
     /// The recent lookups of each thread, to detect rename races.
     pub walks: Walks,
     /// Which unlinks belong together, for the trash.
@@ -184,6 +188,7 @@ impl Dfs {
             direct_files: DirectFiles::default(),
             size_recipients: SizeRecipients::default(),
             size_helpers: AtomicUsize::new(0),
+            expiring_pages: Mutex::default(),
             walks: Walks::default(),
             removals: RemovalTracker::default(),
             relocations: Relocations::default(),

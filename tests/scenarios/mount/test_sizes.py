@@ -10,7 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from harness import calls
 from harness.basics import run, size, wait_for
+from harness.local import frozen
 from harness.loopback import Cluster
 
 ROUNDS = size(400, 60)
@@ -148,6 +150,32 @@ def test_a_read_of_a_truncated_file_does_not_zero_a_local_write(reader, written,
                 assert read.result() == b"y" * 50
 
             assert written.read_bytes() == b"y" * 100 + b"x" * 500
+
+
+def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
+    top = cluster.mount("remote", settings={"local_reads": False})
+    end = LONGEST - 100
+    calls.write_synced(written, b"y" * LONGEST)
+
+    with open(top / written.name, "r+b", buffering=0) as file, ThreadPoolExecutor(2) as pool:
+
+        def read_end():
+            return os.pread(file.fileno(), 50, end - 1)
+
+        os.truncate(written, end)
+        os.pwrite(file.fileno(), b"y", 0)
+        with frozen(cluster.processes["chunkd-1"].pid):
+            read = pool.submit(read_end)
+            with pytest.raises(TimeoutError):
+                read.result(0.3)
+
+            # It makes the kernel ignore the end that the read shows.
+            pool.submit(os.pwrite, file.fileno(), b"y", 0).result(30)
+
+        read.result()
+        wait_for("a read stops at the end", lambda: read_end() == b"y", 10)
+
+    assert written.read_bytes() == b"y" * end
 
 
 def test_takeovers_show_no_zeroes(cluster, written):

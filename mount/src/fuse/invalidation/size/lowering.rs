@@ -19,6 +19,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long recalls and writes wait for a helper that has stored the size.
 const EXIT_WAIT: Duration = Duration::from_millis(500);
+/// How long a reader gets to apply the end of a file. An earlier invalidation would make it ignore that end.
+const APPLY_WAIT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(1);
 
 /// Makes its holder the only one that runs a helper for a file.
@@ -69,7 +71,7 @@ enum Lowering {
 }
 
 impl MountState {
-    /// Call for a read that has reached the end. Returns attributes if it needs [`MountState::lower_size`].
+    /// Call for a read that has reached the end. Returns attributes if the kernel's size may be too large.
     pub async fn attr_if_shrunk(&self, ino: InodeNo, term: Option<Term>) -> Option<Attr> {
         if !self.inodes.kernel_size(ino, |size| size.may_exceed(0)) || !self.lease_lasts(ino, term) {
             return None;
@@ -81,7 +83,34 @@ impl MountState {
                 size.lowered(attr.size);
             }
         });
-        (self.must_lower_size(&attr) && !self.helper_may_zero_a_write(&attr)).then_some(attr)
+        self.must_lower_size(&attr).then_some(attr)
+    }
+
+    /// Call after a read has shown the end without a helper. If a write has made the kernel ignore that end,
+    /// it has cached zeroes after it. Without those pages, the next read shows it the end again.
+    pub async fn expire_last_pages(self: &Arc<Self>, attr: &Attr, term: Option<Term>) {
+        let ino = InodeNo(attr.ino);
+        // Each invalidation restarts the file's reads, so one serves all reads under a lease.
+        let is_scheduled = self.expiring_pages.lock().insert(ino, term) == Some(term);
+        if is_scheduled {
+            return;
+        }
+        sleep(APPLY_WAIT).await;
+        self.expiring_pages.lock().remove(&ino);
+
+        // A recall drops the pages too, and this invalidation could hide the next truncation.
+        let _pin = self.client.pin_lease(ino);
+        if self.lease_lasts(ino, term) && self.inodes.kernel_size(ino, |size| size.may_exceed(attr.size)) {
+            self.invalidate_last_pages(attr).await;
+        }
+    }
+
+    async fn invalidate_last_pages(self: &Arc<Self>, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        if let Ok(node) = self.inodes.node(ino) {
+            self.requests.pages_dropped(ino);
+            self.invalidate_page_range(ino, node, &(attr.size / page_size()..all_pages().end)).await;
+        }
     }
 
     /// Whether a helper must not run while a read keeps the last page locked. A write that waits for that
@@ -159,11 +188,8 @@ impl MountState {
         if claim.is_some() && !helper.is_terminated() {
             let _in_time = timeout(EXIT_WAIT, helper).await;
             // The kernel may have copied a write into the pages just before the helper zeroed them.
-            if self.client.is_written(ino)
-                && let Ok(node) = self.inodes.node(ino)
-            {
-                self.requests.pages_dropped(ino);
-                self.invalidate_page_range(ino, node, &(attr.size / page_size()..all_pages().end)).await;
+            if self.client.is_written(ino) {
+                self.invalidate_last_pages(attr).await;
             }
         }
         true

@@ -51,7 +51,8 @@ impl MountState {
             let read = self.client.read(&file.open, offset, length).await;
             let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
             let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
-            let _pin = shrunk.as_ref().map(|_| self.client.pin_lease(ino));
+            let runs_helper = shrunk.is_some_and(|attr| !self.helper_may_zero_a_write(&attr));
+            let _pin = runs_helper.then(|| self.client.pin_lease(ino));
 
             let stays = self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term));
             self.client.has_read(ino);
@@ -66,9 +67,14 @@ impl MountState {
             }
 
             let reply = || answer.send_result(read, |reply, bytes| reply.data(&bytes));
-            let Some(attr) = shrunk else {
+            let Some(attr) = shrunk.filter(|_| runs_helper) else {
                 drop(waiting);
-                return reply();
+                reply();
+                if let Some(attr) = shrunk {
+                    let fs = Arc::clone(self);
+                    self.runtime.spawn(async move { fs.expire_last_pages(&attr, term).await });
+                }
+                return;
             };
             if Box::pin(self.lower_size(&attr, term, Waiter::Read, reply)).await {
                 return;
