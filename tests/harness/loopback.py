@@ -143,6 +143,16 @@ class Cluster(Commands):
         self.wait_for(f"{name} is mounted", lambda: mounted(place))
         return place
 
+    def take_over(self, name):
+        """Replaces a mount's process. The new one is not in `processes`."""
+        old = self.processes.pop(name, None)
+
+        # On a busy machine the new process can miss its deadline, and the old one goes on.
+        command = ("dfs-mount", "--takeover", self.place(name))
+        wait_for(f"{name} is taken over", lambda: self.run(*command, check=False).returncode == 0)
+        if old:
+            old.wait(60)
+
     def stop(self, *names):
         """Stops servers or mounts cleanly, one after the other."""
         for name in names:

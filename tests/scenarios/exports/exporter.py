@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 
-from harness.basics import PATIENCE, ROOT, run, wait_for
+from harness.basics import PATIENCE, ROOT, run
 from harness.loopback import Cluster
 
 
@@ -86,11 +86,7 @@ class Exporter:
         self.start_server()
 
     def take_over(self):
-        old = self.cluster.processes.pop("exported")
-        # On a busy machine the new process can miss its deadline, and the old one goes on.
-        command = ("dfs-mount", "--takeover", self.point)
-        wait_for("it is taken over", lambda: self.cluster.run(*command, check=False).returncode == 0)
-        old.wait(PATIENCE)
+        self.cluster.take_over("exported")
 
     def crash_mount(self):
         old = self.cluster.processes.pop("exported")

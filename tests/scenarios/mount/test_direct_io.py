@@ -260,14 +260,6 @@ def helpers(cluster):
     return cluster.metric("own", 'dfs_mount_request_duration_seconds_count{op="opendir"}')
 
 
-def take_over(cluster, mount):
-    old = cluster.processes.pop(mount, None)
-    command = ("dfs-mount", "--takeover", cluster.place(mount))
-    wait_for("a takeover", lambda: cluster.run(*command, check=False).returncode == 0)
-    if old:
-        old.wait(60)
-
-
 @pytest.mark.parametrize("start", ["open", "fcntl", "takeover"])
 @pytest.mark.parametrize("change", ["chmod", "truncate"])
 @pytest.mark.parametrize("call", ["read", "write"])
@@ -278,7 +270,7 @@ def test_a_change_is_stored_before_the_first_direct_reply(cluster, file, program
     access = os.O_RDONLY if call == "read" else os.O_RDWR
     fd = program(os.open, path, access | (0 if start == "fcntl" else os.O_DIRECT))
     if start == "takeover":
-        take_over(cluster, "replaced")
+        cluster.take_over("replaced")
 
     if change == "chmod":
         program(os.fchmod, other, 0o755)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import calls
-from harness.basics import run, size, wait_for
+from harness.basics import size, wait_for
 from harness.local import frozen
 from harness.loopback import Cluster
 
@@ -183,7 +183,7 @@ def test_takeovers_show_no_zeroes(cluster, written):
 
     def take_over():
         for _ in range(size(40, 8)):
-            wait_for("a takeover", lambda: run("dfs-mount", "--takeover", top, check=False).returncode == 0)
+            cluster.take_over("replaced")
 
     def rewrite():
         written.write_bytes(b"y" * random.randrange(1, LONGEST))
@@ -198,9 +198,6 @@ def test_takeovers_show_no_zeroes(cluster, written):
         while not takeovers.done():
             repeat_beside(rewrite, read)
         takeovers.result()
-
-    # Its first process has exited, which the next test would take for a crash.
-    cluster.kill("replaced")
 
 
 def test_a_local_writer_does_not_hide_a_new_mode(reader, written):
