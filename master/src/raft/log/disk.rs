@@ -549,6 +549,23 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
+    async fn a_copy_of_the_first_record_cannot_reset_the_vote_and_the_entries() {
+        let (dir, file) = filled(3, 64).await;
+        let mut bytes = fs::read(&file).unwrap();
+        let mut rest = bytes.as_slice();
+        raft_log::RaftLogRecord::<LogTypes>::decode(&mut rest).unwrap();
+        let first_length = bytes.len() - rest.len();
+        let damage = format!("damaged at byte {} ", bytes.len());
+        bytes.extend_from_within(..first_length);
+        fs::write(&file, &bytes).unwrap();
+
+        let error = open(dir.path()).map(|log| (log.vote(), log.ends())).unwrap_err().to_string();
+
+        assert!(error.contains(&damage), "{error}");
+        assert_eq!(fs::read(&file).unwrap(), bytes);
+    }
+
+    #[tokio::test]
     async fn what_is_committed_is_noted_with_the_next_entries_and_hides_no_damage_before_it() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path()).unwrap();

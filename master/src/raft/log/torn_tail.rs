@@ -30,6 +30,15 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
         }
         let mut rest = &bytes[at..];
         match RaftLogRecord::<LogTypes>::decode(&mut rest) {
+            // raft-log would take the vote and the end of the log from it, unchecked. It writes one here
+            // only for `save_user_data` and `update_state`, which the master therefore must not call.
+            Ok(WALRecord::Checkpoint(_)) if at > 0 => {
+                return Err(invalid(format!(
+                    "the Raft log is damaged at byte {at} of {}: \
+                     this record belongs at the start of a file; {REMEDY}",
+                    path.display(),
+                )));
+            }
             Ok(_) => at = bytes.len() - rest.len(),
             Err(error) => break error,
         }
