@@ -130,6 +130,24 @@ def test_plaintext_leaves_when_encryption_is_switched_on(sandbox):
     assert not cache.holds(PLAINTEXT)
 
 
+@pytest.mark.parametrize(("command", "key"), [("enable", 1), ("rotate", 2)])
+def test_warming_after_a_rewrite_loads_the_new_chunks(sandbox, command, key):
+    wrapping_key = write_key(sandbox.work / "wrapping.key")
+    cluster, cache = start(sandbox, wrapping_key_file=wrapping_key, encrypt=key > 1, compact_after_s=1)
+    cluster.mount("writer")
+    written = cluster.write("data", [MIB], 5)
+    cluster.stop("writer")
+    assert cache.mount().warm()["fetched_bytes"] == written
+    # The mount now has every file's layout under a lease.
+    assert cache.read() == 0
+
+    cluster.dfs("keys", command)
+    cluster.wait_all_under_key(key)
+
+    assert cache.warm()["fetched_bytes"] == written
+    assert cache.mount().read() == 0
+
+
 def test_coded_and_tiered_data_needs_no_daemon_once_it_is_warm(sandbox):
     cluster, cache = start(
         sandbox, 3, wrapping_key_file=write_key(sandbox.work / "wrapping.key"), encrypt=True

@@ -317,11 +317,15 @@ impl Reader {
         if let Some(cached) = self.layouts.slices_from(ino, version, &first, count as usize) {
             return Ok(cached);
         }
+        self.fetch_slices(ino, first.start, count).await
+    }
+
+    /// [`Reader::slices_from`], from the leader even if they are cached.
+    async fn fetch_slices(&self, ino: InodeNo, from: u64, count: u32) -> FsResult<(Vec<Slice>, u64)> {
         let ticket = self.layouts.asking();
-        let (layout, complete) =
-            self.fetch_layout(ino, first.start..FILE_SIZE_MAX, count.max(SLICES_FEW)).await?;
+        let (layout, complete) = self.fetch_layout(ino, from..FILE_SIZE_MAX, count.max(SLICES_FEW)).await?;
         // The chunks are not cached: a file that is open only for writing gets no tokens.
-        self.layouts.learn(ino, &layout, first.start, complete, ticket);
+        self.layouts.learn(ino, &layout, from, complete, ticket);
         Ok((layout.slices, complete))
     }
 

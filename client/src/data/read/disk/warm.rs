@@ -37,7 +37,10 @@ impl Reader {
     ) -> Result<CacheReply, WarmError> {
         let ino = InodeNo(attr.ino);
         let rest = offset..attr.size;
-        let (slices, complete_to) = self.slices_from(ino, attr.version, rest.clone(), STEP_PARTS).await?;
+
+        // A rewrite by the cluster recalls no lease. The cached layout may name chunks that are still
+        // readable, but that the next mount will not ask for.
+        let (slices, complete_to) = self.fetch_slices(ino, offset, STEP_PARTS).await?;
         let all = slices.iter().flat_map(|slice| parts(ino, slice, rest.clone(), false));
         let planned: Vec<Part> = all.take(STEP_PARTS as usize + 1).collect();
 
