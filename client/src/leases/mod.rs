@@ -113,6 +113,8 @@ struct HeldLease {
     reserved: bool,
     /// How many [`LeasePin`]s defer a recall in the same way.
     pins: u16,
+    /// How many of them are extended.
+    extended_pins: u16,
     deferred_recall: Option<Option<Kind>>,
     /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
@@ -141,6 +143,7 @@ impl HeldLease {
             version: 0,
             reserved: false,
             pins: 0,
+            extended_pins: 0,
             deferred_recall: None,
             slice: None,
             resized: 0,

@@ -214,12 +214,18 @@ def test_a_local_writer_does_not_hide_a_new_mode(reader, written):
         repeat_beside(change_mode, lambda: os.pwrite(file.fileno(), b"y", 0))
 
 
+def mount_with_slow_helpers(cluster, delay):
+    """Returns the mount, and the file in which its helpers appear."""
+    trace = cluster.home / f"helper-{delay}.trace"
+    inject = ["--trace=open_by_handle_at", f"--inject=open_by_handle_at:delay_enter={delay}"]
+    wrapper = ["strace", "-Df", "--seccomp-bpf", "-o", trace, *inject]
+    return cluster.mount(f"slow-{delay}", wrapper=wrapper), trace
+
+
 @pytest.mark.needs("strace")
 def test_a_permission_check_waits_for_a_slow_helper(cluster, written):
     """As on an overloaded machine."""
-    trace = cluster.home / "helper.trace"
-    delay = ["--trace=open_by_handle_at", "--inject=open_by_handle_at:delay_enter=3s"]
-    reader = cluster.mount("slow", wrapper=["strace", "-Df", "--seccomp-bpf", "-o", trace, *delay])
+    reader, trace = mount_with_slow_helpers(cluster, "3s")
     written.chmod(0o755)
 
     with open(reader / written.name, "r+b", buffering=0) as file, ThreadPoolExecutor(1) as pool:
@@ -231,3 +237,38 @@ def test_a_permission_check_waits_for_a_slow_helper(cluster, written):
         # It makes the kernel discard the reply to the check.
         os.pwrite(file.fileno(), b"y", 0)
         assert not is_executable.result()
+
+
+@pytest.fixture(scope="module")
+def slow_reader(cluster):
+    return mount_with_slow_helpers(cluster, "700ms")
+
+
+@pytest.mark.needs("strace")
+@pytest.mark.parametrize("call", ["read", "read of a part", "seek"])
+def test_a_slow_helper_keeps_the_lease_from_a_busy_writer(slow_reader, written, call):
+    """The helper needs longer than an ordinary pin defers the writer's recall."""
+    reader, trace = slow_reader
+    written.write_bytes(b"y" * LONGEST)
+    done = threading.Event()
+
+    def overwrite():
+        with open(written, "r+b", buffering=0) as file:
+            while not done.wait(PAUSE):
+                os.pwrite(file.fileno(), b"y", 0)
+
+    with open(reader / written.name, "rb") as file, ThreadPoolExecutor(1) as pool:
+        os.truncate(written, 100)
+        writes = pool.submit(overwrite)
+        try:
+            if call == "seek":
+                assert file.seek(0, os.SEEK_END) == 100
+            elif call == "read":
+                assert os.pread(file.fileno(), LONGEST, 0) == b"y" * 100
+            else:
+                assert os.pread(file.fileno(), 1000, LONGEST // 2) == b""
+        finally:
+            done.set()
+
+    writes.result()
+    assert "open_by_handle_at" in trace.read_text()

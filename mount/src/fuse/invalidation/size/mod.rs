@@ -13,7 +13,7 @@ mod lowering;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::size::{Helper, KernelSize, RightsState};
-use dfs_client::leases::Term;
+use dfs_client::leases::{LeasePin, Term};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 pub use lowering::Waiter;
@@ -24,6 +24,11 @@ use std::time::Duration;
 const HELPER_WAIT: Duration = Duration::from_secs(10);
 /// The same for lowering a size, which also takes this long if `/proc` does not show the helper.
 const STORE_WAIT: Duration = Duration::from_secs(2);
+/// How often a read or a correction is tried while other clients take its lease away.
+pub const ATTEMPTS: usize = 4;
+/// The first attempts give the lease up soon. Their helper may wait for the change that needs it, such as a
+/// rename in a directory on its path.
+const SHORT_ATTEMPTS: usize = 2;
 
 impl MountState {
     /// Records that a thread is about to receive a size.
@@ -60,13 +65,33 @@ impl MountState {
     /// the reply.
     pub async fn correct_size(self: &Arc<Self>, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        let _pin = self.client.pin_lease(ino);
-        let term = self.client.lease_term(ino);
-        let current = self.client.attr_at_once(ino);
-        let attr = current.as_ref().map_or(attr, |(current, _)| current);
-        if self.must_lower_size(attr) {
-            self.lower_size(attr, term, Waiter::Getattr, || ()).await;
+        let mut attr = *attr;
+        for attempt in 0..ATTEMPTS {
+            let pin = self.pin_for_attempt(ino, attempt);
+            let term = self.client.lease_term(ino);
+            attr = self.client.attr_at_once(ino).map_or(attr, |(current, _)| current);
+            let was_in_the_way =
+                self.must_lower_size(&attr) && !self.lower_size(&attr, term, Waiter::Getattr, || ()).await;
+
+            let lost_lease = was_in_the_way && !self.lease_lasts(ino, term);
+            if lost_lease && attempt + 1 < ATTEMPTS {
+                drop(pin);
+                if let Some(current) = self.attr_under_new_lease(ino).await {
+                    attr = current;
+                    continue;
+                }
+            }
+            return self.correct_rights_and_growth(&attr, term).await;
         }
+    }
+
+    async fn attr_under_new_lease(&self, ino: InodeNo) -> Option<Attr> {
+        self.client.read_lease(ino).await?;
+        Box::pin(self.client.getattr(ino)).await.ok()
+    }
+
+    async fn correct_rights_and_growth(self: &Arc<Self>, attr: &Attr, term: Option<Term>) {
+        let ino = InodeNo(attr.ino);
 
         // The raise also discards the replies for permission checks in progress.
         if self.has_new_rights(attr) {
@@ -78,6 +103,18 @@ impl MountState {
             self.raise_size(attr).await;
             self.record_correction(ino, term, KernelSize::raised);
         }
+    }
+
+    /// Pins the lease, for longer in a late attempt on a file that has shrunk. Beside a busy writer, a slow
+    /// helper would otherwise lose the lease every time.
+    pub fn pin_for_attempt(&self, ino: InodeNo, attempt: usize) -> Option<LeasePin> {
+        let mut pin = self.client.pin_lease(ino)?;
+        let has_shrunk =
+            || self.client.attr_at_once(ino).is_some_and(|(attr, _)| self.must_lower_size(&attr));
+        if attempt >= SHORT_ATTEMPTS && has_shrunk() {
+            pin.extend();
+        }
+        Some(pin)
     }
 
     fn has_new_rights(&self, attr: &Attr) -> bool {

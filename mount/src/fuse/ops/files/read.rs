@@ -1,15 +1,12 @@
 //! Reads that fill the kernel's page cache.
 
 use super::{File, InflightGuard};
-use crate::fuse::invalidation::size::Waiter;
+use crate::fuse::invalidation::size::{ATTEMPTS, Waiter};
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use fuser::ReplyData;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// How often a read begins again because its lease was wanted elsewhere.
-const READ_ATTEMPTS: usize = 4;
 
 impl MountState {
     /// Reads. What stays in the kernel was read under a lease that lasts.
@@ -44,15 +41,15 @@ impl MountState {
         let id = waiting.id;
         let offset = range.start;
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-        for attempt in 0..READ_ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             let term = self.client.read_lease(ino).await;
             // Or a busy writer could make each attempt fail.
-            let _pin = (attempt > 0).then(|| self.client.pin_lease(ino));
+            let _pin = (attempt > 0).then(|| self.pin_for_attempt(ino, attempt));
             let read = self.client.read(&file.open, offset, length).await;
             let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
             let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
             let runs_helper = shrunk.is_some_and(|attr| !self.helper_may_zero_a_write(&attr));
-            let _pin = runs_helper.then(|| self.client.pin_lease(ino));
+            let _pin = runs_helper.then(|| self.pin_for_attempt(ino, attempt));
 
             let stays = self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term));
             self.client.has_read(ino);
