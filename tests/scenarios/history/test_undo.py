@@ -392,8 +392,9 @@ def test_the_trash_counts_as_free_space_and_gives_way_oldest_first(cluster, a):
     sync(a.parent)
     assert cluster.trash("/work") == ["/work/oldest"]
 
+    # The leader moves removed inodes to the trash in the background.
+    cluster.wait_for("the trash has the removed files", lambda: cluster.json("df")["trash_bytes"] >= 90 * MIB)
     space = cluster.json("df")
-    assert space["trash_bytes"] >= 90 * MIB, space
     assert space["free_bytes"] > CAPACITY - space["trash_bytes"], space
 
     (a / "newest").write_text("stays")
