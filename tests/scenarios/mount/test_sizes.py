@@ -249,6 +249,7 @@ def slow_reader(cluster):
 def test_a_slow_helper_keeps_the_lease_from_a_busy_writer(slow_reader, written, call):
     """The helper needs longer than an ordinary pin defers the writer's recall."""
     reader, trace = slow_reader
+    earlier_helpers = trace.read_text().count("open_by_handle_at(")
     written.write_bytes(b"y" * LONGEST)
     done = threading.Event()
 
@@ -271,4 +272,4 @@ def test_a_slow_helper_keeps_the_lease_from_a_busy_writer(slow_reader, written, 
             done.set()
 
     writes.result()
-    assert "open_by_handle_at" in trace.read_text()
+    assert trace.read_text().count("open_by_handle_at(") > earlier_helpers
