@@ -110,4 +110,7 @@ class Release:
         create("PersistentVolume", claim, common | {"capacity": {"storage": size}, "csi": source})
         wish = {"volumeName": claim, "resources": {"requests": {"storage": size}}}
         create("PersistentVolumeClaim", claim, common | wish)
+
+        # The scheduler can miss a binding that races with a new pod, and then leaves the pod pending for minutes.
+        kubectl("wait", "--for=jsonpath={.status.phase}=Bound", f"pvc/{claim}", "--timeout=120s")
         return volume
