@@ -1,6 +1,7 @@
 //! Defragmentation: rewrites the many small slices of a file as a few long ones.
 
 mod finder;
+mod movable;
 pub mod plan;
 mod run;
 

@@ -6,6 +6,7 @@
 
 use super::FragmentedFiles;
 use super::finder::Finder;
+use super::movable::Movable;
 use super::plan::{self, Plan};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::reencrypt::Reencryptor;
@@ -22,7 +23,6 @@ use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, Run, system, system_answer};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -186,12 +186,11 @@ impl Defragmenter {
                 seal_chunks_of(manager, &possible).await;
             }
 
-            let mut movable =
-                Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
+            let mut movable = Movable::new(manager.kv(), ino);
             let (runs, next) = plan::runs(ino, &page, sources_max, |at, slice| {
                 Ok(!kept.contains(&at) && movable.includes(slice)?)
             })?;
-            if movable.waits {
+            if movable.waits() {
                 pass.mark_incomplete(ino);
             }
             for run in runs {
@@ -341,44 +340,6 @@ async fn seal_chunks_of(manager: &ChunkManager, runs: &[Run]) {
     let deadline = manager.now() + Duration::from_millis(SEAL_WAIT_MS);
     while chunks.iter().any(|id| unsealed(*id).is_some()) && manager.now() < deadline {
         tokio::time::sleep(PAUSE).await;
-    }
-}
-
-/// Decides which slices of a file can be copied. Shared slices cannot: a copy would undo the space saving.
-struct Movable<'t> {
-    manager: &'t ChunkManager,
-    ino: InodeNo,
-    /// Cached results: whether a chunk is sealed and has only replicas, and whether an extent belongs to this
-    /// file only.
-    chunks: BTreeMap<u64, bool>,
-    extents: BTreeMap<(u64, u64), bool>,
-    /// Whether a slice waits for its chunk to be sealed.
-    waits: bool,
-}
-
-impl Movable<'_> {
-    fn includes(&mut self, slice: &v1::SliceRow) -> io::Result<bool> {
-        let kv = self.manager.kv();
-        let sealed = match self.chunks.get(&slice.chunk) {
-            Some(sealed) => *sealed,
-            None => {
-                let chunk = state::chunk_state(&*kv, ChunkId(slice.chunk))?;
-                let sealed = chunk.filter(|chunk| chunk.phase() == Phase::Sealed);
-                self.waits |= sealed.is_none();
-                // The new chunk has only replicas, which may protect less than fragments or a tier.
-                *self.chunks.entry(slice.chunk).or_insert(sealed.is_some_and(|chunk| chunk.form.is_none()))
-            }
-        };
-
-        let extent = (slice.chunk, slice.extent);
-        Ok(sealed
-            && match self.extents.get(&extent) {
-                Some(alone) => *alone,
-                None => {
-                    let alone = !state::is_shared(&*kv, self.ino, slice)?;
-                    *self.extents.entry(extent).or_insert(alone)
-                }
-            })
     }
 }
 
