@@ -31,7 +31,7 @@ class Part:
     timeout: float = 1200
     # The processors it keeps busy on average. The scheduler runs parts side by side while their sum fits the machine.
     load: float = 1
-    # It runs at idle priority beside the others, and so must not depend on real time.
+    # It runs at idle priority beside the others, and so must not depend on real time. Its timeout starts when they have ended.
     background: bool = False
     # As root it gets a network namespace with only a loopback device, so no other part takes its ports.
     own_network: bool = False

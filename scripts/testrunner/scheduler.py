@@ -52,6 +52,7 @@ class Running:
     def __init__(self, part: Part) -> None:
         self.part = part
         self.began = time.monotonic()
+        self.deadline = self.began + part.timeout
         self.stopped_at: float | None = None
         with contextlib.ExitStack() as on_error:
             self.log = on_error.enter_context(tempfile.TemporaryFile())
@@ -75,12 +76,16 @@ class Running:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, number)
 
-    def poll(self) -> Outcome | None:
+    def poll(self, *, foreground_runs: bool = False) -> Outcome | None:
         """The outcome, once the process has ended. Enforces the time limit."""
         now = time.monotonic()
+        # A background part may get no processor time until the others have ended.
+        if self.part.background and foreground_runs:
+            self.deadline = now + self.part.timeout
+
         cpu_before = children_cpu_seconds()
         if self.process.poll() is None:
-            if now > self.began + self.part.timeout:
+            if now > self.deadline:
                 self.stop()
             if self.stopped_at is not None and now > self.stopped_at + GRACE:
                 self._signal(signal.SIGKILL)
@@ -119,8 +124,10 @@ def run(parts: Iterable[Part], processors: int, finished: Callable[[Outcome], No
                     except OSError as error:
                         finished(Outcome(part.name, failed=1, cause=str(error)))
             time.sleep(0.05)
+
+            foreground_runs = any(not one.part.background for one in running)
             for one in list(running):
-                if outcome := one.poll():
+                if outcome := one.poll(foreground_runs=foreground_runs):
                     running.remove(one)
                     finished(outcome)
     finally:

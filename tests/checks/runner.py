@@ -4,8 +4,10 @@ import contextlib
 import io
 import os
 import tempfile
+import time
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from testrunner import aliases, checks, loads, scenarios, scheduler
 from testrunner.__main__ import select
@@ -57,6 +59,17 @@ class Verdicts(unittest.TestCase):
 
     def test_a_part_that_is_stopped_fails_even_with_status_0(self):
         self.check([shell("trap 'exit 0' TERM; sleep 600 & wait", timeout=1)], False, "0 passed, 1 failed, 0 skipped")
+
+    def test_the_time_limit_of_a_background_part_starts_after_the_other_parts(self):
+        with tempfile.TemporaryDirectory() as folder:
+            clock = mock.Mock(wraps=time)
+            clock.monotonic = lambda: time.monotonic() + 3600 * Path(folder, "an-hour-later").exists()
+            foreground = shell("touch an-hour-later; sleep 1; touch done", cwd=folder, timeout=7200)
+            background = shell("until [ -e done ]; do sleep 0.1; done", cwd=folder, timeout=600, background=True)
+            with mock.patch.object(scheduler, "time", clock):
+                self.check([foreground, background], True, "2 passed, 0 failed, 0 skipped")
+
+        self.check([shell("true"), shell("sleep 600", timeout=1, background=True)], False, "1 passed, 1 failed, 0 skipped")
 
     def test_the_cpu_time_of_a_daemon_counts(self):
         burn = "import time\nwhile time.process_time() < 0.5: pass"
