@@ -27,7 +27,7 @@ up --masters 3 --chunkds 3
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
 PY=$ROOT/tests/cluster/dead_cluster.py
-STOP="kill -STOP $(daemons | tr '\n' ' ')"
+STOP="'$FREEZE' $(daemons | tr '\n' ' ')"
 CONT="kill -CONT $(daemons | tr '\n' ' ')"
 KILL="kill -KILL $(daemons | tr '\n' ' ')"
 round() { # NAME: its files, made by the other mount
@@ -58,7 +58,7 @@ umount "$SECOND"
 wait_for 20 gone "$(second)" || fail "dfs-mount does not end"
 
 step "hard, the daemons stand still, and are killed"
-STOP="kill -STOP $(daemons | tr '\n' ' ')"
+STOP="'$FREEZE' $(daemons | tr '\n' ' ')"
 CONT="kill -CONT $(daemons | tr '\n' ' ')"
 round hard
 mount_second hard
@@ -90,10 +90,10 @@ hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the
     holder=$!
     disown
     wait_for 30 grep -q ready "$WORK/hold.log" || { cat "$WORK/hold.log"; fail "the program that holds is not ready"; }
-    STOP="kill -STOP $(daemons | tr '\n' ' ')"
+    STOP="'$FREEZE' $(daemons | tr '\n' ' ')"
     CONT="kill -CONT $(daemons | tr '\n' ' ')"
     # The open that blocks needs the masters, unless they have sent something within 0.2 s. The caller stops them afterwards.
-    if (($# > 1)); then kill -STOP "$(pid chunkd-1)" "$(pid chunkd-2)" "$(pid chunkd-3)"; else eval "$STOP"; fi
+    if (($# > 1)); then "$FREEZE" "$(pid chunkd-1)" "$(pid chunkd-2)" "$(pid chunkd-3)"; else eval "$STOP"; fi
     touch "$WORK/go"
     wait_for 10 grep -q holds "$WORK/hold.log" || {
         # Where in the kernel it stands, and what the mount did last.

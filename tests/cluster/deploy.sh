@@ -183,7 +183,7 @@ pid=$(cat "$WORK/down.pid")
 mkdir "$MNT/down"
 for n in {1..200}; do echo "$n" >"$MNT/down/$n"; done
 # What is not committed by now is still to be written when the signal comes.
-kill -STOP "${daemons[0]}"
+"$FREEZE" "${daemons[0]}"
 status=0
 { timeout 20 umount -i -c "$MNT" && wait_for 10 grep -q 'INFO unmounted' "$WORK/down.log"; } || status=$?
 kill -TERM "$pid"

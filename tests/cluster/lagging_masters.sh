@@ -70,7 +70,7 @@ more
 lead=$(leader)
 slow=$((lead % 3 + 1))
 had=$(matched "$slow")
-kill -STOP "$(pid "master-$slow")"
+"$FREEZE" "$(pid "master-$slow")"
 asked_first "$slow"
 wait_for 240 purged_past "$lead" "$((had + 10))" || fail "the log is not purged"
 [[ $(leader) == "$lead" ]] || fail "the leader has changed"
@@ -93,7 +93,7 @@ is_needed "$wiped"
 step "master $wiped lost its disk, caught up and votes"
 
 lead=$(leader)
-kill -STOP "$(pid "master-$lead")"
+"$FREEZE" "$(pid "master-$lead")"
 asked_first "$lead"
 kill -CONT "$(pid "master-$lead")"
 step "the leader stood still, and dfs status found the next one"

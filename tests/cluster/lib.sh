@@ -9,6 +9,7 @@ export PATH=$DFS_BIN_DIR:$PATH
 WORK=$(mktemp -d "${DFS_TEST_DIR:-/var/tmp}/dfs-test.XXXXXX")
 HOME_DIR=$WORK/home
 MNT=$WORK/mnt
+FREEZE=$ROOT/tests/harness/freeze
 export GIT_CONFIG_GLOBAL=$WORK/gitconfig GIT_CONFIG_NOSYSTEM=1
 export XDG_CONFIG_HOME=$WORK/xdg
 export DFS_NO_GATEWAY=1

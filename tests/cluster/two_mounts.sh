@@ -56,6 +56,7 @@ step "a mount that stands still for longer than its session lives: the other one
 mkdir "$MNT/frozen"
 cat >"$WORK/frozen.py" <<'PY'
 import errno, os, signal, sys, time
+from harness.basics import freeze
 first, second, pid = sys.argv[1], sys.argv[2], int(sys.argv[3])
 def write(path, data):
     with open(path, "wb") as file:
@@ -69,7 +70,7 @@ kept, lost = (os.open(f"{second}/{name}", os.O_RDWR) for name in ("kept", "lost"
 # Not committed yet when the mount stops.
 os.pwrite(kept, b"second", 0)
 os.pwrite(lost, b"second", 0)
-os.kill(pid, signal.SIGSTOP)
+freeze(pid)
 began = time.monotonic()
 write(f"{first}/read", b"new")
 write(f"{first}/lost", b"first")
@@ -95,7 +96,7 @@ with open(f"{first}/lost", "rb") as file:
     assert file.read() == b"first", "a client that was cut off has overwritten what came after"
 print(f"waited {waited:.0f} s")
 PY
-timeout 200 python3 "$WORK/frozen.py" "$MNT/frozen" "$SECOND/frozen" "$(second)" >"$WORK/frozen.log" 2>&1 || { cat "$WORK/frozen.log"; tail -n 20 "$WORK/second.log"; fail "the frozen mount"; }
+PYTHONPATH=$ROOT/tests timeout 200 python3 -B "$WORK/frozen.py" "$MNT/frozen" "$SECOND/frozen" "$(second)" >"$WORK/frozen.log" 2>&1 || { cat "$WORK/frozen.log"; tail -n 20 "$WORK/second.log"; fail "the frozen mount"; }
 step "$(cat "$WORK/frozen.log")"
 
 step "an evicted client loses what it held and comes back by itself"

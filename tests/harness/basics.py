@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 import urllib.error
@@ -117,6 +118,13 @@ def thread_states(pid):
 
 def is_stopped(pid):
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+
+def freeze(*pids):
+    """Stops processes. After kill(2) the other threads run on until the main thread has taken the signal."""
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    wait_for(f"{pids} are stopped", lambda: all(map(is_stopped, pids)), interval=0.005)
 
 
 def has_ended(pid):

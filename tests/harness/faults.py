@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from namespaces import IN, OUT
 
-from .basics import is_stopped, wait_for
+from .basics import freeze, wait_for
 
 
 @contextmanager
@@ -26,8 +26,7 @@ def cut(node, peers=()):
 @contextmanager
 def pause(node):
     node.assert_running()
-    node.process.send_signal(signal.SIGSTOP)
-    wait_for(f"{node.name} is stopped", lambda: is_stopped(node.process.pid), interval=0.01)
+    freeze(node.process.pid)
     yield
     node.process.send_signal(signal.SIGCONT)
 

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .basics import PATIENCE, PROGRAMS, detach, fetch, mounted, wait_for
+from .basics import PATIENCE, PROGRAMS, detach, fetch, freeze, mounted, wait_for
 from .calls import write_synced
 from .commands import Commands
 from .settings import write_key, write_settings
@@ -169,6 +169,9 @@ class Cluster(Commands):
             self.processes.pop(name).wait(PATIENCE)
             if mounted(self.place(name)):
                 detach(self.place(name))
+
+    def freeze(self, *names):
+        freeze(*(self.processes[name].pid for name in names))
 
     def close(self):
         self.kill(*self.processes)

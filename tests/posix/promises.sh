@@ -24,8 +24,9 @@ timeout 300 python3 -B "$ROOT/tests/posix/containers.py" "$MNT/promises" 2>"$WOR
 unittest_summary "$WORK/containers.log"
 
 step "a call that waits for the cluster survives a handled signal, and ends on a later SIGKILL"
-timeout 60 python3 - "$MNT/signalled" "$(pid master-1)" <<'PY' || fail "signals end the wrong calls"
+PYTHONPATH=$ROOT/tests timeout 60 python3 -B - "$MNT/signalled" "$(pid master-1)" <<'PY' || fail "signals end the wrong calls"
 import os, signal, subprocess, sys, time
+from harness.basics import freeze
 # Through libc, because Python repeats a call after EINTR.
 WAITER = """
 import ctypes, os, signal, sys
@@ -44,15 +45,16 @@ survivor, victim = waiters = [
     subprocess.Popen([sys.executable, "-c", WAITER, f"{path}{n}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) for n in (0, 1)]
 for waiter in waiters:
     waiter.stdout.readline()
-os.kill(master, signal.SIGSTOP)
 try:
+    freeze(master)
     for waiter in waiters:
         waiter.stdin.write(b"\n")
     time.sleep(0.3)
     for waiter in waiters:
         waiter.send_signal(signal.SIGUSR1)
     time.sleep(0.6)
-    assert [waiter.poll() for waiter in waiters] == [None, None], "fsync did not wait"
+    statuses = [waiter.poll() for waiter in waiters]
+    assert statuses == [None, None], f"fsync did not wait: exit statuses {statuses}"
     victim.kill()
     assert victim.wait(3) == -signal.SIGKILL
 finally:

@@ -1,7 +1,6 @@
 """The file commands of dfs, and their paths."""
 
 import os
-import signal
 
 from harness.basics import MIB, UNPRIVILEGED, run
 
@@ -194,8 +193,7 @@ def test_trash_empty_needs_a_path_to_reach_beyond_the_directory_of_cd(cluster, d
 
 
 def test_a_put_that_timed_out_does_not_wait_for_its_data_again(cluster):
-    for name in cluster.chunkds:
-        cluster.processes[name].send_signal(signal.SIGSTOP)
+    cluster.freeze(*cluster.chunkds)
     log = cluster.dfs("--verbose", "--timeout", 3, "put", "-", "/file", input="data", check=False).stderr
     cluster.kill(*cluster.chunkds)
 

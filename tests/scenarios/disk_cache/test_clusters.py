@@ -8,7 +8,7 @@ import struct
 
 import pytest
 
-from harness.basics import MIB, is_stopped, run
+from harness.basics import MIB, freeze, run
 from harness.disk_cache import CachedMount
 from harness.forms import PLAINTEXT, RecordingCluster
 from harness.garage import Garage
@@ -27,9 +27,7 @@ def start(sandbox, chunkds=1, **settings):
 @contextlib.contextmanager
 def stopped(cluster):
     pids = [cluster.processes[name].pid for name in SERVERS]
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    cluster.wait_for("the servers have stopped", lambda: all(map(is_stopped, pids)))
+    freeze(*pids)
     yield
     for pid in pids:
         os.kill(pid, signal.SIGCONT)

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import signal
 from pathlib import Path
 
 import pytest
@@ -67,7 +66,7 @@ def test_a_replaced_machine_attracts_no_client_while_the_cluster_answers(replace
     replaced.dfs("stat", "/file")
 
     # It accepts connections, but does not lead.
-    replaced.processes["master-2"].send_signal(signal.SIGSTOP)
+    replaced.freeze("master-2")
     replaced.refused(1, "has left the cluster", "--timeout", 2, "status")
 
     replaced.kill("master-2")

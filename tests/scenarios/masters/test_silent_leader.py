@@ -12,7 +12,7 @@ def test_a_daemon_follows_an_election_before_its_stream_times_out(sandbox):
     leader = cluster.leader()
     logged = len(cluster.log("chunkd-1"))
 
-    cluster.processes[leader].send_signal(signal.SIGSTOP)
+    cluster.freeze(leader)
     cluster.wait_logged("chunkd-1", "attached to the master", logged)
     assert "another one leads" in cluster.log("chunkd-1")[logged:]
 
@@ -22,7 +22,7 @@ def test_a_daemon_stays_with_a_slow_leader_that_it_knows_by_another_name(sandbox
     cluster.configure("chunkd-1", {"masters": ["localhost:7101"]})
     cluster.up()
 
-    cluster.processes["master-1"].send_signal(signal.SIGSTOP)
+    cluster.freeze("master-1")
     time.sleep(3)
     cluster.processes["master-1"].send_signal(signal.SIGCONT)
     cluster.wait_replicated()

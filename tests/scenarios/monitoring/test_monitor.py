@@ -200,7 +200,7 @@ def test_logs_merges_all_servers_and_changes_their_level(cluster):
 
 
 def test_a_slow_operation_is_logged_with_its_wait(cluster):
-    cluster.processes["master-1"].send_signal(signal.SIGSTOP)
+    cluster.freeze("master-1")
     threading.Timer(1.5, cluster.processes["master-1"].send_signal, [signal.SIGCONT]).start()
     Path(cluster.place("calm"), "traced-busy").read_bytes()
     cluster.wait_for(

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.basics import PROGRAMS, has_ended, poll, refused, run, wait_for
+from harness.basics import PROGRAMS, freeze, has_ended, poll, refused, run, wait_for
 from harness.local import LocalCluster
 
 LABEL = "system_u:object_r:fusefs_t:s0:c1,c2"
@@ -164,7 +164,7 @@ def test_the_umount_of_systemd_returns_only_after_the_flush(sandbox, cluster, fs
 
     # The pause delays the flush.
     master = cluster.pid("master-1")
-    os.kill(master, signal.SIGSTOP)
+    freeze(master)
     threading.Timer(0.3, os.kill, [master, signal.SIGCONT]).start()
     run("umount", target, "-c")
     exited, _, _ = select.select([process], [], [], 0)

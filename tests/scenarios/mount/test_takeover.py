@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.basics import has_ended, refused, run, size, thread_states, wait_for
+from harness.basics import freeze, has_ended, refused, run, size, thread_states, wait_for
 from harness.local import LocalCluster
 
 from . import takeover_mock as mock
@@ -430,7 +430,7 @@ def test_deferred_error(cluster, mount):
     file = mount.open("file")
     with cluster.frozen(*CHUNKDS):
         file.write(b"ours")
-        os.kill(mount.pid(), signal.SIGSTOP)
+        freeze(mount.pid())
     try:
         (mount.other / "file").write_bytes(b"theirs")
     finally:

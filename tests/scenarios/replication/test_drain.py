@@ -1,6 +1,5 @@
 """When a draining chunk daemon counts as empty, and what a stalled drain says."""
 
-import signal
 
 from harness.basics import PROGRAMS
 from harness.calls import write_synced
@@ -20,7 +19,7 @@ def test_a_daemon_whose_heartbeats_stall_is_not_called_empty(sandbox):
 def check_stalled_heartbeats(sandbox, servers=PROGRAMS, command=PROGRAMS):
     cluster = Cluster(sandbox, 1, 1, {"replicas": 1}, programs=servers).up()
     put(cluster)
-    cluster.processes["chunkd-1"].send_signal(signal.SIGSTOP)
+    cluster.freeze("chunkd-1")
 
     node = cluster.node_id("chunkd-1")
     done = cluster.dfs("node", "drain", node, "--wait", 0, programs=command, check=False)

@@ -136,7 +136,7 @@ def test_ok_to_stop_follows_the_data(sandbox):
 
     first, second, _ = put(cluster, "/replicas")
     assert cluster.json("node", "ok-to-stop", first)["notes"] == []
-    cluster.processes[second].send_signal(signal.SIGSTOP)
+    cluster.freeze(second)
     assert cluster.address[second] in cluster.refused(1, "already lack", "node", "ok-to-stop", first)
     cluster.processes[second].send_signal(signal.SIGCONT)
     cluster.wait_ready()

@@ -2,7 +2,7 @@
 
 import signal
 
-from harness.basics import MIB, size
+from harness.basics import MIB, freeze, size
 from harness.garage import ENDPOINT, SECRET_KEY, URL
 
 from .cold import assert_key_is_hidden, configure_tier, tier_status, write_cold_files
@@ -67,7 +67,7 @@ def test_a_frozen_bucket_delays_no_local_data(cluster, bucket, tiered):
 
     cluster.dfs("warm", "/warm")
     assert cluster.forms("/both/0") == cluster.forms("/warm/0") == {"replicas and tier cold"}
-    bucket.process.send_signal(signal.SIGSTOP)
+    freeze(bucket.process.pid)
     cluster.write("cold/later", [MIB])
     # An upload would delay the conversion of other files in its source chunk, so that chunk is sealed first.
     assert cluster.dfs("--timeout", "3", "set", "--wait", "/cold/later", check=False).returncode == 1
