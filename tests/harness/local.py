@@ -4,7 +4,7 @@ import contextlib
 import os
 import signal
 
-from .basics import PROGRAMS, has_ended, thread_states, wait_for
+from .basics import PROGRAMS, freeze, has_ended, thread_states, wait_for
 from .commands import Commands
 from .settings import toml
 
@@ -12,9 +12,8 @@ from .settings import toml
 @contextlib.contextmanager
 def frozen(*pids):
     try:
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        wait_for("the processes are stopped", lambda: all(thread_states(pid) == {"T"} for pid in pids))
+        freeze(*pids)
+        wait_for("all their threads are stopped", lambda: all(thread_states(pid) == {"T"} for pid in pids))
         yield
     finally:
         for pid in pids:

@@ -1,17 +1,16 @@
 """A disk cache through changes of its cluster: rollbacks, a restore, encryption, erasure coding and tiers."""
 
-import contextlib
 import os
 import shutil
-import signal
 import struct
 
 import pytest
 
-from harness.basics import MIB, freeze, run
+from harness.basics import MIB, run
 from harness.disk_cache import CachedMount
 from harness.forms import PLAINTEXT, RecordingCluster
 from harness.garage import Garage
+from harness.local import frozen
 from harness.settings import write_key
 
 from ..tier.cold import configure_tier
@@ -24,13 +23,8 @@ def start(sandbox, chunkds=1, **settings):
     return cluster, CachedMount(cluster, sandbox.work / "cache")
 
 
-@contextlib.contextmanager
 def stopped(cluster):
-    pids = [cluster.processes[name].pid for name in SERVERS]
-    freeze(*pids)
-    yield
-    for pid in pids:
-        os.kill(pid, signal.SIGCONT)
+    return frozen(*(cluster.processes[name].pid for name in SERVERS))
 
 
 def copy_servers(cluster, source, target):

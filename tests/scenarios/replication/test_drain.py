@@ -1,6 +1,5 @@
 """When a draining chunk daemon counts as empty, and what a stalled drain says."""
 
-
 from harness.basics import PROGRAMS
 from harness.calls import write_synced
 from harness.loopback import Cluster
