@@ -1,11 +1,13 @@
 //! Thread inspection through `/proc`: the pending signals, current system call, rights and mounts of a thread
 //! that made a request.
 
+mod activity;
 mod instance;
 mod mounts;
 mod process;
 mod rights;
 
+pub use activity::{ThreadActivity, activity};
 pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use process::{process_of, runs_rm};
@@ -15,7 +17,6 @@ use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
 
 /// Threads whose files are kept open, at most.
 const OPEN_MAX: usize = 64;
@@ -204,45 +205,6 @@ pub fn is_dying(thread: u32, is_overdue: bool) -> bool {
 #[must_use]
 pub fn implicit_close(thread: u32) -> Option<ImplicitClose> {
     parse_implicit_close(&status(thread)?, || read(&File::open(instance::path(thread, "stat")?).ok()?).ok())
-}
-
-/// How the kernel's functions begin in which a thread waits for a locked page, since Linux 5.16 and before.
-const PAGE_WAITS: [&str; 4] = ["folio_wait_bit", "__folio_lock", "wait_on_page_bit", "__lock_page"];
-
-/// What a thread is currently doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ThreadActivity {
-    /// It has a processor or waits for one, and has had one for so long, if the kernel counts that.
-    Runs { ran: Option<Duration> },
-    /// It waits until a page of a file is unlocked.
-    WaitsForPage,
-    /// It sleeps uninterruptibly, and this process may not know where.
-    Blocked,
-    /// It waits for something else, or is gone.
-    Other,
-}
-
-/// What a thread does now. Nothing that is read for it waits for the thread.
-#[must_use]
-pub fn activity(thread: u32) -> ThreadActivity {
-    let read_proc = |file: &str| text(thread, file);
-    let is_about_pages = |function: &str| PAGE_WAITS.iter().any(|name| function.starts_with(name));
-    // Before its state and after it: it may be woken, or fall asleep, in between.
-    let waits_in = read_proc("wchan").unwrap_or_default();
-    match status(thread).and_then(|status| field(&status, "State:")?.chars().next()) {
-        Some('R') => {
-            let nanos =
-                read_proc("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
-            ThreadActivity::Runs { ran: nanos.map(Duration::from_nanos) }
-        }
-        Some('D') if waits_in == "0" && read_proc("wchan").as_deref() == Some("0") => ThreadActivity::Blocked,
-        Some('D')
-            if [waits_in, read_proc("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
-        {
-            ThreadActivity::WaitsForPage
-        }
-        _ => ThreadActivity::Other,
-    }
 }
 
 /// The number of the thread that calls this.
