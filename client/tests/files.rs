@@ -538,6 +538,23 @@ async fn a_file_that_was_there_is_opened_with_the_right_to_it() {
     assert!(client.write(&read_only, 0, b"x", &Privileges::Keep).await.is_err());
 }
 
+/// The master counts the create as an open without any access, and the open that follows may be delegated.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_that_finds_the_file_lets_its_caller_read_later_data() {
+    let cluster = cluster(1 << 20).await;
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+    let writer = create(&other, "f").await;
+    other.fsync(writer.ino).await.expect("synced");
+    client.read_lease(writer.ino).await.expect("a lease");
+
+    let open = v1::Create { exclusive: false, ..new(ROOT, "f", v1::Kind::File) };
+    let (_, reader) = client.create_open(&root(), open, READ).await.expect("opened");
+    write(&other, &writer, 0, b"new").await;
+    other.fsync(writer.ino).await.expect("synced");
+    assert_eq!(read(&client, &reader).await, b"new");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_chunk_daemon_is_a_pause() {
     for chunk_size in [64, 4 << 20] {

@@ -307,7 +307,7 @@ impl Session {
         !self.has_report_backlog() && self.shared.state().open_delegated(cred, ino)
     }
 
-    /// Closes one open without waiting for the master.
+    /// Closes one open that may be delegated, without waiting for the master.
     ///
     /// # Errors
     /// As [`Session::hold_later`].
@@ -315,6 +315,12 @@ impl Session {
         if self.shared.state().handles.close_delegated(ino) {
             return Ok(());
         }
+        self.close_registered(ino).await
+    }
+
+    /// Closes an open that the master has counted. Were a delegated open closed in its place, the reader
+    /// would be left with this one's access mode, which may not allow reads.
+    pub(crate) async fn close_registered(&self, ino: InodeNo) -> FsResult<()> {
         self.hold_later(&Cred::default(), hold::Op::Close(v1::Close { ino: ino.get() })).await
     }
 

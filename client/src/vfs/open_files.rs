@@ -25,6 +25,13 @@ pub struct OpenFlags {
     pub sync: bool,
 }
 
+impl OpenFlags {
+    /// Only such an open can be delegated.
+    pub(super) fn is_plain_read(self) -> bool {
+        self == Self { read: true, ..Self::default() }
+    }
+}
+
 /// What a write does to set-user-id, set-group-id and file capabilities.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Privileges {

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from harness import calls
 from harness.basics import size
 from harness.libc import call_libc
 from harness.loopback import Cluster
@@ -124,3 +125,18 @@ def test_each_call_sees_all_earlier_ones(mounts, kinds, seed):
             except (AssertionError, OSError) as error:
                 error.add_note("\n".join(history[-8:]))
                 raise
+
+
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_WRONLY | os.O_APPEND, os.O_WRONLY | os.O_TRUNC])
+def test_a_writers_close_leaves_a_reader_its_access(mounts, flags):
+    """The reader's open is delegated, so the leader knows only of the writer's."""
+    for number in range(5):
+        own, other = (top / f"reader-{flags}-{number}" for top in mounts)
+        calls.write_synced(own, b"")
+        other.stat()
+        own.stat()
+
+        with open(own, "rb") as reader:
+            os.close(os.open(own, flags))
+            other.write_bytes(b"new")
+            assert reader.read() == b"new"

@@ -134,7 +134,7 @@ impl Client {
         // counted is closed only after the checked open is counted, so that the file cannot vanish in
         // between.
         let opened = self.open(cred, ino, flags).await;
-        self.inner.session.close(ino).await?;
+        self.inner.session.close_registered(ino).await?;
 
         let file = opened?;
         match self.inner.attr_now(ino).await {

@@ -303,7 +303,7 @@ impl ClientState {
         let read =
             tokio::time::timeout(COMPARE_WAIT, self.data.read_committed(file, slice.file_offset, length))
                 .await;
-        self.session.close(ino).await.ok()?;
+        self.session.close_registered(ino).await.ok()?;
         read.ok()?.ok().filter(|bytes| bytes.len() == length)
     }
 

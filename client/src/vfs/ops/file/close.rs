@@ -1,10 +1,11 @@
 //! Flushes, syncs and closes a file, and reports its write-back errors.
 
 use crate::data::{DataError, DataResult, WriteBackError};
+use crate::session::Session;
 use crate::vfs::lease_recall::surrender;
 use crate::vfs::open_files::AfterClose;
 use crate::vfs::ops::attr::is_dense;
-use crate::vfs::{Client, ClientState, OpenFile};
+use crate::vfs::{Client, ClientState, OpenFile, OpenFlags};
 use dfs_proto::v1::{self};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::Arc;
@@ -157,6 +158,7 @@ impl Client {
 
         let inner = &self.inner;
         let ino = file.ino;
+        let flags = file.flags;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
         // A reader has acquired no write lease. Any that exists serves namespace operations in the file's
         // directory.
@@ -176,7 +178,7 @@ impl Client {
                 }
                 AfterClose::Named | AfterClose::Open => {}
             }
-            return inner.session.close(ino).await;
+            return close_at_master(&inner.session, ino, flags).await;
         }
 
         let data = Arc::clone(&inner.data);
@@ -211,7 +213,7 @@ impl Client {
                 session.downgrade_if_clean(ino, || data.dirty(ino).is_none());
             }
 
-            if let Err(error) = session.close(ino).await {
+            if let Err(error) = close_at_master(&session, ino, flags).await {
                 tracing::warn!(%ino, %error, "a file could not be closed at the master");
             }
         });
@@ -258,6 +260,10 @@ impl ClientState {
         let plain = self.cache.last_attr(ino).filter(|attr| may_prepare && is_dense(attr) && attr.flags == 0);
         plain.map(|attr| attr.size)
     }
+}
+
+async fn close_at_master(session: &Session, ino: InodeNo, flags: OpenFlags) -> FsResult<()> {
+    if flags.is_plain_read() { session.close(ino).await } else { session.close_registered(ino).await }
 }
 
 /// The `report` callback of a caller that always waits for the result.

@@ -57,11 +57,10 @@ impl Client {
         flags: OpenFlags,
     ) -> DataResult<Arc<OpenFile>> {
         let inner = &self.inner;
-        let to_read = OpenFlags { read: true, ..OpenFlags::default() };
-        if flags == to_read {
+        if flags.is_plain_read() {
             inner.open_intent.opened();
         }
-        if flags == to_read
+        if flags.is_plain_read()
             && let Some(state) = inner.open_delegated(cred, ino)
         {
             inner.session.report_open(cred, ino).await;
@@ -78,7 +77,7 @@ impl Client {
             write: flags.write || flags.truncate,
             exec: flags.exec,
             append: flags.append,
-            beside: flags == to_read && inner.data.reads_on(ino),
+            beside: flags.is_plain_read() && inner.data.reads_on(ino),
         };
 
         let lacked_lease = flags.truncate && !inner.session.leases().may_write(ino);
