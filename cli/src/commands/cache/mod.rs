@@ -61,17 +61,37 @@ fn warm(output: Output, typed: &Path) -> Result {
     let cached_bytes = found.bytes - found.missing_bytes;
     let result =
         json::CacheWarmed { files: found.files, bytes: found.bytes, cached_bytes, fetched_bytes, cache_size };
-    let [all, cached, fetched, size] =
-        [found.bytes, cached_bytes, fetched_bytes, cache_size].map(format::size);
+    let [cached, fetched] = [cached_bytes, fetched_bytes].map(format::size);
     output
         .summary(&result, &format!("{} files: {cached} in the disk cache, {fetched} fetched", found.files))?;
 
     if found.missing_bytes > 0 {
-        let remedy = format!("raise cache_size ({size}), or free space on its disk");
-        return Err(CliError::failed(
-            name,
-            format!("{all} does not fit in the disk cache, which kept {cached}: {remedy}"),
-        ));
+        return Err(CliError::failed(name, explain_shortfall(found, cache_size)));
     }
     target.finish()
+}
+
+/// Data that was written after its file was loaded is missing too.
+fn explain_shortfall(found: pass::Totals, cache_size: u64) -> String {
+    let [all, missing, size] = [found.bytes, found.missing_bytes, cache_size].map(format::size);
+    let shortfall = format!("does not fit in the disk cache, which lacks {missing} of it");
+    let remedy = format!("raise cache_size ({size}), or free space on its disk");
+
+    if found.bytes < cache_size {
+        format!("{all} has changed meanwhile or {shortfall}: try again, {remedy}")
+    } else {
+        format!("{all} {shortfall}: {remedy}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_may_explain_a_shortfall_only_if_the_data_is_smaller_than_the_cache() {
+        let found = pass::Totals { files: 1, bytes: 40 << 20, missing_bytes: 2 };
+        assert!(explain_shortfall(found, 300 << 20).contains("has changed meanwhile"));
+        assert!(explain_shortfall(found, 30 << 20).starts_with("40M does not fit"));
+    }
 }
