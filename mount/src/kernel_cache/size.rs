@@ -70,6 +70,13 @@ impl KernelSize {
         self.include(attr.size);
     }
 
+    /// A thread requests the attributes. If it is the helper, it is done with its last reply.
+    pub fn asked_by(&mut self, thread: u32) {
+        if self.helper == Helper::Answered(thread) {
+            self.helper = Helper::Starting;
+        }
+    }
+
     /// A helper has run since these attributes were read.
     pub fn stored_rights(&mut self, attr: &Attr) {
         if self.rights == Some(rights_of(attr)) {
@@ -171,6 +178,16 @@ mod tests {
 
         size.mark_stale();
         assert!(size.may_exceed(10));
+    }
+
+    #[test]
+    fn a_helper_that_asks_again_has_no_reply_to_store() {
+        let mut size = KernelSize { helper: Helper::Answered(7), ..KernelSize::default() };
+        size.asked_by(8);
+        assert_eq!(size.helper, Helper::Answered(7));
+
+        size.asked_by(7);
+        assert_eq!(size.helper, Helper::Starting);
     }
 
     #[test]

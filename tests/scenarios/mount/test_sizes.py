@@ -4,6 +4,7 @@ import fcntl
 import itertools
 import os
 import random
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import calls
-from harness.basics import size, wait_for
+from harness.basics import run, size, wait_for
 from harness.local import frozen
 from harness.loopback import Cluster
 
@@ -176,6 +177,33 @@ def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
         wait_for("a read stops at the end", lambda: read_end() == b"y", 10)
 
     assert written.read_bytes() == b"y" * end
+
+
+def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, written):
+    """An append makes the mount kill its helper, whose request is then answered beside the next one's."""
+    path = cluster.mount("follower") / written.name
+    tail = subprocess.Popen(["tail", "-s", "0.01", "-f", path], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    done = threading.Event()
+
+    def append():
+        with open(path, "ab", buffering=0) as log:
+            while not done.wait(0.0005):
+                log.write(b"y" * 61)
+
+    with ThreadPoolExecutor(1) as pool:
+        appends = pool.submit(append)
+        try:
+            for _ in range(size(200, 60)):
+                time.sleep(0.2)
+                run("cp", written, f"{written}.1")
+                run("truncate", "-s", "0", written)
+        finally:
+            done.set()
+            tail.terminate()
+
+    appends.result()
+    assert b"file truncated" in tail.communicate(timeout=60)[1]
+    assert "size timed out" not in cluster.log("follower")
 
 
 def test_takeovers_show_no_zeroes(cluster, written):

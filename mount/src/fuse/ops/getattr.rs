@@ -22,6 +22,7 @@ impl Dfs {
         let fs = &self.0;
         fs.inodes.attr_asked(ino, request.pid());
         fs.size_recipients.saw_request(request.pid());
+        fs.record_helper_request(ino, request.pid());
         let refused_at = fs.walks.begin_getattr(request.pid(), ino);
         let relocation = fs.reach(request.pid(), ino);
         let is_retry = refused_at.is_some() || relocation.is_some();

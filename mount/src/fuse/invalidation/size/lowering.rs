@@ -173,7 +173,11 @@ impl MountState {
             }
         };
 
-        match timeout(STORE_WAIT, wait).await.unwrap_or(Lowering::Failed) {
+        let outcome = timeout(STORE_WAIT, wait).await.unwrap_or_else(|_| {
+            tracing::warn!(%ino, "the correction of the kernel's size timed out");
+            Lowering::Failed
+        });
+        match outcome {
             Lowering::InTheWay => return false,
             Lowering::Failed => self.record_correction(ino, term, KernelSize::not_lowered),
             Lowering::Stored => self.record_lowered(attr, term),
@@ -217,6 +221,13 @@ impl MountState {
     /// waits for the helpers.
     pub fn has_size_helpers(&self) -> bool {
         self.size_helpers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Call for each GETATTR. If a helper asks again, the kernel has discarded its last reply.
+    pub fn record_helper_request(&self, ino: InodeNo, thread: u32) {
+        if self.has_size_helpers() {
+            self.inodes.kernel_size(ino, |size| size.asked_by(thread));
+        }
     }
 
     /// Whether a helper is about to zero the pages after the file's end.

@@ -13,6 +13,7 @@ mod lowering;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::size::{Helper, KernelSize, RightsState};
+use crate::procfs;
 use dfs_client::leases::{LeasePin, Term};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
@@ -47,7 +48,8 @@ impl MountState {
             size.helper
         });
 
-        if helper == Helper::Starting && self.relocations.is_helper(thread) {
+        // The request of an earlier helper, which the mount has killed, may still get its reply.
+        if helper == Helper::Starting && self.relocations.is_helper(thread) && !procfs::is_killed(thread) {
             self.inodes.kernel_size(ino, |size| {
                 if size.helper == Helper::Starting {
                     size.helper = Helper::Answered(thread);
