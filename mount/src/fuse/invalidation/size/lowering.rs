@@ -223,7 +223,7 @@ impl MountState {
         self.size_helpers.load(Ordering::Relaxed) > 0
     }
 
-    /// Call for each GETATTR. If a helper asks again, the kernel has discarded its last reply.
+    /// Call for each GETATTR. A helper that asks again is done with its last reply.
     pub fn record_helper_request(&self, ino: InodeNo, thread: u32) {
         if self.has_size_helpers() {
             self.inodes.kernel_size(ino, |size| size.asked_by(thread));
