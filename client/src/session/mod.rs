@@ -307,6 +307,11 @@ impl Session {
         !self.has_report_backlog() && self.shared.state().open_delegated(cred, ino)
     }
 
+    /// Whether a file has an open that the master has not counted yet.
+    pub(crate) fn has_unregistered_open(&self, ino: InodeNo) -> bool {
+        self.shared.state().has_unregistered_open(ino.get())
+    }
+
     /// Closes one open that may be delegated, without waiting for the master.
     ///
     /// # Errors

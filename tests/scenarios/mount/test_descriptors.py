@@ -12,7 +12,7 @@ from contextlib import ExitStack
 import pytest
 
 from harness import calls
-from harness.basics import size
+from harness.basics import run, size
 from harness.libc import call_libc
 from harness.loopback import Cluster
 
@@ -32,7 +32,7 @@ KINDS = {
 @pytest.fixture(scope="module")
 def mounts(module_sandbox):
     cluster = Cluster(module_sandbox, chunkds=1, settings={"replicas": 1}).up()
-    return [cluster.mount("first"), cluster.mount("second")]
+    return [cluster.mount("first", options="noatime,allow_other"), cluster.mount("second")]
 
 
 class Model:
@@ -140,3 +140,36 @@ def test_a_writers_close_leaves_a_reader_its_access(mounts, flags):
             os.close(os.open(own, flags))
             other.write_bytes(b"new")
             assert reader.read() == b"new"
+
+
+@pytest.mark.needs("setfacl")
+@pytest.mark.parametrize("change", ["chmod 600", "chgrp 0", "setfacl -m u:1000:-"])
+@pytest.mark.parametrize("state", ["shared", "leased", "written"])
+def test_a_change_of_permissions_leaves_a_reader_its_access(mounts, state, change):
+    """The leader would refuse the reader's delegated open if it learned of it only afterwards."""
+    own, other = (top / f"{state} {change}" for top in mounts)
+    with open(own, "wb", buffering=0) as writer:
+        os.chown(own, 0, 1000)
+        own.chmod(0o640)
+        os.fsync(writer.fileno())
+        if state == "shared":
+            other.stat()
+
+        reader = open_for_user(1000, own)
+        if state == "written":
+            writer.write(b"old")
+        run(*change.split(), own)
+
+    with reader:
+        other.write_bytes(b"new")
+        assert reader.read() == b"new"
+
+
+def open_for_user(user, path):
+    os.setegid(user)
+    os.seteuid(user)
+    try:
+        return open(path, "rb")
+    finally:
+        os.seteuid(0)
+        os.setegid(0)

@@ -5,7 +5,7 @@ use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
 use crate::async_meta::tracker::Barrier;
 use crate::session::classify::change_in;
-use crate::session::delegation::opens::Opens;
+use crate::session::delegation::opens::{Opens, changes_rights_of};
 use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
 use crate::session::state::SessionState;
 use dfs_proto::operation::Effect;
@@ -122,10 +122,9 @@ impl SessionState {
         // Leases end under the mutex that is held here, so from now on they end only after the answer.
         let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
 
-        // The master must know that a file is open before its last name is removed.
-        let has_unregistered_open =
-            |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
-        let opens_registered = !loses_name(&change, &made).is_some_and(has_unregistered_open);
+        // The master must know that a file is open before its last name is removed, or its rights change.
+        let restricted = loses_name(&change, &made).or_else(|| changes_rights_of(&change));
+        let opens_registered = !restricted.is_some_and(|ino| self.has_unregistered_open(ino));
         let is_same_session = self.connection.welcomed && self.identity.session == pending_op.session.get();
         let is_predictable = is_same_session
             && leased
@@ -197,6 +196,11 @@ impl SessionState {
 
         self.release();
         (answer, outcome)
+    }
+
+    /// Whether a file has an open that the master has not answered yet, or does not know of.
+    pub fn has_unregistered_open(&self, ino: u64) -> bool {
+        self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino)
     }
 
     /// Registers delegated opens with the master. Requests that rely on them must be sent after the answers.

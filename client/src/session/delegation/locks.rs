@@ -53,7 +53,7 @@ impl SessionState {
         let term = *self.handles.delegated_locks.files.get(&ino)?;
         let leases = Arc::clone(&self.leasing.leases);
         // Locks end with the last close, so the master must know the opens of a locked file.
-        let uncounted = self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
+        let uncounted = self.has_unregistered_open(ino);
         if uncounted || self.lifecycle.is_over() {
             return None;
         }

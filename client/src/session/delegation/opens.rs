@@ -1,7 +1,8 @@
 //! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive.
-//! The client registers them when it returns the lease, or before a request that requires an open file. No
-//! I/O.
+//! The client registers them when it returns the lease, and before a request that requires an open file or
+//! may take away the right to open it. No I/O.
 
+use dfs_proto::acl;
 use dfs_proto::operation::Effect;
 use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};
 use std::collections::BTreeMap;
@@ -21,6 +22,12 @@ pub(in crate::session) enum Opens {
 
 impl Opens {
     pub fn needed_for(op: &request::Op) -> Self {
+        if let request::Op::Mutation(change) = op
+            && let Some(ino) = change.op.as_ref().and_then(changes_rights_of)
+        {
+            return Self::Of(ino);
+        }
+
         match op {
             request::Op::Mutation(change) => match change.op.as_ref().map(mutation::Op::describe) {
                 Some(description) if description.has_effect(Effect::Remove) => Self::All,
@@ -60,6 +67,19 @@ impl Opens {
                 | None => Self::None,
             },
         }
+    }
+}
+
+/// The inode whose permissions a mutation changes. The master checks a registration like any other open, so
+/// it must come first.
+pub(in crate::session) fn changes_rights_of(change: &mutation::Op) -> Option<u64> {
+    match change {
+        mutation::Op::SetAttr(set) if set.mode.is_some() || set.uid.is_some() || set.gid.is_some() => {
+            Some(set.ino)
+        }
+        mutation::Op::SetXattr(set) if set.name == acl::ACCESS => Some(set.ino),
+        mutation::Op::RemoveXattr(remove) if remove.name == acl::ACCESS => Some(remove.ino),
+        _ => None,
     }
 }
 

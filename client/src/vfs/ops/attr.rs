@@ -354,6 +354,12 @@ impl ClientState {
             return None;
         }
 
+        // A delegated open either precedes this or sees the new rights.
+        let _order = self.async_meta.order();
+        if set.changes_rights() && self.session.has_unregistered_open(ino) {
+            return None;
+        }
+
         let (known, _) = self.cache.attr(ino)?;
         let shown = self.overlaid(known);
         if !set.is_certain(cred, &shown) || !self.may_give_away(&shown, change) {

@@ -131,8 +131,8 @@ impl Client {
         }
 
         // The file existed, and the create did not check the permission to open it. The open that the create
-        // counted is closed only after the checked open is counted, so that the file cannot vanish in
-        // between.
+        // counted is closed only after the checked open is counted or delegated, so that the file cannot
+        // vanish in between.
         let opened = self.open(cred, ino, flags).await;
         self.inner.session.close_registered(ino).await?;
 

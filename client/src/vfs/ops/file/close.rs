@@ -178,7 +178,7 @@ impl Client {
                 }
                 AfterClose::Named | AfterClose::Open => {}
             }
-            return close_at_master(&inner.session, ino, flags).await;
+            return close_open(&inner.session, ino, flags).await;
         }
 
         let data = Arc::clone(&inner.data);
@@ -213,7 +213,7 @@ impl Client {
                 session.downgrade_if_clean(ino, || data.dirty(ino).is_none());
             }
 
-            if let Err(error) = close_at_master(&session, ino, flags).await {
+            if let Err(error) = close_open(&session, ino, flags).await {
                 tracing::warn!(%ino, %error, "a file could not be closed at the master");
             }
         });
@@ -262,7 +262,7 @@ impl ClientState {
     }
 }
 
-async fn close_at_master(session: &Session, ino: InodeNo, flags: OpenFlags) -> FsResult<()> {
+async fn close_open(session: &Session, ino: InodeNo, flags: OpenFlags) -> FsResult<()> {
     if flags.is_plain_read() { session.close(ino).await } else { session.close_registered(ino).await }
 }
 
