@@ -66,10 +66,11 @@ impl Drop for SettledSize {
 }
 
 /// Keeps other clients from extending a file until the recipients of its size have zeroed the last page. It
-/// must live until the reply is sent, because a thread that still waits for its reply counts as done.
+/// must live until the reply is sent, because a sleeping thread counts as done from then on.
 pub struct RecipientPin {
     fs: Arc<MountState>,
     ino: InodeNo,
+    thread: u32,
     pin: Option<LeasePin>,
 }
 
@@ -78,6 +79,7 @@ impl Drop for RecipientPin {
         let fs = Arc::clone(&self.fs);
         let ino = self.ino;
         let pin = self.pin.take();
+        fs.size_recipients.record_reply(self.thread);
         self.fs.runtime.spawn(async move {
             fs.wait_for_size_recipients(ino).await;
             drop(pin);
@@ -97,6 +99,8 @@ struct SizeRecipient {
 pub struct SizeRecipients {
     /// The latest first.
     all: Mutex<VecDeque<SizeRecipient>>,
+    /// Those whose reply is about to be sent.
+    unanswered: Mutex<Vec<u32>>,
     /// One of them is done.
     done: Notify,
 }
@@ -115,6 +119,23 @@ impl SizeRecipients {
         all.retain(|other| (other.ino, other.thread) != (ino, thread));
         all.truncate(RECIPIENTS_MAX - 1);
         all.push_front(SizeRecipient { ino, thread, replied_at: Instant::now() });
+    }
+
+    fn add_unanswered(&self, ino: InodeNo, thread: u32) {
+        self.unanswered.lock().push(thread);
+        self.add(ino, thread);
+    }
+
+    fn record_reply(&self, thread: u32) {
+        let mut unanswered = self.unanswered.lock();
+        // The thread may be waiting for its next reply already.
+        if let Some(at) = unanswered.iter().position(|other| *other == thread) {
+            unanswered.swap_remove(at);
+        }
+    }
+
+    fn is_unanswered(&self, thread: u32) -> bool {
+        self.unanswered.lock().contains(&thread)
     }
 
     /// Whether a file has any.
@@ -225,8 +246,8 @@ impl MountState {
         }
 
         let pin = self.client.pin_lease(ino)?;
-        self.size_recipients.add(ino, thread);
-        Some(RecipientPin { fs: Arc::clone(self), ino, pin: Some(pin) })
+        self.size_recipients.add_unanswered(ino, thread);
+        Some(RecipientPin { fs: Arc::clone(self), ino, thread, pin: Some(pin) })
     }
 
     /// Waits until the current recipients of a new size have zeroed the last page, for at most
@@ -238,9 +259,12 @@ impl MountState {
         loop {
             let done = self.size_recipients.done.notified();
             let left = self.size_recipients.of(ino);
-            let is_read = self.requests.has_reads(ino);
+            // Beside a local writer, a recipient may instead wait for the inode lock that an append holds.
+            let suspects_page = self.requests.has_reads(ino) || !self.client.is_written(ino);
             awaited.retain_mut(|(recipient, ran_before)| {
-                let is_awaited = left.contains(recipient) && may_still_clear(recipient, ran_before, is_read);
+                let is_awaited = left.contains(recipient)
+                    && (self.size_recipients.is_unanswered(recipient.thread)
+                        || may_still_clear(recipient, ran_before, suspects_page));
                 if !is_awaited {
                     self.size_recipients.remove(|other| other == recipient);
                 }
@@ -255,14 +279,18 @@ impl MountState {
     }
 }
 
-/// Whether a recipient's current activity suggests that it may still zero the page. `is_read`: a read
-/// keeps pages of the file locked.
-fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>, is_read: bool) -> bool {
+/// Whether a recipient's current activity suggests that it may still zero the page. `suspects_page`: a
+/// sleep in an unknown place counts as a wait for that page.
+fn may_still_clear(
+    recipient: &SizeRecipient,
+    ran_before: &mut Option<Duration>,
+    suspects_page: bool,
+) -> bool {
     match procfs::activity(recipient.thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
         ThreadActivity::Runs { ran: None } => recipient.replied_at.elapsed() < 10 * RAN,
         ThreadActivity::WaitsForPage => true,
-        ThreadActivity::Blocked => is_read,
+        ThreadActivity::Blocked => suspects_page,
         ThreadActivity::Other => false,
     }
 }
@@ -270,6 +298,18 @@ fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recipient_is_unanswered_until_each_of_its_replies_is_sent() {
+        let recipients = SizeRecipients::default();
+        recipients.add_unanswered(InodeNo(3), 1);
+        recipients.add_unanswered(InodeNo(3), 1);
+        recipients.record_reply(1);
+        assert!(recipients.is_unanswered(1) && !recipients.is_unanswered(2));
+
+        recipients.record_reply(1);
+        assert!(!recipients.is_unanswered(1));
+    }
 
     #[test]
     fn a_recipient_is_done_after_its_next_request_or_the_time_limit() {

@@ -19,7 +19,7 @@ const PAGE_WAITS: [&str; 10] = [
     "__lock_page",
     "wait_on_page_bit",
 ];
-/// The text of `wchan` if the thread runs, or this process may not inspect it.
+/// The text of `wchan` if this process may not inspect the thread, or it is still on a run queue.
 const NO_FUNCTION: &str = "0";
 
 /// What a thread is currently doing.
@@ -29,7 +29,7 @@ pub enum ThreadActivity {
     Runs { ran: Option<Duration> },
     /// It waits until a page of a file is unlocked.
     WaitsForPage,
-    /// It sleeps uninterruptibly, and this process may not know where.
+    /// It sleeps uninterruptibly, and `wchan` does not say where.
     Blocked,
     /// It waits for something else, or is gone.
     Other,
