@@ -7,6 +7,7 @@ import ctypes
 import fcntl
 import os
 import random
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -14,6 +15,7 @@ import pytest
 from harness import calls
 from harness.basics import run, size
 from harness.libc import call_libc
+from harness.local import frozen
 from harness.loopback import Cluster
 
 LENGTHS = [1, 100, 4096, 5000, 20000]
@@ -30,8 +32,12 @@ KINDS = {
 
 
 @pytest.fixture(scope="module")
-def mounts(module_sandbox):
-    cluster = Cluster(module_sandbox, chunkds=1, settings={"replicas": 1}).up()
+def cluster(module_sandbox):
+    return Cluster(module_sandbox, chunkds=1, settings={"replicas": 1}).up()
+
+
+@pytest.fixture(scope="module")
+def mounts(cluster):
     return [cluster.mount("first", options="noatime,allow_other"), cluster.mount("second")]
 
 
@@ -140,6 +146,23 @@ def test_a_writers_close_leaves_a_reader_its_access(mounts, flags):
             os.close(os.open(own, flags))
             other.write_bytes(b"new")
             assert reader.read() == b"new"
+
+
+def test_a_delegated_reader_does_not_cost_a_closed_writer_its_data(cluster, mounts):
+    other = mounts[1] / "slowly stored"
+    own = cluster.mount("soft", options="noatime,timeout=5") / other.name
+    calls.write_synced(other, b"")
+    writer = os.open(own, os.O_WRONLY)
+
+    with open(own, "rb"):
+        with frozen(cluster.processes["chunkd-1"].pid):
+            os.write(writer, b"data")
+            with pytest.raises(OSError, match="Input/output error"):
+                os.close(writer)
+            # After 0.4 s, the client closes a writer at the leader if another open remains.
+            time.sleep(1)
+
+        assert other.read_bytes() == b"data"
 
 
 @pytest.mark.needs("setfacl")

@@ -195,9 +195,10 @@ impl Client {
 
             // An error is kept for the next caller, because no caller waits here.
             for poll in 0.. {
-                // An unanswered open does not keep the file open at the master, which accepts data only for
-                // open files.
-                let others_write = poll >= STORED_POLLS_MAX && files.is_opened(ino);
+                // An unanswered or delegated open does not keep the file open at the master, which accepts
+                // data only for open files.
+                let stays_open = || files.is_opened(ino) && !session.has_unregistered_open(ino);
+                let others_write = poll >= STORED_POLLS_MAX && stays_open();
                 if data.dirty(ino).is_none() || others_write || session.fatal_error().is_some() {
                     break;
                 }
