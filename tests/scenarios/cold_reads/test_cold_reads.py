@@ -1,6 +1,7 @@
 """A request that waits for the master's disk delays no other."""
 
 import os
+import random
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
@@ -14,14 +15,18 @@ FILES = 600
 NAME = "user.large"
 
 
+def value_of(file):
+    return random.Random(file.name).randbytes(8000)
+
+
 def is_overtaken(cluster, cold_call, file, other_calls):
-    """Holds the next disk read during `other_calls`. False: `cold_call` did not need that read."""
+    """Holds the disk read of the file's value during `other_calls`. False: `cold_call` did not need that read."""
     trap = cluster.home / "trap"
     held = cluster.home / "held"
     file.stat()
     with ThreadPoolExecutor() as pool:
         try:
-            trap.touch()
+            trap.write_bytes(value_of(file)[:32])
             cold = pool.submit(cold_call, file)
             if wait([cold], timeout=0.5).done or not held.exists():
                 return False
@@ -39,14 +44,16 @@ def test_requests_pass_one_that_waits_for_the_disk(sandbox, engine):
     top = cluster.mount()
     (top / "other").mkdir()
     for number in range(FILES):
-        os.mknod(top / str(number))
-        os.setxattr(top / str(number), NAME, os.urandom(8000))
+        file = top / str(number)
+        os.mknod(file)
+        os.setxattr(file, NAME, value_of(file))
     cluster.stop("mount")
 
     shim = cluster.home / "cold_disk.so"
     run("cc", "-shared", "-fPIC", "-Wall", "-Werror", "-o", shim, Path(__file__).with_name("cold_disk.c"))
     cluster.variables["master-1"] = {
         "LD_PRELOAD": shim,
+        "STORE": cluster.data("master-1").resolve() / "state-",
         "TRAP": cluster.home / "trap",
         "HELD": cluster.home / "held",
         "TOKIO_WORKER_THREADS": 1,
