@@ -292,7 +292,8 @@ impl MemtableCore {
         let fails = FailOnDrop(&self.failure);
         let mut begun = Instant::now();
 
-        let applied = self.store.apply_in_parts(&flushing, &mut |taken| {
+        let is_nearly_full = self.full() < FULL_BYTES;
+        let applied = self.store.apply_in_parts(&flushing, is_nearly_full, &mut |taken| {
             let flush_progress = Some(bytes * taken as u64 / rows);
             self.publish_progress(flush_progress);
             // sled may have released the preallocated blocks, because it truncates unused space at the end of

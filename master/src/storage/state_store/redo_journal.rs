@@ -1,6 +1,6 @@
-//! The redo journal: keeps a large batch atomic although sled receives it in parts.
+//! The redo journal: keeps a batch atomic although sled receives it in parts.
 //!
-//! sled blocks readers while it applies a batch, so a long batch is split. A kill between two rows would
+//! sled blocks readers while it applies a batch, so the rows go in singly. A kill between two rows would
 //! leave a state that never existed. So the whole batch stays in a file until sled has flushed the last part,
 //! and opening the store replays it. The file gets its name only when it is complete. It guards against kills
 //! only and is not fsynced: after a power loss the store is rebuilt anyway.

@@ -23,9 +23,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The longest batch that sled applies atomically, which blocks readers for about 5 µs a row. A longer one
-/// goes through the redo journal, in parts of this size.
+/// The size of the parts in which sled receives a batch from the redo journal, and the longest batch that a
+/// nearly full disk takes without that journal.
 const PART_ROWS: usize = 500;
+/// This row exists while a batch goes in row by row. At a damaged record near the end of its log, sled silently
+/// drops the rest, which may be part of such a batch. The key lies between the state's and those of pieces.
+const INCOMPLETE: &[u8] = &[u8::MAX];
 /// How much sled's file grows for each byte of a row, and for each row besides. After some changes sled
 /// rewrites a whole page, including its unchanged rows.
 const OF_A_BYTE: u64 = 3;
@@ -71,6 +74,13 @@ impl Opened {
             None => self.db.remove(key).map(drop),
         };
         self.long_rows.split(&self.db, key, value, &mut sink).map_err(sled_error)
+    }
+
+    /// Runs writes that are consistent only together.
+    fn mark_incomplete_during(&self, writes: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.db.insert(INCOMPLETE, &[]).map_err(sled_error)?;
+        writes()?;
+        self.db.remove(INCOMPLETE).map(drop).map_err(sled_error)
     }
 
     /// The whole value of a row, from what sled has under its key.
@@ -288,7 +298,11 @@ impl SledKv {
     fn finish(&self, opened: &Opened) -> io::Result<()> {
         let dir = self.path(opened.generation);
         let writes = redo_journal::find(&dir)?;
-        catch_panic(|| take_in_parts(opened, &writes, &mut |_| {}))?;
+        if !writes.is_empty() {
+            catch_panic(|| take_in_parts(opened, &writes, &mut |_| {}))?;
+        } else if catch_panic(|| opened.db.contains_key(INCOMPLETE).map_err(sled_error))? {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "its last batch is incomplete"));
+        }
         redo_journal::remove(&dir)
     }
 
@@ -354,10 +368,13 @@ impl SledKv {
 
         let fresh = self.open_generation(next)?;
         // Row by row, for the reason given at `take_in_parts`.
-        for row in rows {
-            let (key, value) = row?;
-            fresh.write(&key, Some(&value))?;
-        }
+        fresh.mark_incomplete_during(|| {
+            for row in rows {
+                let (key, value) = row?;
+                fresh.write(&key, Some(&value))?;
+            }
+            Ok(())
+        })?;
 
         // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
@@ -398,13 +415,19 @@ impl SledKv {
         })
     }
 
-    /// [`Kv::apply`] that reports to `taken` how many rows of a long batch are written so far.
+    /// [`Kv::apply`] that reports to `taken` how many rows are written so far. It blocks readers only if the
+    /// disk is nearly full.
     ///
     /// # Errors
     /// As that.
-    pub fn apply_in_parts(&self, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
+    pub fn apply_in_parts(
+        &self,
+        writes: &WriteSet,
+        is_nearly_full: bool,
+        taken: &mut dyn FnMut(usize),
+    ) -> io::Result<()> {
         let applied = self.with_opened(|opened| {
-            if writes.len() <= PART_ROWS {
+            if is_nearly_full && writes.len() <= PART_ROWS {
                 return take(opened, writes);
             }
 
@@ -463,7 +486,8 @@ fn sync_tree(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Writes rows atomically: a kill leaves all or none of them.
+/// Writes rows atomically: a kill leaves all or none of them. sled excludes all readers meanwhile, also while
+/// it waits for an earlier reader or reads a page from the disk.
 fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> io::Result<()> {
     let mut batch = sled::Batch::default();
     let mut sink = |key: &[u8], value: Option<&[u8]>| {
@@ -487,15 +511,18 @@ fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)
 /// `sled::Batch` is applied in hash order, which leaves each page as scattered fragments that a cache miss
 /// reads separately.
 fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
-    let mut rows = writes.iter();
-    let mut count = 0;
-    while count < writes.len() {
-        for (key, value) in opened.ends.admit(rows.by_ref().take(PART_ROWS)) {
-            opened.write(key, value.as_deref())?;
+    opened.mark_incomplete_during(|| {
+        let mut rows = writes.iter();
+        let mut count = 0;
+        while count < writes.len() {
+            for (key, value) in opened.ends.admit(rows.by_ref().take(PART_ROWS)) {
+                opened.write(key, value.as_deref())?;
+            }
+            count = (count + PART_ROWS).min(writes.len());
+            taken(count);
         }
-        count = (count + PART_ROWS).min(writes.len());
-        taken(count);
-    }
+        Ok(())
+    })?;
 
     opened.db.flush().map(drop).map_err(sled_error)
 }
@@ -552,7 +579,7 @@ impl Kv for SledKv {
     }
 
     fn apply(&self, writes: &WriteSet) -> io::Result<()> {
-        self.apply_in_parts(writes, &mut |_| {})
+        self.apply_in_parts(writes, false, &mut |_| {})
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -775,7 +802,7 @@ mod tests {
         let rows = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), Some(vec![1]))));
         let mut progress = Vec::new();
         let there = || store.get(&0_u32.to_be_bytes()).unwrap().is_some();
-        store.apply_in_parts(&rows, &mut |taken| progress.push((taken, there()))).unwrap();
+        store.apply_in_parts(&rows, false, &mut |taken| progress.push((taken, there()))).unwrap();
         assert_eq!((progress, there()), (vec![(0, false)], true));
     }
 
@@ -792,6 +819,21 @@ mod tests {
     }
 
     #[test]
+    fn a_short_batch_blocks_readers_only_on_a_nearly_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+
+        for (value, is_nearly_full) in [(1, false), (2, true)] {
+            let mut journaled = WriteSet::new();
+            let mut read_journal = |_| journaled = redo_journal::find(&store.path(1)).unwrap();
+            store.apply_in_parts(&put(7, value), is_nearly_full, &mut read_journal).unwrap();
+
+            assert_eq!(journaled, if is_nearly_full { WriteSet::new() } else { put(7, value) });
+            assert_eq!(store.get(&[7]).unwrap(), Some(vec![value]));
+        }
+    }
+
+    #[test]
     fn a_batch_that_a_kill_has_cut_in_two_is_whole_after_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
         let writes = killed_between_parts(dir.path());
@@ -804,6 +846,29 @@ mod tests {
         drop(store);
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(store.get(&0_u32.to_be_bytes()).unwrap(), Some(vec![3]), "it is carried out once");
+    }
+
+    #[test]
+    fn a_store_whose_log_has_lost_the_end_of_a_batch_is_not_trusted() {
+        let rows = |value: u8| (0..2_000_u32).map(move |key| (key.to_be_bytes().to_vec(), vec![value; 32]));
+        for is_rebuilt in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+            store.replace(&mut rows(if is_rebuilt { 0xAB } else { 1 }).map(Ok)).unwrap();
+            if !is_rebuilt {
+                store.apply(&write_set(rows(0xAB).map(|(key, value)| (key, Some(value))))).unwrap();
+            }
+            store.close().unwrap();
+
+            let file = store.path(2).join("db");
+            let mut bytes = fs::read(&file).unwrap();
+            let last_row = bytes.windows(32).rposition(|value| value == [0xAB; 32]).unwrap();
+            bytes[last_row] ^= 1;
+            fs::write(&file, bytes).unwrap();
+
+            let (_, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+            assert_eq!(usable.unwrap_err().to_string(), "its last batch is incomplete");
+        }
     }
 
     #[test]
