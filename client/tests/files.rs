@@ -556,6 +556,35 @@ async fn a_create_that_finds_the_file_lets_its_caller_read_later_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_keeps_the_access_that_an_uncommitted_chmod_gave_it() {
+    let cluster = cluster(1 << 20).await;
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+
+    for round in 0..40 {
+        let secret = v1::Create { mode: 0o600, ..new(ROOT, &format!("f{round}"), v1::Kind::File) };
+        let (_, writer) = client.create_open(&root(), secret, WRITE).await.expect("made");
+        client.fsync(writer.ino).await.expect("synced");
+        // With data the change is buffered; without, it is an asynchronous operation.
+        if round % 2 == 0 {
+            write(&client, &writer, 0, b"old").await;
+        }
+        let public = v1::SetAttr { ino: writer.ino.get(), mode: Some(0o644), ..v1::SetAttr::default() };
+        client.setattr(&root(), public).await.expect("set");
+
+        let reader = client.open(&user(5), writer.ino, READ).await.expect("open");
+        // A removal registers all delegated opens.
+        client.unlink(&root(), ROOT, b"missing").await.expect_err("there is none");
+        client.release(writer).await.expect("closed");
+
+        let remote = other.open(&root(), reader.ino, WRITE).await.expect("open");
+        write(&other, &remote, 0, b"new").await;
+        other.fsync(remote.ino).await.expect("synced");
+        assert_eq!(read(&client, &reader).await, b"new", "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_chunk_daemon_is_a_pause() {
     for chunk_size in [64, 4 << 20] {
         let mut cluster = Cluster::start(Shape { chunkds: 3, chunk_size, ..Shape::default() }).await;

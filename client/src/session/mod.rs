@@ -312,6 +312,11 @@ impl Session {
         self.shared.state().has_unregistered_open(ino.get())
     }
 
+    /// Whether an asynchronous open of a file, or the registration of a delegated one, is unanswered.
+    pub(crate) fn is_being_opened(&self, ino: InodeNo) -> bool {
+        self.shared.state().async_meta.tracker.is_being_opened(ino.get())
+    }
+
     /// Closes one open that may be delegated, without waiting for the master.
     ///
     /// # Errors

@@ -508,7 +508,6 @@ impl SessionState {
         if result.is_err()
             && pending.place.is_some()
             && let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) })) = &pending.request.op
-            && open.write
         {
             self.handles.refused_opens.open(open.ino, &Cred::default());
         }

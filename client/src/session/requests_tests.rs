@@ -319,6 +319,18 @@ fn what_is_opened_too_late_is_closed_again() {
 }
 
 #[test]
+fn the_close_of_a_reader_whose_registration_was_refused_is_not_sent() {
+    let mut state = connected();
+    state.handles.delegated_opens.open(5, &Cred::default());
+    state.register_opens(Opens::Of(5));
+    let registration = sent(&mut state)[0];
+
+    let refusal = Body::Failure(FsError::from(ErrorCode::ErrorAccess).into());
+    done(answered(&mut state, vec![reply(registration, refusal)]));
+    assert!(state.handles.refused_opens.close(5));
+}
+
+#[test]
 fn locks_are_given_up_however_long_the_masters_are_silent() {
     let unlock = v1::Lock { r#type: v1::lock::Type::Unlock.into(), wait: false, ..lock(2) };
     let release = v1::ReleaseLocks { ino: 1, owner: 2 };

@@ -30,6 +30,10 @@ impl OpenFlags {
     pub(super) fn is_plain_read(self) -> bool {
         self == Self { read: true, ..Self::default() }
     }
+
+    pub(super) fn writes(self) -> bool {
+        self.write || self.append
+    }
 }
 
 /// What a write does to set-user-id, set-group-id and file capabilities.
@@ -71,7 +75,11 @@ pub struct OpenFile {
 
 impl OpenFile {
     pub(super) fn new(state: Arc<FileState>, flags: OpenFlags, uid: u32, fences: &Arc<Fences>) -> Arc<Self> {
-        state.written.fetch_or(flags.write || flags.append, Ordering::Relaxed);
+        if flags.writes() {
+            state.written.store(true, Ordering::Relaxed);
+            state.writers.fetch_add(1, Ordering::SeqCst);
+        }
+
         Arc::new(Self {
             ino: state.ino,
             fence: fences.watch(state.ino),
@@ -112,8 +120,8 @@ pub(super) struct FileState {
     pub append: tokio::sync::Mutex<()>,
     /// The last name is gone: data that is still buffered at the last close need not be written.
     unlinked: AtomicBool,
-    /// How many of the opens the master has not answered yet.
-    opening: AtomicUsize,
+    /// How many of the opens are for writing, have succeeded and are not released.
+    writers: AtomicUsize,
     /// The directory in which one of these opens created it.
     home: OnceLock<InodeNo>,
     /// One of the opens is for writing.
@@ -129,9 +137,12 @@ pub(super) struct FileState {
 }
 
 impl FileState {
-    /// The master has answered one of the opens, or never will.
-    pub fn was_opened(&self) {
-        self.opening.fetch_sub(1, Ordering::Relaxed);
+    pub fn writer_released(&self) {
+        let _none_left = self.writers.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+    }
+
+    pub fn has_writer(&self) -> bool {
+        self.writers.load(Ordering::SeqCst) > 0
     }
 
     pub fn has_credit(&self, size: u64) -> bool {
@@ -177,22 +188,13 @@ pub(super) struct OpenFiles {
 impl OpenFiles {
     /// Counts one more open of an inode.
     pub fn opened(&self, ino: InodeNo) -> Arc<FileState> {
-        self.count(ino, 0)
-    }
-
-    /// The same before the master is asked; [`FileState::was_opened`] when it has answered.
-    pub fn opening(&self, ino: InodeNo) -> Arc<FileState> {
-        self.count(ino, 1)
-    }
-
-    fn count(&self, ino: InodeNo, opening: usize) -> Arc<FileState> {
         let mut open = self.lock();
         let (state, count) = open.entry(ino).or_insert_with(|| {
             let state = FileState {
                 ino,
                 append: tokio::sync::Mutex::new(()),
                 unlinked: AtomicBool::new(false),
-                opening: AtomicUsize::new(0),
+                writers: AtomicUsize::new(0),
                 home: OnceLock::new(),
                 written: AtomicBool::new(false),
                 credit: AtomicU64::new(u64::MAX),
@@ -203,7 +205,6 @@ impl OpenFiles {
             (Arc::new(state), 0)
         });
         *count += 1;
-        state.opening.fetch_add(opening, Ordering::Relaxed);
         Arc::clone(state)
     }
 
@@ -256,11 +257,6 @@ impl OpenFiles {
         self.lock().contains_key(&ino)
     }
 
-    /// Whether an inode is open, not counting opens that the master has not answered yet.
-    pub fn is_opened(&self, ino: InodeNo) -> bool {
-        self.lock().get(&ino).is_some_and(|(state, count)| *count > state.opening.load(Ordering::Relaxed))
-    }
-
     /// Whether an inode is open, and any open since it entered the table was for writing.
     pub fn is_written(&self, ino: InodeNo) -> bool {
         self.lock().get(&ino).is_some_and(|(state, _)| state.written.load(Ordering::Relaxed))
@@ -298,11 +294,5 @@ mod tests {
         files.unlinked(ino);
         files.linked(ino);
         assert_eq!(files.closed(ino, || ()), AfterClose::Named);
-
-        let opening = files.opening(ino);
-        assert!(files.is_open(ino) && !files.is_opened(ino) && files.unlinked(ino));
-        opening.was_opened();
-        assert!(files.is_opened(ino));
-        assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
     }
 }

@@ -5,11 +5,11 @@ use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
 use crate::async_meta::tracker::Barrier;
 use crate::session::classify::change_in;
-use crate::session::delegation::opens::{Opens, changes_rights_of};
+use crate::session::delegation::opens::changes_rights_of;
 use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
 use crate::session::state::SessionState;
 use dfs_proto::operation::Effect;
-use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
+use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -198,38 +198,6 @@ impl SessionState {
         (answer, outcome)
     }
 
-    /// Whether a file has an open that the master has not answered yet, or does not know of.
-    pub fn has_unregistered_open(&self, ino: u64) -> bool {
-        self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino)
-    }
-
-    /// Registers delegated opens with the master. Requests that rely on them must be sent after the answers.
-    pub fn register_opens(&mut self, opens: Opens) {
-        // There may be very many opens. If nothing is held back, they skip the search for a queue position.
-        let at_once = self.async_meta.queue.is_empty() && self.async_meta.replay.is_idle();
-        for open in self.handles.delegated_opens.take(opens) {
-            for _ in 0..open.count {
-                let op = hold::Op::Open(v1::Open { ino: open.ino, read: true, ..v1::Open::default() });
-                let op = Some(request::Op::Hold(v1::Hold { op: Some(op) }));
-                let cred = Some(open.reader.clone().unwrap_or_default());
-                let mut pending =
-                    PendingRequest::new(Request { cred, op, ..Request::default() }, Instant::now());
-                let place = self.async_meta.place([open.ino], None);
-                self.async_meta.tracker.opens(place, open.ino);
-                pending.place = Some(place);
-                pending.birth = self.async_meta.tracker.birth(open.ino);
-
-                if at_once {
-                    self.requests.number(pending);
-                } else {
-                    self.async_meta.queue.push_for(open.ino, pending);
-                }
-            }
-        }
-
-        self.release();
-    }
-
     /// The data that an operation waited for is committed, with these attributes as the result, or is lost.
     /// If it is lost, the operation fails, so that no name refers to missing data. Later operations that
     /// remove a name fail too, because their target may be the only copy left: a program may keep the file
@@ -331,6 +299,7 @@ mod tests {
     use super::*;
     use crate::leases::Kind;
     use crate::leases::testing::{SEEN, leases};
+    use crate::session::delegation::opens::Opens;
     use dfs_proto::v1::{EarlierSession, ErrorCode, MasterFrame};
     use std::time::Duration;
 

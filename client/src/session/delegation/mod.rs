@@ -2,3 +2,4 @@
 
 pub(super) mod locks;
 pub(super) mod opens;
+mod registration;

@@ -355,7 +355,7 @@ impl ClientState {
         }
 
         // A delegated open either precedes this or sees the new rights.
-        let _order = self.async_meta.order();
+        let _order = set.changes_rights().then(|| self.async_meta.order());
         if set.changes_rights() && self.session.has_unregistered_open(ino) {
             return None;
         }

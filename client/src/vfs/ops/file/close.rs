@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Close does not wait while fewer closed files than this are still being stored.
 const BACKGROUND_CLOSES_MAX: usize = 1024;
 /// How often the client checks whether a closed file is stored, and the maximum number of checks while the
-/// file is still open here. Other writers may continue forever, and their own close waits for their data.
+/// file has another writer here. That one may continue forever, and its own close waits for the data.
 const STORED_POLL: Duration = Duration::from_millis(50);
 const STORED_POLLS_MAX: u32 = 8;
 
@@ -26,7 +26,7 @@ impl Client {
     /// # Errors
     /// As [`Client::write`].
     pub async fn flush(&self, file: &OpenFile) -> FsResult<()> {
-        if file.flags.write || file.flags.append {
+        if file.flags.writes() {
             self.fsync(file.ino).await?;
         }
         file.fence().check()
@@ -52,7 +52,7 @@ impl Client {
 
     /// As [`Client::close_for`], but keeps a time-out of write-back apart.
     pub async fn close_classified_for(&self, file: &OpenFile, report: impl FnOnce(DataResult<()>) -> bool) {
-        if !file.flags.write && !file.flags.append {
+        if !file.flags.writes() {
             report(Ok(()));
             return;
         }
@@ -159,6 +159,9 @@ impl Client {
         let inner = &self.inner;
         let ino = file.ino;
         let flags = file.flags;
+        if flags.writes() {
+            file.state.writer_released();
+        }
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
         // A reader has acquired no write lease. Any that exists serves namespace operations in the file's
         // directory.
@@ -195,10 +198,10 @@ impl Client {
 
             // An error is kept for the next caller, because no caller waits here.
             for poll in 0.. {
-                // An unanswered or delegated open does not keep the file open at the master, which accepts
-                // data only for open files.
-                let stays_open = || files.is_opened(ino) && !session.has_unregistered_open(ino);
-                let others_write = poll >= STORED_POLLS_MAX && stays_open();
+                // The master accepts data only for open files. It may not know of a reader, or of an
+                // asynchronous open.
+                let has_writer = || files.state(ino).is_some_and(|file| file.has_writer());
+                let others_write = poll >= STORED_POLLS_MAX && has_writer() && !session.is_being_opened(ino);
                 if data.dirty(ino).is_none() || others_write || session.fatal_error().is_some() {
                     break;
                 }

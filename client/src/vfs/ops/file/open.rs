@@ -17,7 +17,7 @@ struct Opening<'i> {
 
 impl<'i> Opening<'i> {
     fn begin(inner: &'i ClientState, ino: InodeNo) -> Self {
-        Self { inner, state: inner.files.opening(ino), opened: false }
+        Self { inner, state: inner.files.opened(ino), opened: false }
     }
 
     /// It is open.
@@ -34,7 +34,6 @@ impl Drop for Opening<'_> {
         if !self.opened && inner.files.closed(ino, || inner.data.keep_priv(ino)) == AfterClose::Nothing {
             inner.abandon(ino);
         }
-        self.state.was_opened();
     }
 }
 
@@ -155,6 +154,9 @@ impl ClientState {
     /// Whether a file is fully cached and `cred` may certainly read it.
     fn may_read_from_cache(&self, cred: &Cred, ino: InodeNo) -> bool {
         let known = self.cache.attr(ino).filter(|(attr, _)| attr.nlink > 0 && self.data.knows_layout(attr));
-        !self.is_squashed(cred) && known.is_some_and(|(attr, _)| self.overlaid(attr).surely_lets_read(cred))
+        // The open may be registered before or after a buffered change of permissions is committed.
+        let lets_read =
+            |attr: v1::Attr| attr.surely_lets_read(cred) && self.overlaid(attr).surely_lets_read(cred);
+        !self.is_squashed(cred) && known.is_some_and(|(attr, _)| lets_read(attr))
     }
 }
