@@ -304,7 +304,7 @@ impl MemtableCore {
             }
 
             // Leave the processor to requests between two parts, unless they are waiting for this flush.
-            if !self.needs_backpressure(flush_progress) {
+            if taken < flushing.len() && !self.needs_backpressure(flush_progress) {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }
             begun = Instant::now();
@@ -767,20 +767,20 @@ mod tests {
 
         for number in 0..3_000_u32 {
             let key = number.to_be_bytes().to_vec();
-            let last = (vec![255], Some(key.clone()));
+            let last = (vec![254], Some(key.clone()));
             kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
         }
 
         kv.close().unwrap();
-        assert_eq!(kv.get(&[255]).unwrap_err().kind(), io::ErrorKind::NotConnected);
+        assert_eq!(kv.get(&[254]).unwrap_err().kind(), io::ErrorKind::NotConnected);
         drop(kv);
         wait_for_sled(dir.path());
 
         let kv = open(dir.path());
-        assert_eq!(kv.get(&[255]).unwrap(), Some(2_999_u32.to_be_bytes().to_vec()));
+        assert_eq!(kv.get(&[254]).unwrap(), Some(2_999_u32.to_be_bytes().to_vec()));
         for number in 3_000..6_000_u32 {
             let key = number.to_be_bytes().to_vec();
-            let last = (vec![255], Some(key.clone()));
+            let last = (vec![254], Some(key.clone()));
             kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
         }
 
@@ -790,7 +790,7 @@ mod tests {
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         usable.unwrap();
-        let last = store.get(&[255]).unwrap().unwrap();
+        let last = store.get(&[254]).unwrap().unwrap();
         let last = u32::from_be_bytes(last.try_into().unwrap());
         for number in 0..6_000_u32 {
             let there = store.get(&number.to_be_bytes()).unwrap().is_some();
