@@ -67,6 +67,8 @@ pub(crate) struct OpTracker {
     opened: HashMap<u64, QueuePosition>,
     /// The last resize, which needs the file to be open.
     resized: HashMap<u64, QueuePosition>,
+    /// The last change of permissions.
+    rights_changed: HashMap<u64, QueuePosition>,
     /// The last operation that adds a name.
     pub last_naming: Option<QueuePosition>,
     last_frame_at: Option<Instant>,
@@ -150,6 +152,16 @@ impl OpTracker {
         self.resized.insert(ino, place);
     }
 
+    /// Records that an operation changes an inode's permissions.
+    pub fn changes_rights(&mut self, place: QueuePosition, ino: u64) {
+        self.rights_changed.insert(ino, place);
+    }
+
+    /// Whether such an operation is unanswered.
+    pub fn is_changing_rights(&self, ino: u64) -> bool {
+        self.rights_changed.get(&ino).is_some_and(|place| self.unanswered.contains(place))
+    }
+
     /// An operation was answered, or never will be.
     pub fn ended(&mut self, place: QueuePosition) {
         if !self.unanswered.remove(&place) {
@@ -170,7 +182,8 @@ impl OpTracker {
     }
 
     fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, QueuePosition>> {
-        [&mut self.touched, &mut self.born, &mut self.opened, &mut self.resized].into_iter()
+        [&mut self.touched, &mut self.born, &mut self.opened, &mut self.resized, &mut self.rights_changed]
+            .into_iter()
     }
 
     /// An operation on these inodes failed.

@@ -189,11 +189,12 @@ impl SessionState {
         })
     }
 
-    /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or
-    /// the master is silent.
+    /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, the
+    /// master is silent, or the registration could overtake the change of permissions that allows it.
     pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo) -> bool {
         let is_allowed = self.connection.welcomed
             && self.async_meta.tracker.has_recent_frame(Instant::now())
+            && !self.async_meta.tracker.is_changing_rights(ino.get())
             && self.leasing.leases.kind(ino).is_some();
         if is_allowed {
             self.handles.delegated_opens.open(ino.get(), cred);

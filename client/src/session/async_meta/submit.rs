@@ -146,6 +146,9 @@ impl SessionState {
         if let Some(ino) = tracker::resized(&change) {
             self.async_meta.tracker.resizes(place, ino);
         }
+        if let Some(ino) = changes_rights_of(&change) {
+            self.async_meta.tracker.changes_rights(place, ino);
+        }
 
         let request = Request { previous_rights, ..in_order(cred, change, made) };
         let mut pending = PendingRequest::new(request, since);
@@ -444,6 +447,20 @@ mod tests {
             PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
         assert!(state.submit_async(&Cred::default(), unlink, made, pending_op, None).is_err());
+    }
+
+    #[test]
+    fn no_open_is_delegated_while_a_change_of_permissions_is_unanswered() {
+        let mut state = connected();
+        let chmod = v1::SetAttr { ino: FILE, mode: Some(0o644), ..v1::SetAttr::default() };
+        let made = v1::Behind { made: at(5), ..v1::Behind::default() };
+        submit_op(&mut state, mutation::Op::SetAttr(chmod), made, FILE, false);
+        assert!(!state.open_delegated(&Cred::default(), InodeNo(FILE)));
+
+        let requests = sent(&mut state);
+        let attr = Some(v1::Attr { ino: FILE, version: 9, ctime: at(5), ..v1::Attr::default() });
+        reply(&mut state, requests[0].seq, Body::Entry(v1::Entry { attr, ..v1::Entry::default() }));
+        assert!(state.open_delegated(&Cred::default(), InodeNo(FILE)));
     }
 
     #[test]
