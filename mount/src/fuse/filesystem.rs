@@ -96,7 +96,7 @@ impl Filesystem for Dfs {
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
         let thread = request.pid();
-        if atime_now && mtime_now && self.0.relocations.is_helper(thread) {
+        if atime_now && mtime_now && self.0.relocations.is_touching(thread) {
             let ino = self.inode(node);
             return self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
                 earlier.wait().await;

@@ -75,14 +75,14 @@ impl Relocations {
         self.resolver.get().is_some_and(|resolver| resolver.owns(thread))
     }
 
+    pub fn is_touching(&self, thread: u32) -> bool {
+        self.resolver.get().is_some_and(|resolver| resolver.owns(thread) && resolver.is_touching(thread))
+    }
+
     /// Whether a thread is a helper whose progress shows that the kernel has stored a reply. One that the mount
     /// has killed may still get its reply, and one that touches a file requests attributes on its way.
     pub fn is_awaited_stat(&self, thread: u32) -> bool {
-        let stats = self
-            .resolver
-            .get()
-            .is_some_and(|resolver| resolver.owns(thread) && !resolver.is_touching(thread));
-        stats && !procfs::is_killed(thread)
+        self.is_helper(thread) && !self.is_touching(thread) && !procfs::is_killed(thread)
     }
 
     fn pending(&self) -> MutexGuard<'_, Vec<Relocation>> {

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Reads wait for the helper only this long after the last append. Another holder of the inode lock may be
 /// waiting for their pages, and without appends a statx(2) is enough.
@@ -42,7 +42,15 @@ enum Stage {
     },
     /// The kernel has the size. The helper may still wait for pages.
     Stored,
-    Failed,
+    Failed {
+        until: Instant,
+    },
+}
+
+impl Stage {
+    fn is_answered(self) -> bool {
+        matches!(self, Self::Answered { .. } | Self::Stored)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,17 +66,17 @@ pub struct Overshoots(Mutex<IdMap<InodeNo, Overshoot>>);
 
 impl Overshoots {
     /// Returns whether the caller must start the helper.
-    fn record_append(&self, ino: InodeNo) -> bool {
-        let stage = Stage::Appending;
+    fn record_append(&self, ino: InodeNo, now: Instant) -> bool {
         let mut all = self.0.lock();
+        all.retain(|_, known| !matches!(known.stage, Stage::Failed { until } if until <= now));
         let Some(known) = all.get_mut(&ino) else {
-            all.insert(ino, Overshoot { stage, is_repeated: false });
+            all.insert(ino, Overshoot { stage: Stage::Appending, is_repeated: false });
             return true;
         };
 
-        if known.stage != Stage::Failed {
-            known.is_repeated |= matches!(known.stage, Stage::Answered { .. } | Stage::Stored);
-            known.stage = stage;
+        if !matches!(known.stage, Stage::Failed { .. }) {
+            known.is_repeated |= known.stage.is_answered();
+            known.stage = Stage::Appending;
         }
         false
     }
@@ -84,18 +92,25 @@ impl Overshoots {
     }
 
     /// Call after a helper has ended. False: another one must run.
-    fn finish(&self, ino: InodeNo) -> bool {
+    fn finish(&self, ino: InodeNo, has_succeeded: bool, now: Instant) -> bool {
         let mut all = self.0.lock();
-        let is_repeated = all.get_mut(&ino).is_some_and(|known| std::mem::take(&mut known.is_repeated));
-        if !is_repeated {
-            all.remove(&ino);
+        let Some(known) = all.get_mut(&ino) else { return true };
+
+        if has_succeeded && std::mem::take(&mut known.is_repeated) {
+            return false;
         }
-        !is_repeated
+        // By its path, it may have reached another file.
+        if has_succeeded && known.stage.is_answered() {
+            all.remove(&ino);
+        } else {
+            known.stage = Stage::Failed { until: now + RETRY_WAIT };
+        }
+        true
     }
 
     /// Whether appends go without a correction, because the helper has just failed.
     pub fn has_failed(&self, ino: InodeNo) -> bool {
-        self.stage(ino) == Some(Stage::Failed)
+        matches!(self.stage(ino), Some(Stage::Failed { until }) if Instant::now() < until)
     }
 
     /// Whether a read must not show the file's end yet: the kernel would pad it with zeroes.
@@ -103,16 +118,21 @@ impl Overshoots {
         match self.stage(ino) {
             Some(Stage::Pending { appended }) => now < appended + QUIET,
             Some(Stage::Answered { at, .. }) => now < at + EXIT_WAIT,
-            Some(Stage::Appending | Stage::Stored | Stage::Failed) | None => false,
+            Some(Stage::Appending | Stage::Stored | Stage::Failed { .. }) | None => false,
         }
     }
 }
 
 impl MountState {
-    /// Call before the reply to an append that will take the kernel's size beyond the file's end.
-    pub async fn settle_overshoot(self: &Arc<Self>, ino: InodeNo, growth: Option<GrowthGuard>) {
+    /// Call before the reply to an append that will take the kernel's size to `assumed_end`, beyond the file's end.
+    pub async fn settle_overshoot(
+        self: &Arc<Self>,
+        ino: InodeNo,
+        assumed_end: u64,
+        growth: Option<GrowthGuard>,
+    ) {
         self.inodes.kernel_size(ino, KernelSize::mark_stale);
-        if self.overshoots.record_append(ino) {
+        if self.overshoots.record_append(ino, Instant::now()) {
             self.size_helpers.fetch_add(1, Ordering::Relaxed);
             let fs = Arc::clone(self);
             self.runtime.spawn(async move { fs.correct_overshoot(ino).await });
@@ -137,19 +157,22 @@ impl MountState {
             Stage::Appending => Stage::Pending { appended: Instant::now() },
             other => other,
         });
-        self.inodes.kernel_size(ino, KernelSize::mark_stale);
+        self.inodes.kernel_size(ino, |size| {
+            size.include(assumed_end);
+            size.mark_stale();
+        });
         if has_pages() {
             self.invalidate_pages_from(ino, 0).await;
         }
     }
 
+    /// Does nothing if the lease has ended: the append is buffered, and must not wait for the cluster.
     async fn lower_size_for_append(self: &Arc<Self>, ino: InodeNo) {
-        let term = self.client.read_lease(ino).await;
-        let _pin = self.client.pin_lease(ino);
-        if let Ok(attr) = self.client.getattr(ino).await {
+        let Some(_pin) = self.client.pin_lease(ino) else { return };
+        let term = self.client.lease_term(ino);
+        if let Some((attr, _)) = self.client.attr_at_once(ino) {
             self.lower_size(&attr, term, Waiter::Getattr, || ()).await;
         }
-        self.client.has_read(ino);
     }
 
     /// Returns when the file is known to end before `end`.
@@ -163,38 +186,37 @@ impl MountState {
     }
 
     async fn correct_overshoot(&self, ino: InodeNo) {
-        let has_failed = loop {
-            if !self.touch_in_helper(ino).await {
-                break true;
+        loop {
+            let has_succeeded = self.touch_in_helper(ino).await;
+            if self.overshoots.finish(ino, has_succeeded, Instant::now()) {
+                break;
             }
-            if self.overshoots.finish(ino) {
-                break false;
-            }
-        };
-        self.size_helpers.fetch_sub(1, Ordering::Relaxed);
-
-        if has_failed {
-            self.overshoots.advance(ino, |_| Stage::Failed);
-            sleep(RETRY_WAIT).await;
-            self.overshoots.0.lock().remove(&ino);
         }
+        self.size_helpers.fetch_sub(1, Ordering::Relaxed);
     }
 
     async fn touch_in_helper(&self, ino: InodeNo) -> bool {
-        let Ok(attr) = self.client.getattr(ino).await else { return false };
+        let Ok(Ok(attr)) = timeout(STORE_WAIT, self.client.getattr(ino)).await else { return false };
         self.refresh_in_helper(&attr, Refresh::Touch, STORE_WAIT).await
     }
 
     /// Answers the SETATTR of a helper with the current attributes.
     pub async fn answer_touch(self: &Arc<Self>, ino: InodeNo, thread: u32, answer: &Responder<ReplyAttr>) {
-        let term = self.client.read_lease(ino).await;
-        let attr = self.client.getattr(ino).await;
+        let current = async { (self.client.read_lease(ino).await, self.client.getattr(ino).await) };
+        let (term, attr) = tokio::select! {
+            biased;
+            () = answer.interrupted() => return self.client.has_read(ino),
+            current = current => current,
+        };
 
         match attr {
             Ok(attr) => {
                 // Before the reply, because the next append may follow it at once.
                 self.record_lowered(&attr, term);
-                self.overshoots.advance(ino, |_| Stage::Answered { thread: 0, at: Instant::now() });
+                self.overshoots.advance(ino, |stage| match stage {
+                    Stage::Failed { .. } => stage,
+                    _ => Stage::Answered { thread: 0, at: Instant::now() },
+                });
                 answer.attr_set(self, &attr);
 
                 // Until now, the helper has been asleep for the reply.
@@ -229,38 +251,42 @@ mod tests {
     use super::*;
 
     const INO: InodeNo = InodeNo(3);
+    const ANSWERED: fn(Stage) -> Stage = |_| Stage::Stored;
 
     #[test]
     fn reads_wait_only_for_a_while_after_an_appends_reply() {
         let overshoots = Overshoots::default();
         let now = Instant::now();
-        assert!(overshoots.record_append(INO) && !overshoots.delays_reads(INO, now));
+        assert!(overshoots.record_append(INO, now) && !overshoots.delays_reads(INO, now));
+
         overshoots.advance(INO, |_| Stage::Pending { appended: now });
         assert!(overshoots.delays_reads(INO, now) && !overshoots.delays_reads(INO, now + QUIET));
-
-        assert!(overshoots.finish(INO));
-        assert!(!overshoots.delays_reads(INO, now));
     }
 
     #[test]
     fn a_truncation_after_the_helpers_request_needs_another_helper() {
         let overshoots = Overshoots::default();
         let now = Instant::now();
-        overshoots.record_append(INO);
-        overshoots.advance(INO, |_| Stage::Answered { thread: 7, at: now });
+        overshoots.record_append(INO, now);
+        overshoots.advance(INO, ANSWERED);
+        assert!(!overshoots.record_append(INO, now));
+        assert!(!overshoots.finish(INO, true, now));
 
-        assert!(!overshoots.record_append(INO));
-        assert!(!overshoots.finish(INO));
-        assert!(overshoots.finish(INO));
+        overshoots.advance(INO, ANSWERED);
+        assert!(overshoots.finish(INO, true, now));
+        assert_eq!(overshoots.stage(INO), None);
     }
 
     #[test]
-    fn after_a_failure_appends_start_no_helper_and_delay_no_read() {
-        let overshoots = Overshoots::default();
-        let now = Instant::now();
-        overshoots.record_append(INO);
-        overshoots.advance(INO, |_| Stage::Failed);
+    fn a_helper_that_has_failed_or_reached_another_file_is_not_repeated_at_once() {
+        for has_succeeded in [false, true] {
+            let overshoots = Overshoots::default();
+            let now = Instant::now();
+            overshoots.record_append(INO, now);
+            assert!(overshoots.finish(INO, has_succeeded, now));
 
-        assert!(!overshoots.record_append(INO) && !overshoots.delays_reads(INO, now));
+            assert!(!overshoots.record_append(INO, now) && !overshoots.delays_reads(INO, now));
+            assert!(overshoots.record_append(INO, now + RETRY_WAIT));
+        }
     }
 }

@@ -315,15 +315,16 @@ impl MountState {
         }
 
         let length = data.len() as u64;
+        let assumed_end = to.offset.saturating_add(length);
         let overshoots = (offset < to.offset && !self.overshoots.has_failed(ino))
             || tokio::select! {
                 biased;
                 () = self.invalidate_after_direct_write(ino, offset, to.offset, length, &mut growth_guard) => false,
                 // A read that keeps a page locked now needs a lower size first.
-                () = self.wait_for_truncation(ino, to.offset.saturating_add(length)), if to.appends() => true,
+                () = self.wait_for_truncation(ino, assumed_end), if to.appends() => true,
             };
         if overshoots {
-            Box::pin(self.settle_overshoot(ino, growth_guard.take())).await;
+            Box::pin(self.settle_overshoot(ino, assumed_end, growth_guard.take())).await;
         }
         drop(growth_guard);
 
