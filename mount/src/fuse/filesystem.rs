@@ -95,15 +95,6 @@ impl Filesystem for Dfs {
         let earlier = self.0.writes_before(request, self.inode(node));
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
-        let thread = request.pid();
-        if atime_now && mtime_now && self.0.relocations.is_touching(thread) {
-            let ino = self.inode(node);
-            return self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-                earlier.wait().await;
-                fs.answer_touch(ino, thread, &answer).await;
-            });
-        }
-
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
         let has_lost_lock = || self.0.check_crashed_locks(request.pid(), Some(self.inode(node))).is_err();
         if size.is_some() && file.is_none() && (handle.is_some() || has_lost_lock()) {

@@ -23,6 +23,6 @@ pub mod takeover;
 mod xattr_cache;
 
 pub use atime::AtimePolicy;
-pub use invalidation::relocation::{PathResolver, Refresh};
+pub use invalidation::relocation::PathResolver;
 pub use ops::ioctl::SERVER_PID;
 pub use state::{Dfs, MountState};

@@ -9,7 +9,6 @@ use super::interrupt::{InterruptPolicy, PendingRequests};
 use super::invalidation::Invalidator;
 use super::invalidation::relocation::Relocations;
 use super::invalidation::shared_dirs::SharedDirs;
-use super::invalidation::size::Overshoots;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::files::direct_io::arrival::Arrivals;
@@ -123,7 +122,6 @@ pub struct MountState {
     pub size_recipients: SizeRecipients,
     /// How many helper processes are lowering a size.
     pub size_helpers: AtomicUsize,
-    pub overshoots: Overshoots,
     /// The files whose last pages are about to be dropped, with the lease under which they were read.
     pub expiring_pages: Mutex<IdMap<InodeNo, Option<Term>>>,
     /// The recent lookups of each thread, to detect rename races.
@@ -190,7 +188,6 @@ impl Dfs {
             direct_files: DirectFiles::default(),
             size_recipients: SizeRecipients::default(),
             size_helpers: AtomicUsize::new(0),
-            overshoots: Overshoots::default(),
             expiring_pages: Mutex::default(),
             walks: Walks::default(),
             removals: RemovalTracker::default(),

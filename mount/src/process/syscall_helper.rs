@@ -6,10 +6,9 @@
 use super::forced_stat;
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;
+use crate::fuse::PathResolver;
 use crate::fuse::takeover::reader_gate::READERS;
-use crate::fuse::{PathResolver, Refresh};
 use crate::kernel_cache::node_ids::InodeHandle;
-use crate::procfs;
 use clap::ValueEnum;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -49,10 +48,6 @@ pub enum HelperTask {
     Stat,
     /// The same for a file handle.
     StatHandle,
-    /// Sets the times of a path in the mount, so that the kernel stores its size under the inode lock.
-    Touch,
-    /// The same for a file handle.
-    TouchHandle,
 }
 
 /// Resolves paths of a mount in helper processes.
@@ -67,9 +62,8 @@ impl PathResolver for Resolver {
             .boxed()
     }
 
-    fn refresh<'a>(
+    fn stat<'a>(
         &'a self,
-        call: Refresh,
         handle: InodeHandle,
         path: Option<&'a Path>,
         timeout: Duration,
@@ -80,20 +74,12 @@ impl PathResolver for Resolver {
             let place = place.ok_or(io::ErrorKind::NotFound)?;
 
             let handle_path = forced_stat::handle_path(&place, handle);
-            let task = match call {
-                Refresh::Stat => HelperTask::StatHandle,
-                Refresh::Touch => HelperTask::TouchHandle,
-            };
-            let by_handle = assist(task, &self.namespace, &handle_path, timeout).await;
-
+            let by_handle = assist(HelperTask::StatHandle, &self.namespace, &handle_path, timeout).await;
             let is_refused = by_handle.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut);
-            let Some(path) = path.filter(|_| is_refused) else { return by_handle };
-            let path = place.join(path);
-            let (task, argument) = match call {
-                Refresh::Stat => (HelperTask::Stat, path),
-                Refresh::Touch => (HelperTask::Touch, forced_stat::device_path(&path, handle.device)),
-            };
-            assist(task, &self.namespace, &argument, timeout).await
+            match path.filter(|_| is_refused) {
+                Some(path) => assist(HelperTask::Stat, &self.namespace, &place.join(path), timeout).await,
+                None => by_handle,
+            }
         }
         .boxed()
     }
@@ -103,12 +89,6 @@ impl PathResolver for Resolver {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         let leader = getpgid(Some(Pid::from_raw(thread.cast_signed())));
         thread != 0 && leader.and_then(|leader| waitid(Id::Pid(leader), flags)).is_ok()
-    }
-
-    fn is_touching(&self, helper: u32) -> bool {
-        let arguments = procfs::text(helper, "cmdline").unwrap_or_default();
-        let task = arguments.split('\0').nth(2).and_then(|name| HelperTask::from_str(name, false).ok());
-        matches!(task, Some(HelperTask::Touch | HelperTask::TouchHandle))
     }
 }
 
@@ -170,8 +150,6 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
         HelperTask::Resolve => resolve(place),
         HelperTask::Stat => forced_stat::by_path(place),
         HelperTask::StatHandle => forced_stat::by_handle(place),
-        HelperTask::Touch => forced_stat::touch_by_path(place),
-        HelperTask::TouchHandle => forced_stat::touch_by_handle(place),
         HelperTask::Clear if !mountpoint::is_dead(place) => Ok(()),
         HelperTask::Abort | HelperTask::Clear => mountpoint::unmount(place, UnmountMode::Abort),
     };

@@ -8,7 +8,6 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
 
@@ -205,56 +204,6 @@ def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, writte
     appends.result()
     assert b"file truncated" in tail.communicate(timeout=60)[1]
     assert "size timed out" not in cluster.log("follower")
-
-
-@contextmanager
-def busy_appender(path):
-    """Appends without a pause. Yields a function that returns the kernel's position after the last append."""
-    done = threading.Event()
-    position = 0
-
-    def append():
-        nonlocal position
-        with open(path, "ab", buffering=0) as log:
-            while not done.is_set():
-                log.write(b"y" * 61)
-                position = log.tell()
-
-    with ThreadPoolExecutor(1) as pool:
-        appends = pool.submit(append)
-        try:
-            yield lambda: position
-        finally:
-            done.set()
-    appends.result()
-
-
-def test_the_kernel_learns_of_a_truncation_beside_a_busy_appender(reader, written):
-    """Each append would raise its size to where the file ended before."""
-    former_end = 1 << 40
-    os.truncate(written, former_end)
-
-    with busy_appender(reader / written.name) as position:
-        wait_for("the first append", lambda: position() > former_end)
-        os.truncate(written, 0)
-        wait_for("an append at the new end", lambda: position() < former_end)
-
-
-def test_most_rotations_elsewhere_show_no_zeroes_beside_a_busy_appender(reader, written):
-    """docs/SEMANTICS.md has the race that remains. Without the correction, nearly every rotation shows zeroes."""
-    path = reader / written.name
-    rotations = size(200, 40)
-
-    def shows_zeroes(log):
-        os.truncate(written, 0)
-        found = False
-        for _ in range(30):
-            found |= 0 in os.pread(log.fileno(), LONGEST, 0)
-            time.sleep(0.002)
-        return found
-
-    with busy_appender(path), open(path, "rb") as log:
-        assert sum(shows_zeroes(log) for _ in range(rotations)) <= rotations // 4
 
 
 def test_takeovers_show_no_zeroes(cluster, written):

@@ -15,7 +15,6 @@
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::walks::{Lookup, WATCH};
-use crate::procfs;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 use futures::future::BoxFuture;
@@ -28,30 +27,19 @@ use std::time::{Duration, Instant};
 /// How long a call waits for the helper, and then for the invalidation. It may hold a lock that they need.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The call by which a helper process makes the kernel store an inode's attributes.
-#[derive(Clone, Copy, Debug)]
-pub enum Refresh {
-    Stat,
-    /// It takes the inode lock.
-    Touch,
-}
-
 /// Resolves paths of this mount in another process.
 pub trait PathResolver: Send + Sync {
     /// Resolves a path that is relative to the mount point.
     fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>>;
     /// Makes the kernel request an inode's attributes. A process that may not open handles uses the path.
-    fn refresh<'a>(
+    fn stat<'a>(
         &'a self,
-        call: Refresh,
         handle: InodeHandle,
         path: Option<&'a Path>,
         timeout: Duration,
     ) -> BoxFuture<'a, io::Result<()>>;
     /// Whether a thread belongs to such a process.
     fn owns(&self, thread: u32) -> bool;
-    /// Whether such a process runs [`Refresh::Touch`].
-    fn is_touching(&self, helper: u32) -> bool;
 }
 
 /// A reply that gave a thread a directory under a new parent. The kernel may have failed to move the entry.
@@ -73,16 +61,6 @@ pub struct Relocations {
 impl Relocations {
     pub fn is_helper(&self, thread: u32) -> bool {
         self.resolver.get().is_some_and(|resolver| resolver.owns(thread))
-    }
-
-    pub fn is_touching(&self, thread: u32) -> bool {
-        self.resolver.get().is_some_and(|resolver| resolver.owns(thread) && resolver.is_touching(thread))
-    }
-
-    /// Whether a thread is a helper whose progress shows that the kernel has stored a reply. One that the mount
-    /// has killed may still get its reply, and one that touches a file requests attributes on its way.
-    pub fn is_awaited_stat(&self, thread: u32) -> bool {
-        self.is_helper(thread) && !self.is_touching(thread) && !procfs::is_killed(thread)
     }
 
     fn pending(&self) -> MutexGuard<'_, Vec<Relocation>> {

@@ -18,17 +18,10 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// How long recalls and writes wait for a helper that has stored the size.
-pub(super) const EXIT_WAIT: Duration = Duration::from_millis(500);
+const EXIT_WAIT: Duration = Duration::from_millis(500);
 /// How long a reader gets to apply the end of a file. An earlier invalidation would make it ignore that end.
 const APPLY_WAIT: Duration = Duration::from_millis(200);
-/// How long a read lets an append finish. A longer one may be waiting for the read's pages.
-const GROWTH_WAIT: Duration = Duration::from_millis(50);
-pub(super) const POLL: Duration = Duration::from_millis(1);
-
-/// Whether a helper that has its reply sleeps, as it does for a page that a read keeps locked.
-pub(super) fn waits_for_page(helper: u32) -> bool {
-    matches!(procfs::activity(helper), ThreadActivity::WaitsForPage | ThreadActivity::Blocked)
-}
+const POLL: Duration = Duration::from_millis(1);
 
 /// Makes its holder the only one that runs a helper for a file.
 struct HelperClaim<'a> {
@@ -108,15 +101,15 @@ impl MountState {
         // A recall drops the pages too, and this invalidation could hide the next truncation.
         let _pin = self.client.pin_lease(ino);
         if self.lease_lasts(ino, term) && self.inodes.kernel_size(ino, |size| size.may_exceed(attr.size)) {
-            self.invalidate_pages_from(ino, attr.size).await;
+            self.invalidate_last_pages(attr).await;
         }
     }
 
-    /// Restarts the reads in flight, and does not wait for them.
-    pub async fn invalidate_pages_from(self: &Arc<Self>, ino: InodeNo, offset: u64) {
+    async fn invalidate_last_pages(self: &Arc<Self>, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
         if let Ok(node) = self.inodes.node(ino) {
             self.requests.pages_dropped(ino);
-            self.invalidate_page_range(ino, node, &(offset / page_size()..all_pages().end)).await;
+            self.invalidate_page_range(ino, node, &(attr.size / page_size()..all_pages().end)).await;
         }
     }
 
@@ -200,7 +193,7 @@ impl MountState {
             let _in_time = timeout(EXIT_WAIT, helper).await;
             // The kernel may have copied a write into the pages just before the helper zeroed them.
             if self.client.is_written(ino) {
-                self.invalidate_pages_from(ino, attr.size).await;
+                self.invalidate_last_pages(attr).await;
             }
         }
         true
@@ -217,7 +210,9 @@ impl MountState {
         // It stores the size first, and then waits for the pages that reads keep locked. It would zero the
         // data of a read that began again.
         if let Helper::Answered(thread) = size.helper {
-            return waits_for_page(thread).then_some(Lowering::Stored);
+            let waits =
+                matches!(procfs::activity(thread), ThreadActivity::WaitsForPage | ThreadActivity::Blocked);
+            return waits.then_some(Lowering::Stored);
         }
         (!self.lease_lasts(ino, term) || self.requests.is_growing(ino)).then_some(Lowering::InTheWay)
     }
@@ -240,20 +235,12 @@ impl MountState {
         self.inodes.kernel_size(ino, |size| size.helper == Helper::Truncating)
     }
 
-    /// Call before a read begins again, and is registered as in flight: an append would be in its way again.
-    pub async fn wait_for_growth(&self, ino: InodeNo) {
-        let began = Instant::now();
-        while self.requests.is_growing(ino) && began.elapsed() < GROWTH_WAIT {
-            sleep(POLL).await;
-        }
-    }
-
     /// Call before a change that can extend a file.
     pub async fn wait_for_size_helper(&self, ino: InodeNo) {
         self.wait_while_helper(ino, EXIT_WAIT, |helper| helper == Helper::Truncating).await;
     }
 
-    pub(super) async fn wait_while_helper(&self, ino: InodeNo, limit: Duration, is_busy: fn(Helper) -> bool) {
+    async fn wait_while_helper(&self, ino: InodeNo, limit: Duration, is_busy: fn(Helper) -> bool) {
         let began = Instant::now();
         while self.inodes.kernel_size(ino, |size| is_busy(size.helper)) && began.elapsed() < limit {
             sleep(POLL).await;

@@ -6,21 +6,18 @@
 //!
 //! * With too small a size, a read ends early. A notification raises it before the reply to its GETATTR.
 //! * With too large a size, a read returns zeroes after the end. No notification lowers a size, so a helper
-//!   process calls statx(2) while the lease is pinned. Beside local appends, it needs the inode lock
-//!   ([`overshoot`]).
+//!   process calls statx(2) while the lease is pinned.
 
 mod lowering;
-mod overshoot;
 
-use super::relocation::Refresh;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::size::{Helper, KernelSize, RightsState};
+use crate::procfs;
 use dfs_client::leases::{LeasePin, Term};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 pub use lowering::Waiter;
-pub use overshoot::Overshoots;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +48,8 @@ impl MountState {
             size.helper
         });
 
-        if helper == Helper::Starting && self.relocations.is_awaited_stat(thread) {
+        // The request of an earlier helper, which the mount has killed, may still get its reply.
+        if helper == Helper::Starting && self.relocations.is_helper(thread) && !procfs::is_killed(thread) {
             self.inodes.kernel_size(ino, |size| {
                 if size.helper == Helper::Starting {
                     size.helper = Helper::Answered(thread);
@@ -174,10 +172,6 @@ impl MountState {
 
     /// Has a helper process request the attributes until the kernel has stored them. False: it has failed.
     pub async fn force_stat(&self, attr: &Attr) -> bool {
-        self.refresh_in_helper(attr, Refresh::Stat, HELPER_WAIT).await
-    }
-
-    async fn refresh_in_helper(&self, attr: &Attr, call: Refresh, timeout: Duration) -> bool {
         let ino = InodeNo(attr.ino);
         let Ok(node) = self.inodes.node(ino) else { return false };
         let Some((resolver, device)) = self.relocations.resolver.get().zip(self.mounts.device()) else {
@@ -186,7 +180,7 @@ impl MountState {
         let handle = InodeHandle { device, node: node.0, generation: self.inodes.ids.generation(attr) };
         let path = self.inodes.aliases.path(self.inodes.root(), ino);
 
-        match resolver.refresh(call, handle, path.as_deref(), timeout).await {
+        match resolver.stat(handle, path.as_deref(), HELPER_WAIT).await {
             Ok(()) => return true,
             Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
                 tracing::warn!(%ino, "the refresh of the kernel's attributes timed out");

@@ -7,7 +7,6 @@ use crate::fuse::state::MountState;
 use fuser::ReplyData;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
 
 impl MountState {
     /// Reads. What stays in the kernel was read under a lease that lasts.
@@ -43,7 +42,6 @@ impl MountState {
         let offset = range.start;
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
         for attempt in 0..ATTEMPTS {
-            self.wait_for_overshoot(ino).await;
             let term = self.client.read_lease(ino).await;
             // Or a busy writer could make each attempt fail.
             let _pin = (attempt > 0).then(|| self.pin_for_attempt(ino, attempt));
@@ -53,9 +51,7 @@ impl MountState {
             let runs_helper = shrunk.is_some_and(|attr| !self.helper_may_zero_a_write(&attr));
             let _pin = runs_helper.then(|| self.pin_for_attempt(ino, attempt));
 
-            let would_be_padded = || is_short && self.overshoots.delays_reads(ino, Instant::now());
-            let stays =
-                self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term) && !would_be_padded());
+            let stays = self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term));
             self.client.has_read(ino);
 
             let shows_end = stays && is_short;
@@ -81,7 +77,6 @@ impl MountState {
                 return;
             }
             self.requests.begin_read(ino, id, range.clone());
-            self.wait_for_growth(ino).await;
         }
 
         let read = self.client.read(&file.open, offset, length).await;

@@ -313,18 +313,17 @@ impl MountState {
             // Answers with the old end that the kernel has not begun to take in count no more.
             self.invalidate_attr(ino);
         }
+        if self.size_recipients.has(ino) {
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.wait_for_size_recipients(ino).await;
+        }
 
-        let length = data.len() as u64;
-        let assumed_end = to.offset.saturating_add(length);
-        let overshoots = (offset < to.offset && !self.overshoots.has_failed(ino))
-            || tokio::select! {
-                biased;
-                () = self.invalidate_after_direct_write(ino, offset, to.offset, length, &mut growth_guard) => false,
-                // A read that keeps a page locked now needs a lower size first.
-                () = self.wait_for_truncation(ino, assumed_end), if to.appends() => true,
-            };
-        if overshoots {
-            Box::pin(self.settle_overshoot(ino, assumed_end, growth_guard.take())).await;
+        if self.inodes.take_has_read_pages(ino) {
+            // The kernel invalidated the range that it expected, and did so before the write. Other threads
+            // may have read the old last page since, which has zeroes after the old end.
+            let end = offset.max(to.offset).saturating_add(data.len() as u64);
+            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.drop_pages_of(ino, offset.min(to.offset)..end).await;
         }
         drop(growth_guard);
 
@@ -337,28 +336,5 @@ impl MountState {
             }
         }
         Ok(())
-    }
-
-    /// The client has put `length` bytes at `offset`, and the kernel assumes them at `assumed`.
-    async fn invalidate_after_direct_write(
-        self: &Arc<Self>,
-        ino: InodeNo,
-        offset: u64,
-        assumed: u64,
-        length: u64,
-        growth_guard: &mut Option<GrowthGuard>,
-    ) {
-        if self.size_recipients.has(ino) {
-            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
-            self.wait_for_size_recipients(ino).await;
-        }
-
-        if self.inodes.take_has_read_pages(ino) {
-            // The kernel invalidated the range that it expected, and did so before the write. Other threads
-            // may have read the old last page since, which has zeroes after the old end.
-            let end = offset.max(assumed).saturating_add(length);
-            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
-            self.drop_pages_of(ino, offset.min(assumed)..end).await;
-        }
     }
 }

@@ -55,7 +55,8 @@ impl MountState {
     pub async fn refresh_before_reply(self: &Arc<Self>, thread: u32, attr: &Attr) {
         let Some(direct) = self.with_direct_requests(InodeNo(attr.ino)) else { return };
         if self.relocations.is_helper(thread) {
-            if self.relocations.is_awaited_stat(thread) {
+            // A killed one belongs to an earlier refresh.
+            if !procfs::is_killed(thread) {
                 *direct.helper.lock() = Some(thread);
             }
             return;
