@@ -122,9 +122,11 @@ impl Filesystem for Dfs {
 
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            let ino = fs.inodes.inode(node);
+            let _truncation = size.and_then(|size| fs.begin_truncation(ino, caller.thread, size));
             let fence = match &file {
                 Some(file) => file.open.fence().clone(),
-                None => fs.fence_for(caller, fs.inodes.inode(node)),
+                None => fs.fence_for(caller, ino),
             };
             match fence.guard(std::pin::pin!(fs.setattr(caller, change, file.as_deref(), earlier))).await {
                 Ok(attr) => answer.attr_set(&fs, &attr),

@@ -9,6 +9,7 @@ use super::interrupt::{InterruptPolicy, PendingRequests};
 use super::invalidation::Invalidator;
 use super::invalidation::relocation::Relocations;
 use super::invalidation::shared_dirs::SharedDirs;
+use super::invalidation::size::truncations::Truncations;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::files::direct_io::arrival::Arrivals;
@@ -122,6 +123,7 @@ pub struct MountState {
     pub size_recipients: SizeRecipients,
     /// How many helper processes are lowering a size.
     pub size_helpers: AtomicUsize,
+    pub truncations: Truncations,
     /// The files whose last pages are about to be dropped, with the lease under which they were read.
     pub expiring_pages: Mutex<IdMap<InodeNo, Option<Term>>>,
     /// The recent lookups of each thread, to detect rename races.
@@ -188,6 +190,7 @@ impl Dfs {
             direct_files: DirectFiles::default(),
             size_recipients: SizeRecipients::default(),
             size_helpers: AtomicUsize::new(0),
+            truncations: Truncations::default(),
             expiring_pages: Mutex::default(),
             walks: Walks::default(),
             removals: RemovalTracker::default(),

@@ -206,6 +206,31 @@ def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, writte
     assert "size timed out" not in cluster.log("follower")
 
 
+@pytest.mark.parametrize("call", ["truncate", "open"])
+def test_a_truncation_on_the_same_mount_shows_no_zeroes(reader, written, call):
+    path = reader / written.name
+
+    def rotate():
+        with open(path, "ab", buffering=0) as log:
+            log.write(b"y" * 360)
+            if random.random() < 0.5:
+                os.fsync(log.fileno())
+            time.sleep(random.random() * PAUSE)
+        if call == "truncate":
+            os.truncate(path, 0)
+        else:
+            os.close(os.open(path, os.O_RDWR | os.O_TRUNC))
+
+    def read():
+        with open(path, "rb", buffering=0) as log:
+            # So that each read reaches the mount.
+            for _ in range(50):
+                os.posix_fadvise(log.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                assert os.pread(log.fileno(), 100, 0).count(0) == 0
+
+    repeat_beside(rotate, read)
+
+
 def test_takeovers_show_no_zeroes(cluster, written):
     top = cluster.mount("replaced")
 

@@ -9,6 +9,7 @@
 //!   process calls statx(2) while the lease is pinned.
 
 mod lowering;
+pub mod truncations;
 
 use crate::fuse::state::MountState;
 use crate::kernel_cache::node_ids::InodeHandle;

@@ -48,16 +48,18 @@ impl MountState {
             return answer.refuse(Errno::ETXTBSY);
         }
 
-        if flags & libc::O_TRUNC != 0 {
+        let truncates = flags & libc::O_TRUNC != 0;
+        if truncates {
             earlier.wait().await;
             // Else the kernel could bring them back into the emptied file.
             self.write_back_mapped_pages(ino).await;
         }
 
-        let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
+        let _truncation = truncates.then(|| self.begin_truncation(ino, caller.thread, 0));
+        let ends_privileges = truncates && self.may_end_privileges(caller, ino);
         match self.open_unless_fenced(caller, &cred, ino, wanted).await {
             Ok(open) => {
-                if flags & libc::O_TRUNC != 0 {
+                if truncates {
                     self.inodes.kernel_size(ino, |size| size.truncated(0));
                 }
                 if ends_privileges {
@@ -66,9 +68,9 @@ impl MountState {
 
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller);
-                if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
+                if !truncates && self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the
-                    // first page.
+                    // first page. After a truncation the kernel drops it, and a read of it waits for this reply.
                     self.drop_pages_of(ino, 0..1).await;
                 }
 

@@ -47,6 +47,11 @@ impl MountState {
             let _pin = (attempt > 0).then(|| self.pin_for_attempt(ino, attempt));
             let read = self.client.read(&file.open, offset, length).await;
             let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
+            if is_short {
+                let returned = read.as_ref().map_or(0, |bytes| bytes.len() as u64);
+                self.wait_for_truncation(ino, returned.checked_sub(1).map(|last| offset + last)).await;
+            }
+
             let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
             let runs_helper = shrunk.is_some_and(|attr| !self.helper_may_zero_a_write(&attr));
             let _pin = runs_helper.then(|| self.pin_for_attempt(ino, attempt));
