@@ -24,7 +24,6 @@ const TRACKED_MAX: usize = 64;
 struct Truncation {
     ino: InodeNo,
     thread: u32,
-    size: u64,
     replied_at: Option<Instant>,
 }
 
@@ -33,12 +32,12 @@ struct Truncation {
 pub struct Truncations(Mutex<VecDeque<Truncation>>);
 
 impl Truncations {
-    /// The inode lock orders the truncations of a file, so the kernel has applied the previous one.
-    fn begin(&self, ino: InodeNo, thread: u32, size: u64) {
+    /// The thread is done with its previous truncation.
+    fn begin(&self, ino: InodeNo, thread: u32) {
         let mut all = self.0.lock();
-        all.retain(|other| other.ino != ino);
+        all.retain(|other| other.thread != thread);
         all.truncate(TRACKED_MAX - 1);
-        all.push_front(Truncation { ino, thread, size, replied_at: None });
+        all.push_front(Truncation { ino, thread, replied_at: None });
     }
 
     fn record_reply(&self, ino: InodeNo, thread: u32, now: Instant) {
@@ -48,10 +47,10 @@ impl Truncations {
         }
     }
 
-    fn of(&self, ino: InodeNo, now: Instant) -> Option<Truncation> {
+    fn oldest(&self, ino: InodeNo, now: Instant) -> Option<Truncation> {
         let mut all = self.0.lock();
         all.retain(|other| other.replied_at.is_none_or(|at| now < at + WAIT));
-        all.iter().find(|other| other.ino == ino).copied()
+        all.iter().rfind(|other| other.ino == ino).copied()
     }
 
     fn remove(&self, applied: Truncation) {
@@ -91,32 +90,31 @@ impl MountState {
     ) -> Option<TruncationGuard> {
         let shrinks = self.inodes.kernel_size(ino, |known| size < known.largest());
         shrinks.then(|| {
-            self.truncations.begin(ino, thread, size);
+            self.truncations.begin(ino, thread);
             TruncationGuard { fs: Arc::clone(self), ino, thread }
         })
     }
 
-    /// Call before the reply to a short read. `last_byte`: the offset of the last one that it returns.
-    pub async fn wait_for_truncation(&self, ino: InodeNo, last_byte: Option<u64>) {
-        let began = Instant::now();
+    /// Call before the reply to a short read. Its data may have been appended since the truncation.
+    pub async fn wait_for_truncations(&self, ino: InodeNo) {
+        let deadline = Instant::now() + WAIT;
         let mut ran_before = None;
 
-        while let Some(truncation) = self.truncations.of(ino, Instant::now()) {
-            let has_old_data = last_byte.is_some_and(|offset| offset >= truncation.size);
-            if has_old_data || began.elapsed() >= WAIT {
-                return;
+        while let Some(truncation) = self.truncations.oldest(ino, Instant::now()) {
+            let is_stored = truncation.replied_at.is_some_and(|at| {
+                has_stored(procfs::activity(truncation.thread), &mut ran_before, at.elapsed())
+            });
+            if is_stored || truncation.replied_at.is_none() {
+                ran_before = None;
             }
 
-            match truncation.replied_at {
-                Some(at)
-                    if has_stored(procfs::activity(truncation.thread), &mut ran_before, at.elapsed()) =>
-                {
-                    return self.truncations.remove(truncation);
-                }
-                Some(_) => {}
-                None => ran_before = None,
+            if is_stored {
+                self.truncations.remove(truncation);
+            } else if Instant::now() < deadline {
+                tokio::time::sleep(POLL).await;
+            } else {
+                return;
             }
-            tokio::time::sleep(POLL).await;
         }
     }
 }
@@ -130,13 +128,15 @@ mod tests {
         let truncations = Truncations::default();
         let ino = InodeNo(3);
         let now = Instant::now();
-        truncations.begin(ino, 7, 100);
-        truncations.begin(ino, 8, 0);
+        let oldest = |at| truncations.oldest(ino, at).map(|truncation| truncation.thread);
+        truncations.begin(ino, 7);
+        truncations.begin(ino, 8);
         truncations.record_reply(ino, 7, now);
-        assert_eq!(truncations.of(ino, now + WAIT).map(|latest| latest.size), Some(0));
 
-        truncations.record_reply(ino, 8, now);
-        assert!(truncations.of(ino, now).is_some() && truncations.of(ino, now + WAIT).is_none());
+        assert_eq!(oldest(now), Some(7));
+        assert_eq!(oldest(now + WAIT), Some(8));
+        truncations.begin(InodeNo(4), 8);
+        assert_eq!(oldest(now + WAIT), None);
     }
 
     #[test]

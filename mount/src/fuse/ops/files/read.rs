@@ -48,8 +48,7 @@ impl MountState {
             let read = self.client.read(&file.open, offset, length).await;
             let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
             if is_short {
-                let returned = read.as_ref().map_or(0, |bytes| bytes.len() as u64);
-                self.wait_for_truncation(ino, returned.checked_sub(1).map(|last| offset + last)).await;
+                self.wait_for_truncations(ino).await;
             }
 
             let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
@@ -85,6 +84,7 @@ impl MountState {
         }
 
         let read = self.client.read(&file.open, offset, length).await;
+        self.wait_for_truncations(ino).await;
         drop(waiting);
         answer.send_result(read, |reply, bytes| reply.data(&bytes));
         self.inodes.pages_dropped(ino);
