@@ -152,6 +152,36 @@ async fn appends_land_one_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_beside_a_truncation_leaves_no_hole() {
+    let cluster = cluster(1 << 20).await;
+    let client = cluster.client().await;
+    let ino = create(&client, "log").await.ino;
+    let log = client.open(&root(), ino, APPEND).await.expect("open");
+
+    for round in 0..20 {
+        let is_done = AtomicBool::new(false);
+        let append = async {
+            while !is_done.load(Ordering::Relaxed) {
+                client.append(&log, b"line", &Privileges::Keep).await.expect("appended");
+                tokio::task::yield_now().await;
+            }
+        };
+        let truncate = async {
+            if round % 2 == 0 {
+                client.open(&root(), ino, OpenFlags { truncate: true, ..WRITE }).await.expect("emptied");
+            } else {
+                let empty = v1::SetAttr { size: Some(0), ..by_handle(&log) };
+                client.setattr(&root(), empty).await.expect("emptied");
+            }
+            is_done.store(true, Ordering::Relaxed);
+        };
+        tokio::join!(append, truncate);
+
+        assert!(!read(&client, &log).await.contains(&0), "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncation_holes_and_seeks() {
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;

@@ -116,7 +116,8 @@ impl OpenFile {
 /// What all opens of one inode share.
 pub(super) struct FileState {
     pub ino: InodeNo,
-    /// Held while an append finds the end and writes there: appends of this client do not overlap.
+    /// Held while an append finds the end and writes there: appends of this client do not overlap. A
+    /// truncation holds it too, or an append at the former end would leave a hole.
     pub append: tokio::sync::Mutex<()>,
     /// The last name is gone: data that is still buffered at the last close need not be written.
     unlinked: AtomicBool,

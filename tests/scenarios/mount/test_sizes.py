@@ -231,6 +231,21 @@ def test_a_truncation_on_the_same_mount_shows_no_zeroes(reader, written, call):
     repeat_beside(rotate, read)
 
 
+def test_emptying_a_log_beside_its_appender_stores_no_zeroes(reader, written):
+    """The kernel lets appends continue during an open with O_TRUNC, as in `: > log`."""
+    path = reader / written.name
+
+    def empty():
+        os.close(os.open(path, os.O_WRONLY | os.O_TRUNC))
+        assert os.pread(stored.fileno(), LONGEST, 0).count(0) == 0
+
+    def open_directly(name, flags):
+        return os.open(name, flags | os.O_DIRECT)
+
+    with open(path, "ab", buffering=0) as log, open(written, "rb", opener=open_directly) as stored:
+        repeat_beside(empty, lambda: log.write(b"y" * 36))
+
+
 def test_takeovers_show_no_zeroes(cluster, written):
     top = cluster.mount("replaced")
 

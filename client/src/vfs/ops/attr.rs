@@ -8,6 +8,7 @@ use crate::vfs::{Client, ClientState, attr_of, check_name, entry};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
 use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
+use futures::future::OptionFuture;
 use std::time::Duration;
 
 impl Client {
@@ -234,6 +235,9 @@ impl Client {
         if change.size.is_some_and(|size| size > 0 || keeps_emptied()) {
             inner.mark_modified(ino);
         }
+
+        let resized = change.size.and_then(|_| inner.files.state(ino));
+        let _no_appends = OptionFuture::from(resized.as_ref().map(|file| file.append.lock())).await;
         self.change_attr(cred, change).await
     }
 

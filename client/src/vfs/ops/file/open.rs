@@ -120,7 +120,7 @@ impl Client {
             if lacked_lease {
                 inner.lease_for_next_overwrites(cred, ino).await;
             }
-            if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {
+            if let Err(error) = self.truncate_opened(cred, &file, cached.is_some()).await {
                 self.release(file).await?;
                 return Err(error.into());
             }
@@ -132,7 +132,9 @@ impl Client {
 
     /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has
     /// the open.
-    async fn truncate_opened(&self, cred: &Cred, ino: InodeNo, may_write: bool) -> FsResult<()> {
+    async fn truncate_opened(&self, cred: &Cred, file: &OpenFile, may_write: bool) -> FsResult<()> {
+        let _no_appends = file.state.append.lock().await;
+        let ino = file.ino;
         let truncate = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
         if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(truncate)).await?.is_some() {
             return Ok(());
