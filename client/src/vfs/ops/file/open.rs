@@ -133,13 +133,18 @@ impl Client {
     /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has
     /// the open.
     async fn truncate_opened(&self, cred: &Cred, file: &OpenFile, may_write: bool) -> FsResult<()> {
-        let _no_appends = file.state.append.lock().await;
         let ino = file.ino;
         let truncate = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
-        if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(truncate)).await?.is_some() {
-            return Ok(());
+        if may_write {
+            let _no_appends = file.state.append.lock().await;
+            if self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(truncate)).await?.is_some() {
+                return Ok(());
+            }
         }
+
+        // Without the lock: an ftruncate(2) that waited for it would block the write-back that a recall needs.
         self.inner.lease_for_overwrite(cred, ino).await?;
+        let _no_appends = file.state.append.lock().await;
         self.change_attr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
     }
 }
