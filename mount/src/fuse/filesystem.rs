@@ -345,6 +345,7 @@ impl Filesystem for Dfs {
         if !direct {
             self.0.inodes.reads_pages(file.open.ino);
             self.0.size_recipients.saw_request(request.pid());
+            self.0.truncations.saw_read(request.pid());
         }
 
         let id = request.request_id().0;

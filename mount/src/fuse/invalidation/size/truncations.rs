@@ -47,6 +47,12 @@ impl Truncations {
         }
     }
 
+    /// A read by the truncating thread proves that it has stored the size. A needless wait would give an
+    /// invalidation more time to make the kernel discard that read's end.
+    pub fn saw_read(&self, thread: u32) {
+        self.0.lock().retain(|other| other.thread != thread || other.replied_at.is_none());
+    }
+
     fn oldest(&self, ino: InodeNo, now: Instant) -> Option<Truncation> {
         let mut all = self.0.lock();
         all.retain(|other| other.replied_at.is_none_or(|at| now < at + WAIT));
@@ -137,6 +143,20 @@ mod tests {
         assert_eq!(oldest(now + WAIT), Some(8));
         truncations.begin(InodeNo(4), 8);
         assert_eq!(oldest(now + WAIT), None);
+    }
+
+    #[test]
+    fn a_read_by_the_same_thread_ends_an_answered_truncation() {
+        let truncations = Truncations::default();
+        let ino = InodeNo(3);
+        let now = Instant::now();
+        truncations.begin(ino, 7);
+        truncations.record_reply(ino, 7, now);
+
+        truncations.saw_read(8);
+        assert!(truncations.oldest(ino, now).is_some());
+        truncations.saw_read(7);
+        assert_eq!(truncations.oldest(ino, now), None);
     }
 
     #[test]
