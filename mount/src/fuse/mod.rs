@@ -4,6 +4,7 @@
 //! cache coherence, handle numbers and interrupts.
 
 mod atime;
+mod cache_mode;
 mod caller;
 mod convert;
 mod crash;
@@ -23,6 +24,7 @@ pub mod takeover;
 mod xattr_cache;
 
 pub use atime::AtimePolicy;
+pub use cache_mode::CacheMode;
 pub use invalidation::relocation::PathResolver;
 pub use ops::ioctl::SERVER_PID;
 pub use state::{Dfs, MountState};

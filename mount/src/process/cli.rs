@@ -35,6 +35,11 @@ Options of -o (separated by commas):
   nodiratime             Do not update the access times of directories
   flush_on_close         Every close waits until the file's data is durable. With noflush_on_close
                          (default), closing a small file does not wait if the cluster is healthy
+  journal_dir=DIR        Where the journal keeps closed files and names until the cluster has them
+  cache=exact            read and write bypass the kernel's pages for files that can change (default
+                         from Linux 6.6)
+  cache=kernel           Use the kernel's pages: faster for data sets that do not change (default
+                         before Linux 6.6)
   write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB)
   read_cache=SIZE        Memory for the read cache (default: 256MiB)
   cache_dir=DIR          Keep data that is read on a local disk; nocache_dir: do not

@@ -1,5 +1,6 @@
 //! Mount options: the parser for `-o`, as fstab and mount(8) pass it.
 
+use crate::fuse::CacheMode;
 use dfs_env::duration::{self, DurationError, Unit};
 use dfs_proto::units::{SizeError, parse_bytes};
 use dfs_telemetry::settings::MetricsAddress;
@@ -18,6 +19,10 @@ pub enum OptionError {
     StrictAtime,
     #[error("option 'subdir': '{0}' is not an absolute path")]
     RelativeSubdir(String),
+    #[error("option 'journal_dir': '{0}' is not an absolute path")]
+    RelativeJournalDir(String),
+    #[error("option 'cache': '{0}' is neither 'exact' nor 'kernel'")]
+    CacheMode(String),
     #[error("option 'metrics': {0}")]
     Metrics(&'static str),
     #[error("option '{key}': {source}")]
@@ -77,6 +82,10 @@ pub struct Options {
     /// In bytes.
     pub write_memory: Option<u64>,
     pub read_cache: Option<u64>,
+    /// `None`: exact if the kernel can map a direct descriptor shared (Linux 6.6), else kernel.
+    pub cache: Option<CacheMode>,
+    /// Where the journal is kept, absolute; `None`: in the default directory.
+    pub journal_dir: Option<PathBuf>,
     /// `Some(None)`: no disk cache, whatever the settings say.
     pub cache_dir: Option<Option<PathBuf>>,
     pub cache_size: Option<u64>,
@@ -258,7 +267,7 @@ impl Options {
             "remount" => self.remount = true,
             "subdir" | "snapshot" | "masters" | "config" | "credential" | "write_memory" | "read_cache"
             | "timeout" | "metrics" | "operation_timeout" | "context" | "fscontext" | "defcontext"
-            | "rootcontext" | "cache_dir" | "cache_size" => {
+            | "rootcontext" | "cache_dir" | "cache_size" | "cache" | "journal_dir" => {
                 return Err(OptionError::MissingValue(option.to_owned()));
             }
             ignored if IGNORED.contains(&ignored) => {}
@@ -279,7 +288,7 @@ impl Options {
                 let path = value.trim_end_matches('/');
                 self.subdir = (!path.is_empty()).then(|| path.to_owned());
             }
-            "snapshot" | "cache_dir" if value.is_empty() => {
+            "snapshot" | "cache_dir" | "journal_dir" if value.is_empty() => {
                 return Err(OptionError::MissingValue(key.to_owned()));
             }
             "snapshot" => self.snapshot = Some(value.to_owned()),
@@ -298,6 +307,20 @@ impl Options {
                 self.write_memory = Some(bytes);
             }
             "read_cache" => self.read_cache = Some(bytes()?),
+            "cache" => {
+                self.cache = Some(match value {
+                    "exact" => CacheMode::Exact,
+                    "kernel" => CacheMode::Kernel,
+                    _ => return Err(OptionError::CacheMode(value.to_owned())),
+                });
+            }
+            "journal_dir" => {
+                // A takeover and a recovery repeat the command line in another working directory.
+                if !value.starts_with('/') {
+                    return Err(OptionError::RelativeJournalDir(value.to_owned()));
+                }
+                self.journal_dir = Some(PathBuf::from(value));
+            }
             "cache_dir" => self.cache_dir = Some(Some(PathBuf::from(value))),
             "cache_size" => self.cache_size = Some(bytes()?),
             "timeout" | "operation_timeout" => {
@@ -365,7 +388,7 @@ mod tests {
     fn every_option_is_read() {
         let options = parsed(
             "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,credential=/k,\
-             overlay,noexpire,snapshot_times,idmap,sync_dio,write_memory=64MiB,read_cache=1GiB,timeout=5s",
+             overlay,noexpire,snapshot_times,idmap,sync_dio,write_memory=64MiB,read_cache=1GiB,timeout=5s,cache=kernel,journal_dir=/j",
         )
         .expect("good options");
 
@@ -392,6 +415,8 @@ mod tests {
             credential: Some(PathBuf::from("/k")),
             write_memory: Some(64 << 20),
             read_cache: Some(1 << 30),
+            cache: Some(CacheMode::Kernel),
+            journal_dir: Some(PathBuf::from("/j")),
             operation_timeout: Some(Some(Duration::from_secs(5))),
             soft: false,
             ..Options::default()
@@ -433,6 +458,10 @@ mod tests {
             ("snapshot=", "option 'snapshot' needs a value"),
             ("write_memory=1KiB", "at least 1MiB"),
             ("read_cache=apples", "option 'read_cache'"),
+            ("cache=loose", "'loose' is neither 'exact' nor 'kernel'"),
+            ("cache", "option 'cache' needs a value"),
+            ("journal_dir=", "option 'journal_dir' needs a value"),
+            ("journal_dir=j", "'j' is not an absolute path"),
             ("timeout=soon", "option 'timeout': 'soon' is not a number of seconds"),
             ("context", "option 'context' needs a value"),
             ("context=", "not an SELinux label"),

@@ -64,6 +64,8 @@ fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'
         (options.metrics.is_some(), "metrics"),
         (options.write_memory.is_some(), "write_memory"),
         (options.read_cache.is_some(), "read_cache"),
+        (options.cache.is_some(), "cache"),
+        (options.journal_dir.is_some(), "journal_dir"),
         (options.cache_dir.is_some(), "cache_dir"),
         (options.cache_size.is_some(), "cache_size"),
         (options.flush_on_close.is_some(), "flush_on_close"),
