@@ -1,8 +1,14 @@
-//! The ioctls that `dfs` sends to a mount: to warm its disk cache, and to learn which inode of which cluster
-//! a file is. `st_ino` does not show that: the root of every mount has the number 1.
+//! The ioctls that `dfs` sends to a mount: to warm its disk cache, to learn its options, and to learn which
+//! inode of which cluster a file is. `st_ino` does not show that: the root of every mount has the number 1.
 
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
 
 /// `_IOR('d', 0x71, [u8; IDENTITY_LEN])`.
 pub const IDENTIFY: u32 = 0x8040_6471;
@@ -98,4 +104,42 @@ pub struct CacheReply {
     /// Changes whenever the cache may have lost data.
     #[prost(uint64, tag = "6")]
     pub losses: u64,
+}
+
+/// `_IOR('d', 0x73, [u8; DESCRIPTION_LEN])`: returns a [`Description`], with its length in front.
+pub const DESCRIBE: u32 = 0xa000_6473;
+const DESCRIPTION_LEN: usize = 8192;
+/// The values of an option that is a switch.
+pub const ON: &str = "on";
+pub const OFF: &str = "off";
+
+/// How a mount works, beyond what the mount table shows.
+#[derive(Clone, prost::Message)]
+pub struct Description {
+    /// The options of its process by their names, with those that the settings or the defaults chose.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub options: BTreeMap<String, String>,
+    /// The kernel can pass `sync` and `syncfs` on to this mount's process.
+    #[prost(bool, tag = "2")]
+    pub is_sync_offered: bool,
+    /// It does.
+    #[prost(bool, tag = "3")]
+    pub gets_sync: bool,
+}
+
+impl Description {
+    /// Asks the mount that holds a directory.
+    ///
+    /// # Errors
+    /// The directory cannot be opened; ENOTTY if its file system does not know the request.
+    pub fn of(dir: &Path) -> io::Result<Self> {
+        let dir = File::open(dir)?;
+        let mut buffer = vec![0_u8; DESCRIPTION_LEN];
+
+        // SAFETY: the buffer has the length that the request's number states, and outlives the call.
+        if unsafe { libc::ioctl(dir.as_raw_fd(), DESCRIBE as libc::Ioctl, buffer.as_mut_ptr()) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Self::decode_length_delimited(&buffer[..])?)
+    }
 }

@@ -532,8 +532,8 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "fsyncdir");
-        // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces
-        // them (`dfs sync`, umount.fuse.dfs).
+        // Most kernels do not pass sync(2) and syncfs(2) on, so fsync of the root replaces them
+        // (`dfs sync`, umount.fuse.dfs).
         let ino = self.inode(node);
         let root = self.0.inodes.root();
         self.change(request, reply, move |fs, _| async move {
@@ -543,6 +543,11 @@ impl Filesystem for Dfs {
             let unseen = fs.dirs.get(handle).and_then(|dir| dir.errors.catch_up(&fs.client, ino).take());
             unseen.map_or(synced, Err)
         });
+    }
+
+    fn syncfs(&self, request: &Request, _root: fuser::INodeNo, reply: ReplyEmpty) {
+        let _callback = self.begin(request, "syncfs");
+        self.change(request, reply, |fs, _| async move { fs.sync_fs().await });
     }
 
     fn statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {

@@ -14,6 +14,7 @@ use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::files::direct_io::arrival::Arrivals;
 use super::ops::files::direct_io::table::DirectFiles;
+use super::ops::sync_fs::FUSE_HAS_SYNCFS;
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
 use super::xattr_cache::XattrCache;
@@ -31,9 +32,11 @@ use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
 
 /// The longest write and read of one request, in bytes.
 const REQUEST_MAX: u32 = 1 << 20;
@@ -154,6 +157,10 @@ pub struct MountState {
     pub lock_waits: LockWaits,
     /// What a new process needs after a crash.
     pub crash: CrashTracker,
+    /// The options in effect, by their names. Set once the mount is served.
+    pub options: SetOnce<BTreeMap<String, String>>,
+    /// Set before FUSE_INIT: the connection will stay open after a crash.
+    pub outlasts_process: AtomicBool,
     /// Set by FUSE_INIT.
     pub connection: OnceLock<Connection>,
     /// Set once the mount is there.
@@ -206,6 +213,8 @@ impl Dfs {
             readers: ReaderGate::default(),
             lock_waits: LockWaits::default(),
             crash: CrashTracker::default(),
+            options: SetOnce::new(),
+            outlasts_process: AtomicBool::new(false),
             connection: OnceLock::new(),
             kernel: OnceLock::new(),
         }))
@@ -263,6 +272,7 @@ pub fn wanted_capabilities(fs: &MountState) -> InitFlags {
     let mut wanted: InitFlags = WANTED.into_iter().collect();
     wanted.set(InitFlags::FUSE_ALLOW_IDMAP, fs.idmap);
     wanted.set(InitFlags::FUSE_ASYNC_DIO, !fs.sync_dio);
+    wanted.set(FUSE_HAS_SYNCFS, !fs.outlasts_process.load(Ordering::Relaxed));
     wanted
 }
 

@@ -1,11 +1,12 @@
-//! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process's pid, and the disk cache.
+//! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process, and the disk cache.
 
 use super::files::direct_io::queue::EarlierWrites;
+use super::sync_fs::FUSE_HAS_SYNCFS;
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::procfs;
-use dfs_client::mount_ioctl::{CacheRequest, IDENTIFY, InodeIdentity};
+use dfs_client::mount_ioctl::{CacheRequest, DESCRIBE, Description, IDENTIFY, InodeIdentity};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::v1::{self, ErrorCode};
@@ -34,6 +35,7 @@ pub const SERVER_PID: u32 = 0x8004_6470;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
     ServerPid,
+    Describe,
     Identify,
     GetFlags,
     GetXflags,
@@ -46,6 +48,7 @@ impl Command {
         let word = || input.first_chunk::<4>().map(|word| u32::from_ne_bytes(*word));
         let flags = match number {
             SERVER_PID => return Some(Ok(Self::ServerPid)),
+            DESCRIBE => return Some(Ok(Self::Describe)),
             IDENTIFY => return Some(Ok(Self::Identify)),
             GET_XFLAGS => return Some(Ok(Self::GetXflags)),
             get if GET_FLAGS.contains(&get) => return Some(Ok(Self::GetFlags)),
@@ -129,6 +132,15 @@ impl MountState {
     ) -> FsResult<Vec<u8>> {
         match command {
             Command::ServerPid => Ok(std::process::id().to_ne_bytes().to_vec()),
+            Command::Describe => {
+                let offered = self.connection.get().map_or(0, |connection| connection.offered);
+                let description = Description {
+                    options: self.options.wait().await.clone(),
+                    is_sync_offered: offered & FUSE_HAS_SYNCFS.bits() != 0,
+                    gets_sync: self.has_capabilities(FUSE_HAS_SYNCFS),
+                };
+                Ok(description.encode_length_delimited_to_vec())
+            }
             Command::Identify => {
                 Ok(InodeIdentity::new(&self.client.cluster_id(), &self.client.getattr(ino).await?).0.to_vec())
             }

@@ -12,4 +12,5 @@ pub mod removals;
 pub mod rename_race;
 pub mod setattr;
 pub mod statfs;
+pub mod sync_fs;
 pub mod xattrs;
