@@ -189,6 +189,29 @@ pub fn load_disk_cache(env: &Env, path: Option<&Path>) -> Result<DiskCacheSettin
     })
 }
 
+/// Which of the keys are set whose default is another in a mount.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct GivenKeys {
+    /// `operation_timeout_s`.
+    pub operation_timeout: bool,
+    /// `read_cache`.
+    pub read_cache: bool,
+}
+
+/// Which of them the file that [`load`] reads sets, or the environment.
+///
+/// # Errors
+/// The file cannot be read or parsed.
+pub fn load_given_keys(env: &Env, path: Option<&Path>) -> Result<GivenKeys, SettingsError> {
+    let (place, text) = read(env, path)?;
+    let file = keys(place, &text, &overrides())?;
+    Ok(GivenKeys {
+        operation_timeout: file.operation_timeout_s.is_some(),
+        read_cache: file.read_cache.is_some(),
+    })
+}
+
 /// The path and text of the settings file.
 fn read<'p>(env: &Env, path: Option<&'p Path>) -> Result<(&'p Path, String), SettingsError> {
     let place = path.unwrap_or(Path::new(DEFAULT_PATH));

@@ -69,7 +69,7 @@ enum Start {
 }
 
 fn choose_start(request: &MountRequest, namespace: &MountNamespace) -> Result<Start, Failure> {
-    if !request.adopts && !request.options.recover && !request.only_recovers {
+    if !request.adopts && !request.recovers() && !request.only_recovers {
         return Ok(Start::Mount);
     }
 

@@ -3,6 +3,7 @@
 use super::failure::Failure;
 use super::mountpoint::UnmountMode;
 use super::options::Options;
+use super::recovery::systemd;
 use super::syscall_helper::HelperTask;
 use super::watchdog;
 use clap::Parser;
@@ -44,11 +45,13 @@ Options of -o (separated by commas):
   read_cache=SIZE        Memory for the read cache (default: 256MiB)
   cache_dir=DIR          Keep data that is read on a local disk; nocache_dir: do not
   cache_size=SIZE        The most space that it takes there (default: 10GiB)
+  hard                   Wait for the cluster indefinitely (default); a waiting program can be killed
   soft, timeout=SECONDS  Fail with EIO or ETIMEDOUT if the cluster does not respond for this long
-                         (default: soft, 60)
-  hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)
-  recover                Continue after a crash of dfs-mount, without a remount. With --foreground,
-                         calls wait until the command is run again (norecover turns it off)
+                         (soft alone: 60; timeout=0 is hard)
+  recover, norecover     Continue after a crash of dfs-mount, without a remount (default, except with
+                         a bare --foreground: calls would wait until the command is run again)
+  suid, dev              Honour set-user-id bits, or device files (default: nosuid, nodev). mount(8)
+                         drops these two: there and in fstab, write allow_suid and allow_dev
   dirsync                Make changes of names and attributes durable before they return, not only
                          on fsync
   overlay                Recommended if overlayfs uses directories of the mount as layers. A rename
@@ -62,14 +65,14 @@ Options of -o (separated by commas):
   nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)
   context=LABEL          The SELinux label of all files; also fscontext, defcontext and rootcontext.
                          Put a value that contains commas in double quotes
-  remount                Change ro, suid, dev, exec, symfollow and sync (for writes, not names) of an
-                         existing mount. Any of these that is not given returns to its default;
-                         mount(8) passes them all. The atime options change if one is given. All
-                         other options keep their values
-Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
+  remount                Change ro, exec, symfollow and sync (for writes, not names) of an existing
+                         mount. Any of these that is not given returns to its default; mount(8)
+                         passes them all. suid, dev and the atime options change if they are given.
+                         It fails if another option would change
+Also accepted: exec, sync and their opposites, and fstab's _netdev, nofail and x-….
 
 SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.
-In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,hard,noatime  0 0
+In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,noatime  0 0
 
 Exit status: 0 the mount is usable; 1 failure; 2 invalid arguments or settings.
 A failure prints one line with the cause.";
@@ -202,6 +205,14 @@ pub struct MountRequest {
     pub log_file: Option<PathBuf>,
     pub pid_file: Option<PathBuf>,
     pub log: Option<String>,
+}
+
+impl MountRequest {
+    /// Whether the mount is to outlast a crash. By default it does if something restarts the process: the
+    /// watchdog of a mount in the background, or systemd. Otherwise its programs would wait for ever.
+    pub fn recovers(&self) -> bool {
+        self.options.recover.unwrap_or_else(|| !self.foreground || systemd::offers_store(self.foreground))
+    }
 }
 
 /// Parses the command line.
@@ -345,6 +356,15 @@ mod tests {
         assert!(all.options.read_only && all.foreground);
         assert_eq!(all.options.masters.as_deref(), Some("h:1,i:2"));
         assert!(all.pid_file.is_some_and(|path| path.is_absolute()));
+    }
+
+    #[test]
+    fn only_a_mount_that_something_restarts_recovers_by_default() {
+        assert!(mount("dfs-mount m").recovers());
+        assert!(mount("mount.fuse.dfs dfs m -o rw").recovers());
+        assert!(!mount("dfs-mount -o norecover m").recovers());
+        assert!(!mount("dfs-mount --foreground m").recovers());
+        assert!(mount("dfs-mount --foreground -o recover m").recovers());
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub mod cli;
 pub mod daemonize;
 pub mod direct_mount;
 pub mod failure;
+mod fixed_options;
 mod forced_stat;
 pub mod lifecycle;
 pub mod logging;

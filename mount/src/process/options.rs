@@ -59,7 +59,7 @@ pub struct Options {
     pub nosymfollow: bool,
     /// SELinux labels by the name of their option, such as `context`.
     pub contexts: BTreeMap<String, String>,
-    /// `None`: allowed if root mounts.
+    /// `None`: off in a new mount, and unchanged by a remount.
     pub suid: Option<bool>,
     pub dev: Option<bool>,
     pub sync: bool,
@@ -72,8 +72,8 @@ pub struct Options {
     pub idmap: bool,
     /// The kernel sends direct I/O one request at a time.
     pub sync_dio: bool,
-    /// The mount outlasts a crash of its process.
-    pub recover: bool,
+    /// The mount outlasts a crash of its process; `None`: if something restarts that.
+    pub recover: Option<bool>,
     /// Addresses, separated by commas.
     pub masters: Option<String>,
     pub config: Option<PathBuf>,
@@ -104,6 +104,9 @@ pub struct Options {
     /// Their names only: a value meant for another file system may be a password.
     pub unsupported: Vec<String>,
 }
+
+/// The values of the option `cache`.
+pub const CACHE_MODES: [(&str, CacheMode); 2] = [("exact", CacheMode::Exact), ("kernel", CacheMode::Kernel)];
 
 /// Options that concern only mount(8) or systemd, or that select the default.
 const IGNORED: &[&str] = &[
@@ -239,6 +242,10 @@ impl Options {
             "nosuid" => self.suid = Some(false),
             "dev" => self.dev = Some(true),
             "nodev" => self.dev = Some(false),
+            // mount(8) drops `suid` and `dev`, which it takes for the default. It also puts `nosuid` and
+            // `nodev` first, so these win in any order.
+            "allow_suid" => self.suid = self.suid.or(Some(true)),
+            "allow_dev" => self.dev = self.dev.or(Some(true)),
             "sync" => self.sync = true,
             "async" => self.sync = false,
             "dirsync" => self.dirsync = true,
@@ -247,8 +254,8 @@ impl Options {
             "snapshot_times" => self.snapshot_times = true,
             "idmap" => self.idmap = true,
             "sync_dio" => self.sync_dio = true,
-            "recover" => self.recover = true,
-            "norecover" => self.recover = false,
+            "recover" => self.recover = Some(true),
+            "norecover" => self.recover = Some(false),
             "nocache_dir" => self.cache_dir = Some(None),
             "hard" => {
                 self.operation_timeout = Some(None);
@@ -308,11 +315,9 @@ impl Options {
             }
             "read_cache" => self.read_cache = Some(bytes()?),
             "cache" => {
-                self.cache = Some(match value {
-                    "exact" => CacheMode::Exact,
-                    "kernel" => CacheMode::Kernel,
-                    _ => return Err(OptionError::CacheMode(value.to_owned())),
-                });
+                let named = CACHE_MODES.iter().find(|(name, _)| *name == value);
+                let (_, mode) = named.ok_or_else(|| OptionError::CacheMode(value.to_owned()))?;
+                self.cache = Some(*mode);
             }
             "journal_dir" => {
                 // A takeover and a recovery repeat the command line in another working directory.
@@ -445,6 +450,13 @@ mod tests {
         assert_eq!(timeout_of("hard,soft"), (None, true));
         assert_eq!(timeout_of("hard,timeout=7"), (seconds(7), false));
         assert_eq!(timeout_of("timeout=7,soft"), (seconds(7), true));
+    }
+
+    #[test]
+    fn nosuid_and_nodev_win_over_the_spellings_for_fstab() {
+        let allowed = |list: &str| parsed(list).map(|options| (options.suid, options.dev));
+        assert_eq!(allowed("allow_suid,allow_dev"), Ok((Some(true), Some(true))));
+        assert_eq!(allowed("nosuid,allow_suid,allow_dev,nodev"), Ok((Some(false), Some(false))));
     }
 
     #[test]

@@ -1,84 +1,77 @@
-//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount
-//! process keep their values, and a warning names those that were given.
+//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. It fails, and changes nothing,
+//! if it is asked to change another option.
 
 use super::failure::Failure;
+use super::fixed_options;
 use super::mountpoint;
 use super::namespace::read_mountinfo;
 use super::options::Options;
 use super::unmount::{check_mounted, flush};
-use dfs_env::mountinfo;
+use dfs_client::mount_ioctl::Description;
+use dfs_env::mountinfo::{self, Entry};
+use std::io;
 use std::path::Path;
 
 /// Changes a mount. What was written before it became read-only is durable when this returns.
 ///
 /// # Errors
 /// No dfs is mounted there; a file is open to write, or removed and open, and the mount is to be read-only;
-/// only root may do it.
+/// an option of the process would change; only root may do it.
 pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
     let shown = named.display();
     let place = mountpoint::resolve(named).map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
     check_mounted(&place, named)?;
-    mountpoint::remount(&place, flags(options)).map_err(|error| match error.raw_os_error() {
-        Some(libc::EBUSY) => {
-            Failure::operation(format!("{shown} is busy: files are open to write, or removed and still open"))
-        }
-        _ => Failure::operation(format!("{shown}: {error}")),
-    })?;
+
+    let table = read_mountinfo().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
+    let entry = mountinfo::entries(&table).filter(|entry| entry.mount_point() == place).last();
+    let entry = entry.ok_or_else(|| Failure::operation(format!("{shown} has been unmounted")))?;
+
+    let impossible = impossible_changes(&place, options, &entry)
+        .map_err(|error| Failure::operation(format!("{shown}: cannot read the mount's options: {error}")))?;
+    if !impossible.is_empty() {
+        let names = impossible.join(", ");
+        return Err(Failure::usage(format!(
+            "a remount cannot change {names}: unmount {shown} and mount again"
+        )));
+    }
+
+    // mount(8) passes neither `suid` nor `dev` on, so their absence says nothing.
+    let suid = options.suid.or(Some(!entry.mount_options.contains("nosuid")));
+    let dev = options.dev.or(Some(!entry.mount_options.contains("nodev")));
+    mountpoint::remount(&place, flags(&Options { suid, dev, ..options.clone() })).map_err(
+        |error| match error.raw_os_error() {
+            Some(libc::EBUSY) => Failure::operation(format!(
+                "{shown} is busy: files are open to write, or removed and still open"
+            )),
+            _ => Failure::operation(format!("{shown}: {error}")),
+        },
+    )?;
 
     if options.read_only {
         flush(&place).map_err(|error| {
             Failure::operation(format!("{shown}: not everything could be written: {error}"))
         })?;
     }
-
-    // Not an error: mount(8) repeats the options of fstab, which the mount may have already.
-    let table = read_mountinfo().unwrap_or_default();
-    let entry = mountinfo::entries(&table).filter(|entry| entry.mount_point() == place).last();
-    let ignored =
-        ignored_options(options, |name| entry.is_some_and(|entry| entry.superblock_options.contains(name)));
-    if !ignored.is_empty() {
-        eprintln!(
-            "dfs-mount: warning: a remount does not change {}: for that, unmount and mount again",
-            ignored.join(", ")
-        );
-    }
     Ok(())
 }
 
-/// The given options that a remount cannot change. `has_flag` looks into the mount table. The kernel does not
-/// report the options of the process.
-fn ignored_options(options: &Options, has_flag: impl Fn(&str) -> bool) -> Vec<&'static str> {
-    let mut of_source = Options::default();
-    // The command line's parser has accepted it.
-    let _valid = of_source.add_source(options.source.as_deref().unwrap_or_default());
+/// The names of the given options that the mount does not have, and that a remount cannot give it. mount(8)
+/// repeats the options of fstab or of the mount table, which are no change.
+fn impossible_changes(place: &Path, options: &Options, entry: &Entry<'_>) -> io::Result<Vec<String>> {
+    let requested = fixed_options::requested(options);
+    let mut names = Vec::new();
+    // Only then is the mount asked, which may not respond.
+    if !requested.is_empty() {
+        names = fixed_options::changed(requested, &Description::of(place)?.options);
+    }
 
-    let given = [
-        (options.operation_timeout == Some(None), "hard"),
-        (options.soft, "soft"),
-        (options.operation_timeout.flatten().is_some(), "timeout"),
-        (options.masters != of_source.masters, "masters"),
-        (options.subdir != of_source.subdir, "subdir"),
-        (options.snapshot.is_some(), "snapshot"),
-        (options.config.is_some(), "config"),
-        (options.credential.is_some(), "credential"),
-        (options.metrics.is_some(), "metrics"),
-        (options.write_memory.is_some(), "write_memory"),
-        (options.read_cache.is_some(), "read_cache"),
-        (options.cache.is_some(), "cache"),
-        (options.journal_dir.is_some(), "journal_dir"),
-        (options.cache_dir.is_some(), "cache_dir"),
-        (options.cache_size.is_some(), "cache_size"),
-        (options.flush_on_close.is_some(), "flush_on_close"),
-        (options.overlay, "overlay"),
-        (options.noexpire, "noexpire"),
-        (options.snapshot_times, "snapshot_times"),
-        (options.idmap, "idmap"),
-        (options.sync_dio, "sync_dio"),
-        (!options.contexts.is_empty(), "SELinux labels"),
-        (options.dirsync && !has_flag("dirsync"), "dirsync"),
-        (options.allow_other.is_some_and(|wanted| wanted != has_flag("allow_other")), "allow_other"),
-    ];
-    given.into_iter().filter_map(|(is_given, name)| is_given.then_some(name)).collect()
+    if options.dirsync && !entry.superblock_options.contains("dirsync") {
+        names.push("dirsync".to_owned());
+    }
+    if options.allow_other == Some(!entry.superblock_options.contains("allow_other")) {
+        names.push("allow_other".to_owned());
+    }
+    Ok(names)
 }
 
 /// The mount flags for the kernel. A remount without any flag for access times keeps the current ones.
@@ -86,8 +79,8 @@ pub fn flags(options: &Options) -> libc::c_ulong {
     let chosen = [
         (options.read_only, libc::MS_RDONLY),
         (options.noexec, libc::MS_NOEXEC),
-        (options.suid == Some(false), libc::MS_NOSUID),
-        (options.dev == Some(false), libc::MS_NODEV),
+        (options.suid != Some(true), libc::MS_NOSUID),
+        (options.dev != Some(true), libc::MS_NODEV),
         (options.nosymfollow, libc::MS_NOSYMFOLLOW),
         (options.sync, libc::MS_SYNCHRONOUS),
         (options.noatime == Some(true), libc::MS_NOATIME),
@@ -108,7 +101,8 @@ mod tests {
             options.add(list).expect("good options");
             flags(&options)
         };
-        assert_eq!(flags_of("remount,rw,noatime,subdir=/a,timeout=5"), libc::MS_NOATIME);
+        assert_eq!(flags_of("remount,rw,suid,dev,noatime,subdir=/a,timeout=5"), libc::MS_NOATIME);
+        assert_eq!(flags_of("rw"), libc::MS_NOSUID | libc::MS_NODEV);
 
         // As the mount table shows a mount.
         assert_eq!(
@@ -117,7 +111,7 @@ mod tests {
             ),
             libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_RELATIME
         );
-        assert_eq!(flags_of("remount,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
+        assert_eq!(flags_of("remount,suid,dev,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
     }
 
     #[test]

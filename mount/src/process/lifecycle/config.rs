@@ -16,7 +16,7 @@ use std::time::Duration;
 /// # Errors
 /// They are invalid.
 pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
-    use dfs_client::settings::{MASTERS_VARIABLE, load_with_credential, parse_masters};
+    use dfs_client::settings::{MASTERS_VARIABLE, load_given_keys, load_with_credential, parse_masters};
 
     if let Some(masters) = &options.masters {
         parse_masters(masters, "masters").map_err(Failure::usage)?;
@@ -34,6 +34,12 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     if config.name.is_empty() {
         config.name = format!("dfs-mount {}", place.display());
     }
+
+    let given = load_given_keys(env, options.config.as_deref()).map_err(Failure::usage)?;
+    if !given.operation_timeout {
+        config.operation_timeout = None;
+    }
+
     config.write_memory = options.write_memory.unwrap_or(config.write_memory);
     config.read_cache = options.read_cache.unwrap_or(config.read_cache);
     config.operation_timeout = options.operation_timeout.unwrap_or(config.operation_timeout);
@@ -105,9 +111,8 @@ pub(super) fn kernel_config(options: &Options, cluster: &str, root: bool) -> Con
         (options.noatime == Some(true), MountOption::NoAtime),
         (options.sync, MountOption::Sync),
         (options.dirsync, MountOption::DirSync),
-        // Like any file system that root mounts.
-        (options.suid.unwrap_or(root), MountOption::Suid),
-        (options.dev.unwrap_or(root), MountOption::Dev),
+        (options.suid == Some(true), MountOption::Suid),
+        (options.dev == Some(true), MountOption::Dev),
     ];
     config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
     config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
@@ -123,10 +128,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_defaults_to_allow_other_suid_and_dev() {
+    fn root_defaults_to_allow_other_nosuid_and_nodev() {
         let config = kernel_config(&Options::default(), "a,b", true);
         assert_eq!(config.acl, SessionACL::All);
-        assert!(config.mount_options.contains(&MountOption::Suid));
+        assert!(!config.mount_options.contains(&MountOption::Suid));
+        assert!(!config.mount_options.contains(&MountOption::Dev));
         assert!(config.mount_options.contains(&MountOption::FSName("dfs#a_b".to_owned())));
 
         let config = kernel_config(&Options::default(), "a", false);
@@ -134,12 +140,12 @@ mod tests {
         assert!(!config.mount_options.contains(&MountOption::Dev));
 
         let mut options = Options::default();
-        options.add("ro,noallow_other,nosuid").expect("good options");
+        options.add("ro,noallow_other,suid").expect("good options");
         let config = kernel_config(&options, "a", true);
         assert_eq!(config.acl, SessionACL::Owner);
         assert!(
             config.mount_options.contains(&MountOption::RO)
-                && !config.mount_options.contains(&MountOption::Suid)
+                && config.mount_options.contains(&MountOption::Suid)
         );
     }
 
@@ -152,6 +158,26 @@ mod tests {
         assert_eq!(source(&options, "a", false), "h:1_i:2:/a");
         let config = kernel_config(&options, "a", true);
         assert!(config.mount_options.contains(&MountOption::FSName("h:1,i:2:/a".to_owned())));
+    }
+
+    #[test]
+    fn a_mount_is_hard_unless_an_option_or_a_setting_makes_it_soft() {
+        let file = tempfile::NamedTempFile::new().expect("temporary file");
+        let timeout = |text: &str, list: &str| {
+            std::fs::write(&file, text).expect("written");
+            let mut options = Options::default();
+            options
+                .add(&format!("masters=h:1,config={},{list}", file.path().display()))
+                .expect("good options");
+            let config = settings(&Env::real(), &options, Path::new("/mnt")).expect("good settings");
+            config.operation_timeout.map(|timeout| timeout.as_secs())
+        };
+
+        assert_eq!(timeout("", ""), None);
+        assert_eq!(timeout("", "soft"), Some(60));
+        assert_eq!(timeout("operation_timeout_s = 7", ""), Some(7));
+        assert_eq!(timeout("operation_timeout_s = 7", "soft"), Some(7));
+        assert_eq!(timeout("operation_timeout_s = 7", "hard"), None);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
 use super::direct_mount;
 use super::failure::Failure;
+use super::fixed_options;
 use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
@@ -23,7 +24,7 @@ use super::takeover::predecessor::Predecessor;
 use super::watchdog::Watchdog;
 use crate::fuse::interrupt::PendingRequests;
 use crate::fuse::metrics::Metrics;
-use crate::fuse::{AtimePolicy, Dfs, MountState};
+use crate::fuse::{AtimePolicy, CacheMode, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use config::{kernel_config, source};
 use dfs_client::{Client, ClientConfig, DiskCacheConfig};
@@ -31,13 +32,14 @@ use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use dfs_telemetry::{Program, Settings as Telemetry};
-use fuser::{Config, MountOption, Session};
+use fuser::{Config, InitFlags, MountOption, Session};
 use futures::FutureExt;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -181,9 +183,8 @@ struct MountProcess {
     namespace: Arc<MountNamespace>,
     place: PathBuf,
     client: Client,
-    /// The absolute path of the credential or the CA certificate.
-    authority_file: Option<PathBuf>,
-    /// The id that this file had at the start.
+    config: ClientConfig,
+    /// The id that its credential had at the start.
     identity: u64,
     runtime: Runtime,
     /// How long flushing may take at the end.
@@ -250,7 +251,7 @@ impl MountProcess {
             tracing::warn!(%error, "cannot use the disk cache");
         }
 
-        let ClientConfig { operation_timeout, authority_file, .. } = config;
+        let operation_timeout = config.operation_timeout;
         let request_timeout =
             operation_timeout.map(|timeout| timeout + Duration::from_millis(limits::OPERATION_SLACK_MS));
         let final_flush_timeout = operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
@@ -258,8 +259,8 @@ impl MountProcess {
             namespace: Arc::new(namespace),
             place,
             client,
-            identity: recover::identity_of(authority_file.as_deref()),
-            authority_file,
+            identity: recover::identity_of(config.authority_file.as_deref()),
+            config,
             runtime,
             final_flush_timeout,
             request_timeout,
@@ -320,6 +321,7 @@ impl MountProcess {
         let fs = self.file_system(root, &request.options);
         let shared = fs.shared();
         shared.inodes.ids.show_as_live(blocks);
+        shared.outlasts_process.store(request.recovers(), Ordering::Relaxed);
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = self.mount(fs, &request.options, config).map_err(|error| {
             let hint = match error.kind() {
@@ -341,11 +343,20 @@ impl MountProcess {
             }
         }
 
-        let recoverable = mount.as_ref().filter(|_| request.options.recover && control.is_some());
-        let held = recoverable
-            .map(|mount| recover::prepare(request, self.identity, mount, &shared, session.as_fd()))
-            .transpose()
-            .map_err(|error| Failure::operation(format!("option 'recover': {error}")))?;
+        let mut held = None;
+        if let Some(mount) = &mount
+            && control.is_some()
+            && request.recovers()
+        {
+            match recover::prepare(request, self.identity, mount, &shared, session.as_fd()) {
+                Ok(prepared) => held = Some(prepared),
+                // A default must not fail the mount of a user who may not open /dev/fuse.
+                Err(error) if request.options.recover.is_none() => {
+                    tracing::warn!(%error, "this mount will not recover from a crash");
+                }
+                Err(error) => return Err(Failure::operation(format!("option 'recover': {error}"))),
+            }
+        }
 
         let device = session.as_fd().try_clone_to_owned();
         let running = device
@@ -405,12 +416,24 @@ impl MountProcess {
         Ok(InodeNo(attr.ino))
     }
 
+    /// Lets a remount and `dfs doctor` ask for them.
+    fn publish_options(&self, running: &ActiveMount, options: &Options) {
+        let maps_direct = running.state.has_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+        let cache = options.cache.unwrap_or(if maps_direct { CacheMode::Exact } else { CacheMode::Kernel });
+
+        let values = fixed_options::in_effect(options, &self.config, cache, running.held.is_some());
+        // A process serves one mount, once.
+        let _first = running.state.options.set(values);
+    }
+
     fn run(
         &self,
         mut running: ActiveMount,
         request: &MountRequest,
         shutdown_requests: &mut ShutdownRequests,
     ) -> Outcome {
+        self.publish_options(&running, &request.options);
+
         let mut unmounted = false;
         let mut ended = (0, Duration::MAX);
         loop {
@@ -434,7 +457,7 @@ impl MountProcess {
                 request,
                 place: &self.place,
                 namespace: &self.namespace,
-                authority_file: self.authority_file.as_deref(),
+                authority_file: self.config.authority_file.as_deref(),
                 identity: self.identity,
                 fs: &running.state,
                 device: &running.device,

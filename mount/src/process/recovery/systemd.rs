@@ -12,6 +12,12 @@ pub fn supervises(is_foreground: bool) -> bool {
     is_foreground && std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
+/// Whether the unit has a descriptor store that is large enough. systemd tells that from version 254.
+pub fn offers_store(is_foreground: bool) -> bool {
+    let size = std::env::var("FDSTORE").ok().and_then(|size| size.parse::<usize>().ok());
+    supervises(is_foreground) && size >= Some(NAMES.len())
+}
+
 pub fn store(held: &Held) -> io::Result<()> {
     release()?;
     for (name, descriptor) in NAMES.into_iter().zip(held.descriptors()) {
