@@ -408,6 +408,7 @@ impl DataPlane {
             "Reads of the block cache; a wait for readahead is a miss",
             &self.reader.lookups,
         );
+        scrape.gauge("mount_block_cache_bytes", "Data in the block cache", self.reader.blocks().used());
         scrape.gauge(
             "mount_write_buffer_bytes",
             "Written data that is not committed yet",

@@ -8,6 +8,7 @@ mod fixed_options;
 mod forced_stat;
 pub mod lifecycle;
 pub mod logging;
+mod memory;
 pub mod mountpoint;
 pub mod namespace;
 pub mod options;

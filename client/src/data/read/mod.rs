@@ -61,6 +61,8 @@ use tokio::runtime::Handle;
 pub const ANY_VERSION: u64 = u64::MAX;
 /// The least that stays cached behind a sequential reader, whose requests may arrive out of order.
 const KEPT_BEHIND: u64 = 4 * BLOCK;
+/// Committed records up to this length go into every cache, because small files are often read soon after.
+const WRITTEN_KEPT_MAX: usize = 128 << 10;
 /// Parts of one read that are fetched at the same time.
 const PARTS_AT_ONCE: usize = 64;
 /// Slices per query for a random read, except for one in every `SCATTERED` reads.
@@ -83,8 +85,8 @@ pub(crate) struct Reader {
     small_files: SmallFileReadahead,
     layout_prefetch: LayoutPrefetch,
     handle: Handle,
-    /// Readahead limit for one open file, in bytes.
-    ahead: u64,
+    /// The setting for the readahead of one open file, in bytes.
+    ahead_max: u64,
     /// Counts random reads of heavily fragmented files.
     scattered: AtomicU32,
     pub(crate) lookups: Lookups,
@@ -153,8 +155,6 @@ impl Reader {
         let locations = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
         let peers = Peers::new(env.clone(), handle.clone(), Arc::clone(&master), config.local_reads);
         let blocks = BlockCache::new(config.read_cache);
-        // Readahead data must still be in the cache when it is read.
-        let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
 
         let fetcher = Arc::new(Fetcher::new(
             peers,
@@ -180,7 +180,7 @@ impl Reader {
             single_flight: Arc::new(SingleFlight::default()),
             small_files: SmallFileReadahead::default(),
             layout_prefetch: LayoutPrefetch::default(),
-            ahead,
+            ahead_max: config.readahead_bytes,
             master,
             locations,
             handle,
@@ -204,8 +204,20 @@ impl Reader {
         self.fetcher.read_count()
     }
 
+    pub(crate) fn blocks(&self) -> &Arc<BlockCache> {
+        &self.blocks
+    }
+
+    /// Offers the cache what this client has written.
     pub(crate) fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes) {
-        self.blocks.put(chunk, &Run { start: offset, bytes });
+        if bytes.len() <= WRITTEN_KEPT_MAX || self.blocks.replaces_page_cache() {
+            self.blocks.put(chunk, &Run { start: offset, bytes });
+        }
+    }
+
+    /// The readahead limit for one open file. That data must still be in the cache when it is read.
+    fn ahead(&self) -> u64 {
+        if self.blocks.keeps(BLOCK) { self.ahead_max.min(self.blocks.size().capacity / 4) } else { 0 }
     }
 
     pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
@@ -366,9 +378,9 @@ impl Reader {
         len: usize,
     ) -> FsResult<Bytes> {
         let end = offset + len as u64;
-        let most = self.ahead.min(self.peers().bandwidth.ahead());
+        let most = self.ahead().min(self.peers().bandwidth.ahead());
         let plan = state.plan(offset, end, attr.size.max(end), most);
-        let exceeds_cache = attr.size > self.blocks.capacity();
+        let exceeds_cache = attr.size > self.blocks.size().reach;
         if exceeds_cache {
             self.drop_behind(ino, &plan.ahead);
         }
@@ -427,7 +439,7 @@ impl Reader {
             // Zero copy: the result is a slice of the network buffer.
             let cached = self.cached(&part);
             self.lookups.count(cached.is_some());
-            let local = cached.or_else(|| if whole { None } else { self.at_once(&part) });
+            let local = cached.or_else(|| if whole { None } else { self.read_local(&part, pattern) });
             if local.is_none() && pattern == Pattern::Scattered && part.envelope.is_none() {
                 return self.read_uncached(&part).await;
             }
@@ -500,7 +512,17 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// Reads a part from a local chunk file in the page cache. The block cache keeps no second copy.
+    /// As [`Reader::at_once`]. Where no page cache is in front of this one, it keeps the part: each read of
+    /// the chunk file opens it and verifies a whole checksum unit.
+    fn read_local(&self, part: &Part, pattern: Pattern) -> Option<Bytes> {
+        let bytes = self.at_once(part)?;
+        if pattern == Pattern::Random && self.blocks.replaces_page_cache() {
+            self.blocks.put(part.place.chunk, &Run { start: part.cache_offset(), bytes: bytes.clone() });
+        }
+        Some(bytes)
+    }
+
+    /// Reads a part from a local chunk file in the page cache.
     fn at_once(&self, part: &Part) -> Option<Bytes> {
         if let Some(units) = part.units() {
             return self.decrypt_at_once(&units);
@@ -632,7 +654,7 @@ impl Reader {
     /// Evicts as much behind a sequential reader as it fetches ahead. A file that exceeds the cache would
     /// only displace other data.
     fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
-        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(2 * self.ahead + KEPT_BEHIND));
+        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(2 * self.ahead() + KEPT_BEHIND));
         if from >= to {
             return;
         }

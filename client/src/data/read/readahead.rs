@@ -9,6 +9,8 @@ pub const BLOCK: u64 = 1 << 20;
 const SLACK: u64 = 1 << 20;
 /// The first window.
 const WINDOW_MIN: u64 = BLOCK;
+/// The window doubles at most once for this many bytes, however short the reads are.
+const STRIDE: u64 = 128 << 10;
 
 /// The readahead state of one open file. The default is a newly opened file.
 #[derive(Debug, Default)]
@@ -50,7 +52,9 @@ impl ReadState {
 
         if end > ahead.next {
             // The window grows only as the program reads on, so reading one header costs one block.
-            ahead.window = if ahead.next == 0 { 0 } else { (ahead.window * 2).max(WINDOW_MIN).min(most) };
+            if ahead.next != 0 && end / STRIDE > ahead.next / STRIDE {
+                ahead.window = (ahead.window * 2).max(WINDOW_MIN).min(most);
+            }
             ahead.next = end;
         }
 
@@ -94,6 +98,16 @@ mod tests {
 
         assert_eq!(fetched, size);
         assert!(longest > 15 * MIB && longest <= 18 * MIB);
+    }
+
+    #[test]
+    fn short_reads_open_the_window_by_their_bytes_and_not_by_their_number() {
+        let state = ReadState::default();
+        let ahead_to = |pages: Range<u64>| {
+            pages.map(|page| state.plan(page << 12, (page + 1) << 12, 100 * MIB, 16 * MIB).ahead.end).max()
+        };
+        assert_eq!(ahead_to(0..16), Some(0), "a header costs one block");
+        assert_eq!(ahead_to(16..256), Some(17 * MIB));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::fuse::takeover::reader_gate::READERS;
 use crate::process::failure::Failure;
+use crate::process::memory;
 use crate::process::options::Options;
 use dfs_client::{ClientConfig, DiskCacheConfig};
 use dfs_env::Env;
@@ -38,6 +39,9 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     let given = load_given_keys(env, options.config.as_deref()).map_err(Failure::usage)?;
     if !given.operation_timeout {
         config.operation_timeout = None;
+    }
+    if !given.read_cache {
+        config.read_cache = memory::UNLIMITED;
     }
 
     config.write_memory = options.write_memory.unwrap_or(config.write_memory);

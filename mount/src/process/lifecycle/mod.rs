@@ -14,6 +14,7 @@ use super::daemonize::{PidFile, StartupNotifier};
 use super::direct_mount;
 use super::failure::Failure;
 use super::fixed_options;
+use super::memory;
 use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
@@ -247,6 +248,9 @@ impl MountProcess {
         config: ClientConfig,
         disk_cache: Option<DiskCacheConfig>,
     ) -> Self {
+        if config.read_cache == memory::UNLIMITED {
+            memory::size_from_free_memory(client.read_cache());
+        }
         if let Some(Err(error)) = disk_cache.map(|config| client.use_disk_cache(config)) {
             tracing::warn!(%error, "cannot use the disk cache");
         }
