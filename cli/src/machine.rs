@@ -1,5 +1,6 @@
 //! What this machine offers: installed programs, FUSE, and mounts that answer.
 
+use dfs_client::mount_ioctl::Description;
 use nix::errno::Errno;
 use nix::unistd::geteuid;
 use std::io::{self, ErrorKind};
@@ -61,6 +62,12 @@ fn run_with_timeout<T: Send + 'static>(
 pub fn probe_mount(point: &Path) -> io::Result<()> {
     let point = point.to_owned();
     run_with_timeout(STATFS_TIMEOUT, move || Ok(nix::sys::statvfs::statvfs(&point).map(drop)?))
+}
+
+/// Asks a mount how it works.
+pub fn describe_mount(point: &Path) -> io::Result<Description> {
+    let point = point.to_owned();
+    run_with_timeout(STATFS_TIMEOUT, move || Description::of(&point))
 }
 
 /// Why another program gave no output.

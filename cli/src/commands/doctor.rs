@@ -5,6 +5,7 @@ use crate::error::CliError;
 use crate::json::Finding;
 use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
+use dfs_client::mount_ioctl::Description;
 use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRequest};
 use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
@@ -17,6 +18,8 @@ use std::process::Command;
 use std::time::Duration;
 
 const OLDEST_KERNEL: [u32; 2] = [5, 15];
+/// The first that can map a direct descriptor shared, which `cache=exact` needs.
+const EXACT_READS_KERNEL: [u32; 2] = [6, 6];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL_CONNECTS: usize = 64;
 /// From this many files, sled takes minutes to rebuild after a power loss.
@@ -32,7 +35,7 @@ struct Report(Vec<Finding>);
 pub async fn run(context: &Context) -> Result {
     let mut report = Report::default();
     let progress = context.output.activity("checking");
-    report.check_kernel();
+    report.check_kernel(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default());
     report.check_fuse()?;
     report.check_programs();
 
@@ -83,13 +86,18 @@ impl Report {
         self.0.push(Finding { check, status: FAILED, detail: detail.to_owned(), fix: Some(fix.to_owned()) });
     }
 
-    fn check_kernel(&mut self) {
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    fn check_kernel(&mut self, release: &str) {
         let numbers =
             release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
         let detail = format!("Linux {}", release.trim());
-        if numbers.lt(OLDEST_KERNEL) {
+        if numbers.clone().lt(OLDEST_KERNEL) {
             self.warn("kernel", &detail, "to mount on this machine, install Linux 5.15 or later");
+        } else if numbers.lt(EXACT_READS_KERNEL) {
+            let detail = format!(
+                "{detail} lacks exact reads: mounts use cache=kernel, so a read can return zeroes \
+                 or end early while another mount changes the file's size"
+            );
+            self.warn("kernel", &detail, "install Linux 6.6 or later");
         }
         self.otherwise_ok("kernel", &detail);
     }
@@ -113,11 +121,33 @@ impl Report {
                     &format!("{} does not answer", point.display()),
                     "check its cluster and its log",
                 ),
-                _ => {}
+                Err(_) => {}
+                Ok(()) => {
+                    // This user may not be allowed to open it.
+                    if let Ok(description) = machine::describe_mount(&point) {
+                        self.note_sync(&point, &description);
+                    }
+                }
             }
         }
 
         Ok(())
+    }
+
+    /// It is no warning: on most kernels nothing can be done about it.
+    fn note_sync(&mut self, point: &Path, mount: &Description) {
+        let point = point.display();
+        let cause = if mount.is_sync_offered {
+            "it has the option recover, or an earlier release mounted it"
+        } else {
+            "the kernel does not pass them on"
+        };
+        let detail = if mount.gets_sync {
+            format!("sync and syncfs flush {point}")
+        } else {
+            format!("sync and syncfs do not flush {point}, because {cause}: use `dfs sync`")
+        };
+        self.0.push(Finding { check: "sync", status: "ok", detail, fix: None });
     }
 
     fn check_programs(&mut self) {
@@ -384,6 +414,21 @@ mod tests {
         let mut report = Report::default();
         report.check_engines(&overview);
         report.0
+    }
+
+    #[test]
+    fn a_kernel_before_6_6_is_told_what_it_lacks() {
+        let finding = |release: &str| {
+            let mut report = Report::default();
+            report.check_kernel(release);
+            report.0.remove(0)
+        };
+
+        let old = finding("6.1.0-28-amd64\n");
+        assert_eq!(old.status, "warning");
+        assert!(old.detail.contains("lacks exact reads") && old.detail.contains("cache=kernel"));
+        assert!(finding("5.10.0").fix.unwrap().contains("5.15"));
+        assert_eq!([finding("6.6.0").status, finding("6.12.9").status, finding("7.0").status], ["ok"; 3]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `dfs sync`: flushes whole mounts.
 //!
-//! The kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root
+//! Most kernels send no SYNCFS to FUSE, so sync(1) may not reach dfs-mount. An fsync of the mount's root
 //! does, and dfs-mount returns from it when everything written through the mount is durable.
 
 use crate::context::Context;
