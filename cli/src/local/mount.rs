@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const DEFAULT_MOUNTPOINT: &str = "/mnt/dfs";
-const MOUNT_TIMEOUT_S: u64 = 30;
+/// After a crash, a mount first replays its journal, which may wait for the old session to expire.
+const MOUNT_TIMEOUT_S: u64 = 90;
 /// How long an unmounted dfs-mount may take to flush and exit.
 const FLUSH_TIMEOUT_S: u64 = 60;
 
@@ -104,14 +105,21 @@ fn unmount(point: &Path, lazy: bool) -> Result {
 pub fn start(launcher: &mut Launcher<'_>, point: &Path, options: Option<&str>) -> Result {
     launcher.home.write(MOUNTPOINT_FILE, 0o644, point.as_os_str().as_encoded_bytes())?;
     let masters = launcher.home.masters().join(",");
-    let options =
-        options.into_iter().filter(|options| !options.is_empty()).flat_map(|options| ["-o", options]);
+    let journal = journal_option(launcher.home);
+    let options = journal.as_deref().into_iter().chain(options);
+    let options = options.filter(|options| !options.is_empty()).flat_map(|options| ["-o", options]);
     let arguments = ["--foreground", "--masters", &masters].into_iter().chain(options).map(OsStr::new);
     launcher.start(MOUNT, &arguments.chain([point.as_os_str()]).collect::<Vec<_>>())?;
     let is_ready = wait_until(MOUNT_TIMEOUT_S, || {
         launcher.first_ended().is_some() || (is_dfs_mount(point) && machine::probe_mount(point).is_ok())
     });
     launcher.check(is_ready, MOUNT, &format!("{} was not usable within {MOUNT_TIMEOUT_S} s", point.display()))
+}
+
+/// Keeps the journal in the home, so that it goes with the cluster. `None`: an option cannot spell that path.
+fn journal_option(home: &Home) -> Option<String> {
+    let dir = home.dir.to_str().filter(|dir| !dir.contains('"'))?;
+    Some(format!("journal_dir=\"{dir}/run\""))
 }
 
 /// Unmounts, and returns the mount point when the mount's data is flushed.
