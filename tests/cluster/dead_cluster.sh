@@ -11,7 +11,7 @@ second() { echo "$SECOND_PID"; }
 SECOND_PID=
 mount_second() { # OPTIONS
     rm -f "$WORK/second.pid" "$WORK/second.log"
-    timeout 60 dfs-mount -o "$1" --log "${DFS_LOG:-info}" --pid-file "$WORK/second.pid" --log-file "$WORK/second.log" "$SECOND" || fail "no second mount"
+    timeout 60 dfs-mount -o "$1,norecover" --log "${DFS_LOG:-info}" --pid-file "$WORK/second.pid" --log-file "$WORK/second.log" "$SECOND" || fail "no second mount"
     SECOND_PID=$(cat "$WORK/second.pid")
 }
 is_mounted() { grep -q " $SECOND " /proc/self/mountinfo; }

@@ -11,7 +11,7 @@ HOME_DIR=$WORK/home
 MNT=$WORK/mnt
 FREEZE=$ROOT/tests/harness/freeze
 export GIT_CONFIG_GLOBAL=$WORK/gitconfig GIT_CONFIG_NOSYSTEM=1
-export XDG_CONFIG_HOME=$WORK/xdg
+export XDG_CONFIG_HOME=$WORK/xdg XDG_STATE_HOME=$WORK/state
 export DFS_NO_GATEWAY=1
 mkdir "$MNT"
 # For the settings of a master: the root directory belongs to the user who runs the scenario.

@@ -5,7 +5,7 @@
 SECOND=$WORK/second
 mkdir "$SECOND"
 second() { cat "$WORK/second.pid"; }
-mount_second() { timeout 60 dfs-mount --pid-file "$WORK/second.pid" --log-file "$WORK/second.log" "$SECOND" || fail "no second mount"; }
+mount_second() { timeout 60 dfs-mount -o norecover --pid-file "$WORK/second.pid" --log-file "$WORK/second.log" "$SECOND" || fail "no second mount"; }
 at_end() {
     [[ ! -s $WORK/second.pid ]] || kill -CONT "$(second)" 2>/dev/null || true
     umount "$SECOND" 2>/dev/null || umount -l "$SECOND" 2>/dev/null || true

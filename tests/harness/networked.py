@@ -66,7 +66,7 @@ class Mount(Node):
     def __init__(self, cluster, name, programs, options):
         self.path = cluster.work / "mnt" / name
         self.path.mkdir(parents=True)
-        self.is_hard = "hard" in options
+        self.is_hard = not any(option == "soft" or option.startswith("timeout=") for option in options)
         self.workers = []
         self.pid_file = cluster.work / f"{name}.pid"
         flags = ["--foreground", "--pid-file", self.pid_file, "-o", ",".join(options)]

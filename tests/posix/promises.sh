@@ -10,7 +10,7 @@ truncate -s 3G "$WORK/disk.img"
 mkfs.ext4 -q "$WORK/disk.img"
 mkdir "$WORK/disk"
 mount -o loop "$WORK/disk.img" "$WORK/disk"
-up
+up -o suid
 chmod 755 "$WORK" "$MNT"
 mkdir "$MNT/promises"
 chmod 755 "$MNT/promises"
