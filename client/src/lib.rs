@@ -61,6 +61,7 @@ pub mod master;
 pub mod mount_ioctl;
 #[doc(hidden)]
 pub mod named_locks;
+mod private_dir;
 #[doc(hidden)]
 pub mod session;
 pub mod settings;

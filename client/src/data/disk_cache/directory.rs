@@ -1,11 +1,9 @@
 //! The disk cache's private directory. All calls block.
-//!
-//! Others may own `cache_dir` or write to it. So the subdirectory is checked through its descriptor, and
-//! files are reached only through that: a later rename or symlink changes nothing.
 
 use super::config::DiskCacheConfig;
 use super::error::CacheError;
 use super::format::{DATA, INDEX, SegmentName, VERSION};
+use crate::private_dir;
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -13,9 +11,6 @@ use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 
-/// FUSE, NFS, CIFS and SMB2 in linux/magic.h. Closing a file there may wait for a server, and every child
-/// process of a mount closes the cache's files.
-const REMOTE_TYPES: [u32; 4] = [0x6573_5546, 0x6969, 0xff53_4d42, 0xfe53_4d42];
 /// The cache leaves a twentieth of its file system free, or this much if that is less.
 const LEFT_FREE: u64 = 1 << 30;
 
@@ -29,29 +24,11 @@ pub(super) struct Directory {
 impl Directory {
     /// Creates the directory if necessary, and locks it.
     pub(super) fn open(config: &DiskCacheConfig) -> Result<Self, CacheError> {
-        let existing = config.dir.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
-        if config.mount_point.as_ref().is_some_and(|point| existing.starts_with(point)) {
-            return Err(CacheError::InMount);
-        }
-        check_local(&fs::statfs(&existing)?)?;
+        private_dir::check_parent(&config.dir, config.mount_point.as_deref())?;
 
-        // SAFETY: it cannot fail and touches no memory.
-        let user = unsafe { libc::geteuid() };
-        let name = format!("dfs-cache-v{VERSION}-{user}");
-        let path = config.dir.join(&name);
-        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-
-        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let handle = match fs::open(&path, flags, Mode::empty()) {
-            Err(Errno::NOTDIR | Errno::LOOP) => return Err(CacheError::NotPrivate(name)),
-            opened => File::from(opened?),
-        };
-        // A FUSE file system could claim any owner.
-        check_local(&fs::fstatfs(&handle)?)?;
-        let metadata = handle.metadata()?;
-        if metadata.uid() != user || metadata.mode() & 0o077 != 0 {
-            return Err(CacheError::NotPrivate(name));
-        }
+        let name = format!("dfs-cache-v{VERSION}-{}", private_dir::user());
+        DirBuilder::new().recursive(true).mode(0o700).create(config.dir.join(&name))?;
+        let handle = private_dir::open(&config.dir, &name)?;
 
         match handle.try_lock() {
             Ok(()) => Ok(Self { block: fs::fstatvfs(&handle)?.f_frsize.max(4096), handle }),
@@ -118,8 +95,4 @@ impl Directory {
         let is_unlimited = stat.f_blocks == 0;
         Ok(is_unlimited || stat.f_bavail.saturating_mul(stat.f_frsize) >= left_free + bytes)
     }
-}
-
-fn check_local(stat: &fs::StatFs) -> Result<(), CacheError> {
-    if REMOTE_TYPES.contains(&(stat.f_type as u32)) { Err(CacheError::NotLocal) } else { Ok(()) }
 }

@@ -1,5 +1,6 @@
 //! Why the disk cache does not work. These reach the log and `dfs cache warm`, and never a read.
 
+use crate::private_dir::PrivateDirError;
 use rustix::io::Errno;
 use std::io;
 
@@ -7,12 +8,8 @@ use std::io;
 pub(crate) enum CacheError {
     #[error("another process uses it: give each mount its own cache_dir")]
     InUse,
-    #[error("its subdirectory {0} must belong to this user, have mode 0700 and be no symlink")]
-    NotPrivate(String),
-    #[error("it is in the mount itself")]
-    InMount,
-    #[error("it is on FUSE or a network file system, and needs a local one")]
-    NotLocal,
+    #[error(transparent)]
+    Directory(#[from] PrivateDirError),
     #[error("its files were removed")]
     Removed,
     #[error("its disk is full")]
@@ -36,7 +33,7 @@ pub(crate) enum CacheError {
 impl CacheError {
     /// Whether the process lacks descriptors or memory, which says nothing about a file.
     pub(super) fn is_shortage(&self) -> bool {
-        let Self::Io(error) = self else { return false };
+        let (Self::Io(error) | Self::Directory(PrivateDirError::Io(error))) = self else { return false };
         matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
     }
 }
