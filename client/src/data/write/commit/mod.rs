@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// Limit on records per commit. An overlap can split a record into two slices, so this many always fit.
 pub(super) const COMMIT_RECORDS: usize = COMMIT_SLICES_MAX / 2;
-/// Committed records up to this length go into the read cache, because small files are often read soon after.
+/// Encrypted records up to this length have their own envelope, so that the read cache can take them.
 pub(super) const KEEP_MAX: usize = 128 << 10;
 
 /// A piece of a record that a commit will make visible.

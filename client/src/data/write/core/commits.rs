@@ -200,7 +200,10 @@ impl<P: PoolKey> Core<P> {
         };
 
         self.release(&record);
-        if let Some(base) = cache_base.filter(|_| record.bytes.len() <= KEEP_MAX) {
+        // A long encrypted record may continue an envelope, and is then read at another offset.
+        if let Some(base) = cache_base
+            && (base == 0 || record.bytes.len() <= KEEP_MAX)
+        {
             self.actions.push(Action::Keep {
                 chunk: record.chunk,
                 offset: base + record.chunk_offset,
