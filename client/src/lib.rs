@@ -33,6 +33,7 @@
 //! | `session` | the connection to the leading master: requests, retries, reconnects |
 //! | `leases` | which inodes this client may cache or buffer writes for |
 //! | `async_meta` | bookkeeping for metadata operations that return before the master has applied them |
+//! | `journal` | a mount's local record of the changes that the cluster does not have yet |
 //! | [`history`] | comparing snapshots, and restoring from snapshots, versions and the trash |
 //! | `cache` | attributes, names and directory listings |
 //! | `data` | file contents: the read and write paths to the chunk daemons |
@@ -53,6 +54,7 @@ pub mod data;
 mod facade;
 mod failures;
 pub mod history;
+mod journal;
 #[doc(hidden)]
 pub mod leases;
 #[doc(hidden)]
@@ -86,6 +88,8 @@ pub use cache::Edition;
 pub use data::disk_cache::{DiskCacheConfig, DiskCacheConfigError};
 pub use data::read::ShortCircuitReads;
 pub use data::{DataError, DataResult};
+#[doc(hidden)]
+pub use journal::{JournalConfig, JournalId};
 pub use master::{Defaults, Master};
 pub use session::Fence;
 pub use vfs::removals::Removal;

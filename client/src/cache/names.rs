@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// How many recently used names of each shard a search by inode tries first.
 const RECENT_NAMES: usize = 512;
+/// How many a search tries that must be quick.
+const LATEST_NAMES: usize = 16;
 
 impl Cache {
     /// Records a local removal or creation of a name, or both, in a directory under this client's write
@@ -126,16 +128,22 @@ impl Cache {
     /// A directory and a name that an inode had, even if the entry is no longer valid. It may scan the whole
     /// cache.
     pub(crate) fn last_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
-        let search = |depth: usize| {
-            self.names.iter().find_map(|shard| {
-                let mut shard = shard.lock();
-                let key = shard.iter().take(depth).find(|(_, named)| named.ino == Some(ino))?.0.clone();
-                // The next search is likely to need the same directories.
-                shard.promote(&key);
-                Some((InodeNo(key.0), key.1))
-            })
-        };
-        search(RECENT_NAMES).or_else(|| search(usize::MAX))
+        self.search_name(ino, RECENT_NAMES).or_else(|| self.search_name(ino, usize::MAX))
+    }
+
+    /// The same if the name was used just now. It is cheap enough for every close.
+    pub(crate) fn recent_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
+        self.search_name(ino, 1).or_else(|| self.search_name(ino, LATEST_NAMES))
+    }
+
+    fn search_name(&self, ino: InodeNo, depth: usize) -> Option<(InodeNo, Bytes)> {
+        self.names.iter().find_map(|shard| {
+            let mut shard = shard.lock();
+            let key = shard.iter().take(depth).find(|(_, named)| named.ino == Some(ino))?.0.clone();
+            // The next search is likely to need the same directories.
+            shard.promote(&key);
+            Some((InodeNo(key.0), key.1))
+        })
     }
 
     /// Caches the page of directory entries that follows the cookie `after`.

@@ -285,6 +285,10 @@ impl SessionState {
     /// Fails every request: the session is permanently broken.
     pub fn fail_all(&mut self, error: &FsError) -> Outcome {
         self.lifecycle.broken.get_or_insert_with(|| error.clone());
+        if let Some(journal) = &self.async_meta.journal {
+            journal.seal();
+        }
+
         self.requests.unsent.clear();
         self.requests.deferred.clear();
         self.async_meta.replay = Replay::default();

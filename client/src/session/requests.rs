@@ -21,6 +21,7 @@ use super::fencing::{Fence, fence_of};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
+use crate::journal::record::EntryId;
 use crate::leases::{Kind, LeaseTerm, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{
@@ -133,6 +134,8 @@ pub(super) struct PendingRequest {
     pub leads: bool,
     /// It must not take effect once this is raised.
     pub fence: Option<Fence>,
+    /// Its entry in the journal.
+    pub entry: Option<EntryId>,
 }
 
 impl PendingRequest {
@@ -158,6 +161,7 @@ impl PendingRequest {
             birth: Barrier::Nothing,
             awaits: None,
             leads: false,
+            entry: None,
         }
     }
 }
@@ -264,6 +268,7 @@ impl SessionState {
 
         frame.leases_are_valid = !self.leasing.leases.left().is_zero();
         frame.lowest_unanswered = self.lowest_unanswered();
+        self.journal_frame(&frame.requests);
         Some(frame)
     }
 
@@ -495,7 +500,10 @@ impl SessionState {
 
         let result = &response.result;
         match result {
-            Err(error) => self.async_meta.undo(&pending.request, error, outcome),
+            Err(error) if pending.pending_op.is_some() => {
+                self.async_meta.undo(&pending.request, error, outcome)
+            }
+            Err(_) => {}
             Ok(body) => {
                 if let Some(pending_op) = &pending.pending_op {
                     if pending.awaits.is_some() || pending_op.came_after_bytes(body) {
@@ -618,6 +626,7 @@ impl SessionState {
         if let Some(place) = pending.place {
             self.async_meta.tracker.ended(place);
         }
+        self.finish_entry(&pending);
         Some(pending)
     }
 }

@@ -10,6 +10,7 @@ use super::reclaim::ReclaimSet;
 use super::requests::{LeaseRecall, Outcome, PendingRequest};
 use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
 use crate::async_meta::tracker::{self, OpTracker};
+use crate::journal::Journal;
 use crate::leases::{Kind, Leases};
 use dfs_proto::v1::{self, LeaseReturn, Request, mutation};
 use dfs_proto::{FsError, InodeNo};
@@ -71,6 +72,7 @@ impl SessionState {
                 next_place: 1,
                 replay: Replay::default(),
                 tracker: OpTracker::default(),
+                journal: None,
             },
             handles: OpensAndLocks {
                 reclaim: ReclaimSet::default(),
@@ -163,6 +165,8 @@ pub(super) struct AsyncOps {
     pub replay: Replay,
     /// Which operations are unanswered, and what must wait for them.
     pub tracker: OpTracker,
+    /// Only a mount has one.
+    pub journal: Option<Arc<Journal>>,
 }
 
 impl AsyncOps {

@@ -87,7 +87,7 @@ pub struct Client {
 /// | `sync_mutation.rs`, `async_meta/` | change metadata, with or without waiting for the master |
 /// | `lease_recall.rs`, `quota_credit.rs` | acquire and return leases, and their quota credit |
 /// | `sharing/` | hand files to other clients, and follow their changes of a directory |
-/// | `recovery/` | commit or save data whose lease was lost |
+/// | `recovery/` | commit or save data whose lease was lost; keep and replay the journal |
 /// | `atime.rs`, `metrics.rs` | batch access times; count transfers |
 ///
 /// # Lock order
@@ -98,7 +98,7 @@ pub struct Client {
 ///      └──────▶ files ──────────────────────────────────┘
 /// ```
 ///
-/// Nothing is awaited under these locks. The write path therefore calls the session only from a task.
+/// The journal's lock comes last. Nothing is awaited under these locks. The write path therefore calls the session only from a task.
 /// `FileState::append` is held across awaits, and is taken before all of them.
 struct ClientState {
     pub config: ClientConfig,
@@ -169,6 +169,17 @@ impl Client {
             let session = Arc::downgrade(&session);
             tokio::spawn(renewer.run(move || session.strong_count() > 0));
         }
+
+        Self::with_session(env, config, session, events)
+    }
+
+    /// A client that leaves the renewal of its certificates to another.
+    fn with_session(
+        env: Env,
+        config: ClientConfig,
+        session: Arc<Session>,
+        events: mpsc::UnboundedReceiver<SessionEvent>,
+    ) -> Self {
         let client = Self { inner: Arc::new_cyclic(|this| ClientState::new(env, config, session, this)) };
         tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), events));
         tokio::spawn(ops::lost_locks::run(Arc::downgrade(&client.inner), Arc::clone(&client.inner.fences)));
@@ -340,7 +351,7 @@ impl ClientState {
             cache,
             files: Arc::default(),
             atimes: Atimes::default(),
-            metrics: metrics::Metrics::new(env),
+            metrics: metrics::Metrics::new(env.clone()),
             xattrs: KnownXattrs::default(),
             background: Background::default(),
             async_meta,
@@ -349,7 +360,7 @@ impl ClientState {
             open_intent: ops::file::OpenIntent::default(),
             removed: RemovedInodes::default(),
             closings: Arc::default(),
-            recovery: Recovery::new(Weak::clone(this), baselines),
+            recovery: Recovery::new(env, Weak::clone(this), baselines),
             kernel: OnceLock::new(),
         }
     }

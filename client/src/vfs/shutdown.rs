@@ -79,7 +79,7 @@ impl Client {
         self.inner.data.abandon(file.ino);
     }
 
-    /// Ends the session as it is: what is not written is lost. Later calls fail.
+    /// Ends the session as it is: what is neither written nor in the journal is lost. Later calls fail.
     pub async fn leave(&self) {
         self.end(std::future::ready(())).await;
     }
@@ -90,10 +90,12 @@ impl Client {
         self.end(tokio::time::sleep(self.failover_wait())).await;
     }
 
-    /// Ends the session. Returns the paths of the files whose data is lost.
+    /// Ends the session. Returns the paths of the files whose data is not stored.
     async fn end(&self, patience: impl Future<Output = ()>) -> Vec<String> {
         let unstored = self.inner.report_unstored();
+        self.inner.settle_entries();
         self.inner.session.goodbye_until(BEST_EFFORT_WAIT, patience).await;
+        self.close_journal();
         self.inner.drop_unstored();
         self.close_disk_cache().await;
         unstored

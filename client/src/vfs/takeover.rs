@@ -76,6 +76,9 @@ impl Client {
         // Again: a recall may have ended with a write-back error since.
         let (open_chunks, write_back_errors) = committed().inspect_err(|_| inner.session.resume())?;
 
+        // The session lives on, so the journal must leave nothing to replay.
+        inner.settle_entries();
+
         // The session still counts the opens whose close is unanswered.
         session.opens.retain_mut(|open| {
             open.count = u32::try_from(inner.files.opens_of(InodeNo(open.ino))).unwrap_or(u32::MAX);

@@ -5,6 +5,7 @@ use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::extents::{Extents, Run};
 use super::{CommitId, PoolKey, PoolPolicy, RunNo, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
+use crate::journal::Stamp;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Timestamp};
 use dfs_proto::{ChunkId, Epoch, FsError};
@@ -121,6 +122,7 @@ pub struct Inode<P = PoolPolicy> {
     pub told_write: Option<FsError>,
     /// When it last made progress: its first write, or a commit.
     pub progress_at: Duration,
+    pub(crate) stamp: Stamp,
 }
 
 impl<P: PoolKey> Inode<P> {
@@ -148,6 +150,7 @@ impl<P: PoolKey> Inode<P> {
             told_sync: false,
             told_write: None,
             progress_at: now,
+            stamp: Stamp::default(),
         }
     }
 

@@ -37,6 +37,7 @@ pub mod inode;
 pub(crate) mod outage;
 mod pack;
 mod running_clock;
+pub(crate) mod snapshot;
 mod takeover;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,7 @@
 //! top-level `async_meta/`.
 
 mod commits;
+mod journal;
 pub(super) mod replay;
 mod resizes;
 pub(super) mod submit;

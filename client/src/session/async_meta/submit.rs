@@ -137,6 +137,7 @@ impl SessionState {
             return Err(MustWait);
         }
 
+        let entry = self.journal_change(cred, &change, made, previous_rights)?;
         let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
         touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
         let place = self.async_meta.place(touched.iter().copied(), born);
@@ -154,6 +155,7 @@ impl SessionState {
         let mut pending = PendingRequest::new(request, since);
         pending.pending_op = Some(pending_op);
         pending.place = Some(place);
+        pending.entry = entry;
 
         let awaits = pending_op.after_bytes.then_some(pending_op.ino.get());
         self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
@@ -237,6 +239,7 @@ impl SessionState {
                 };
                 for (place, pending) in self.async_meta.queue.give_up(place, relies) {
                     self.async_meta.tracker.ended(place);
+                    self.finish_entry(&pending);
                     self.async_meta.undo(&pending.request, &error, outcome);
                 }
             }

@@ -224,7 +224,7 @@ impl ClientState {
         }
 
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
-        self.submit_async(cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
+        self.submit_async(&order, cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
         order.0.numbers.used();
 
         let ino = InodeNo(attr.ino);
@@ -274,7 +274,7 @@ impl ClientState {
             expected: None,
         };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
-        let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
+        let place = self.submit_async(&order, cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
         dir.loses_entry(directory, now);
         self.cache.apply_local(&dir);
         self.cache.apply_local_names(parent, dir.version, Some(name), None);
@@ -357,7 +357,7 @@ impl ClientState {
             needs: 0,
         };
 
-        let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, has_data)?;
+        let place = self.submit_async(&order, cred, mutation::Op::Rename(change), made, &moved, has_data)?;
         self.session.leases().renamed(InodeNo(moved.ino));
         self.note_handover(parent, &moved);
         if parent == new_parent {
@@ -397,7 +397,7 @@ impl ClientState {
             return None;
         }
 
-        let _order = self.async_meta.order();
+        let order = self.async_meta.order();
         let mut dir = self.changeable_dir(cred, parent)?;
         let Operand { attr, has_data } = self.operand(ino)?;
         let name_exists = self.cache.name(parent, name)?.0.is_some();
@@ -410,7 +410,7 @@ impl ClientState {
         let new_name = bytes::Bytes::copy_from_slice(name);
         let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let place = self.submit_async(cred, mutation::Op::Link(change), made, &attr, has_data)?;
+        let place = self.submit_async(&order, cred, mutation::Op::Link(change), made, &attr, has_data)?;
         dir.gains_entry(false, now);
 
         let gains_name = |attr: &mut Attr| {
@@ -432,7 +432,7 @@ impl ClientState {
             return None;
         }
 
-        let _order = self.async_meta.order();
+        let order = self.async_meta.order();
         let mut attr = self.clean_leased_attr(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now)?;
@@ -443,7 +443,7 @@ impl ClientState {
 
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let change = v1::SetAttr { ino: attr.ino, ..set.change() };
-        self.submit_async(cred, mutation::Op::SetAttr(change), made, &attr, false)?;
+        self.submit_async(&order, cred, mutation::Op::SetAttr(change), made, &attr, false)?;
         if set.atime.is_some() {
             self.atimes.forget(InodeNo(attr.ino));
         }
@@ -596,7 +596,7 @@ impl ClientState {
             return None;
         }
 
-        let _order = self.async_meta.order();
+        let order = self.async_meta.order();
         let Operand { attr, has_data } = self.operand(ino)?;
         if let mutation::Op::SetXattr(set) = change {
             let has_credit = self.files.state(ino).is_some_and(|file| file.is_near_quota());
@@ -610,7 +610,7 @@ impl ClientState {
         let term = self.session.leases().term(ino).filter(|_| is_permitted)?;
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let submit = || self.submit_async(cred, change.clone(), made, &attr, has_data);
+        let submit = || self.submit_async(&order, cred, change.clone(), made, &attr, has_data);
         let place = self.xattrs.change(&attr, term, change, submit)?;
 
         self.cache.apply_local_after_data(&attr, has_data, |attr| {
@@ -626,6 +626,7 @@ impl ClientState {
     /// caller must call [`ClientState::follow`]. None: the program must wait for the master.
     fn submit_async(
         &self,
+        order: &Order<'_>,
         cred: &Cred,
         change: mutation::Op,
         made: v1::Behind,
@@ -633,6 +634,8 @@ impl ClientState {
         after_bytes: bool,
     ) -> Option<QueuePosition> {
         let ino = InodeNo(before.ino);
+        self.journal_before_change(order, ino, after_bytes).ok()?;
+
         let pending_op = PendingOp {
             session: crate::Master::session(&*self.session),
             ino,
@@ -698,10 +701,9 @@ impl ClientState {
         // Check this first: the cached attributes already cover any data that has left the buffer.
         let has_data = self.data.dirty(ino).is_some();
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
-        // On a hard mount, data may wait forever, so no operation that frees space for it may be queued
-        // behind it.
-        let may_wait = attr.size == 0 && self.config.operation_timeout.is_some();
-        let certain = (!has_data || may_wait) && self.data.may_be_followed(ino);
+        // Data may be followed only while its daemons have ample space. So a removal does not queue behind
+        // data that waits for the space that it frees.
+        let certain = (!has_data || attr.size == 0) && self.data.may_be_followed(ino);
         (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Operand { attr, has_data })
     }
 

@@ -95,7 +95,12 @@ impl ClientState {
     fn resize_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<Attr> {
         self.files.state(ino).filter(|file| !file.is_near_quota())?;
         // A commit that begins from here on waits for this lock (`commit_observer.rs`).
-        let _order = self.async_meta.order();
+        let order = self.async_meta.order();
+        // A replay would take the resize for another client's change if it came before the data.
+        if self.has_journaled_data(ino) {
+            return None;
+        }
+
         let now = self.time_after(&[&self.overlaid(self.cache.attr(ino)?.0)]);
         if !self.data.touch_between_commits(ino, now) {
             return None;
@@ -112,6 +117,7 @@ impl ClientState {
         }
 
         self.submit_async(
+            &order,
             cred,
             change.clone(),
             v1::Behind { made: Some(now), ..v1::Behind::default() },

@@ -359,7 +359,7 @@ impl ClientState {
         }
 
         // A delegated open either precedes this or sees the new rights.
-        let _order = set.changes_rights().then(|| self.async_meta.order());
+        let order = set.changes_rights().then(|| self.async_meta.order());
         if set.changes_rights() && self.session.has_unregistered_open(ino) {
             return None;
         }
@@ -374,6 +374,9 @@ impl ClientState {
             .leases()
             .writing(ino, None, || self.data.set_attrs(ino, cred, set))
             .filter(|retained| *retained)?;
+        drop(order);
+        self.journal_attrs(ino).ok()?;
+
         if set.atime.is_some() {
             self.atimes.forget(ino);
         }

@@ -541,6 +541,9 @@ impl ClientState {
     fn lost_name(&self, attr: &Attr) {
         self.removed.keep(attr);
         let ino = InodeNo(attr.ino);
+        if attr.nlink == 0 {
+            self.forget_journaled_data(ino);
+        }
         if attr.nlink == 0 && self.session.leases().lost_at(ino).is_some() {
             self.recovery.baselines.unlinked(ino);
         }

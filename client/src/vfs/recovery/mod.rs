@@ -9,10 +9,14 @@
 //!
 //! Recovery runs inside the file's next commit. So no other commit of the file is in flight, and a client
 //! that cannot reach the chunk daemons takes no lease from others. `plan.rs` decides.
+//!
+//! `journaling.rs` and `replay/` do the same for changes that have outlived their process.
 
 mod baselines;
+mod journaling;
 mod paths;
 mod plan;
+mod replay;
 mod revocation;
 mod save;
 
@@ -25,11 +29,12 @@ use crate::data::{DataError, DataResult};
 use crate::leases::LeaseTerm;
 use ErrorCode::{ErrorBusy, ErrorSessionExpired, ErrorTimedOut, ErrorUnavailable};
 use bytes::Bytes;
+use dfs_env::Env;
 use dfs_proto::limits::{FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::{self, Attr, ErrorCode, LeaseKind, Slice, answer, hold, query, request};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use plan::{Baseline, Conflict, UncertainCommit};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// The pause before a step is repeated that failed because the cluster was unavailable.
@@ -45,11 +50,20 @@ pub(super) struct Recovery {
     pub baselines: Arc<Baselines>,
     pub saves: save::Saves,
     paths: paths::Paths,
+    env: Env,
+    journaling: OnceLock<journaling::Journaling>,
 }
 
 impl Recovery {
-    pub fn new(client: Weak<ClientState>, baselines: Arc<Baselines>) -> Self {
-        Self { client, baselines, saves: save::Saves::default(), paths: paths::Paths::default() }
+    pub fn new(env: Env, client: Weak<ClientState>, baselines: Arc<Baselines>) -> Self {
+        Self {
+            client,
+            baselines,
+            saves: save::Saves::default(),
+            paths: paths::Paths::default(),
+            env,
+            journaling: OnceLock::new(),
+        }
     }
 }
 

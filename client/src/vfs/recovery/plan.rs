@@ -209,13 +209,13 @@ impl Baseline {
         Ok(())
     }
 
-    fn has_own_mtime(&self, now: &Attr) -> bool {
+    pub fn has_own_mtime(&self, now: &Attr) -> bool {
         let uncertain = self.uncertain.iter().map(|commit| commit.mtime);
         uncertain.chain(self.attr.map(|old| old.mtime)).any(|mtime| mtime == now.mtime)
     }
 
     /// Another client's change of an attribute is the later one, and wins.
-    fn merge_attrs(&self, set: AttrSet, now: &Attr) -> Result<AttrSet, Conflict> {
+    pub fn merge_attrs(&self, set: AttrSet, now: &Attr) -> Result<AttrSet, Conflict> {
         if set == AttrSet::default() {
             return Ok(set);
         }

@@ -76,16 +76,23 @@ impl Saves {
 }
 
 /// A file with conflicting data.
-struct Origin {
-    path: String,
-    name: Bytes,
-    owner: Cred,
+pub(super) struct Origin {
+    pub path: String,
+    pub name: Bytes,
+    pub owner: Cred,
     /// Where the conflict directory may lie, the best place first.
-    places: Vec<InodeNo>,
-    cause: FsError,
+    pub places: Vec<InodeNo>,
+    pub cause: FsError,
 }
 
-enum Content {
+impl Origin {
+    fn log_saved(&self, content: &Content, copy: &str) {
+        let Self { path, cause, .. } = self;
+        tracing::error!(path, copy, ranges = content.ranges(), %cause, "conflicting data was saved");
+    }
+}
+
+pub(super) enum Content {
     Buffered(Pieces),
     /// A whole file, which did not get its new name.
     Committed(Arc<OpenFile>, u64),
@@ -121,10 +128,17 @@ impl OutageHooks for ClientState {
         let (sender, receiver) = oneshot::channel::<Pieces>();
         let Some(inner) = self.recovery.client.upgrade() else { return sender };
         let origin = self.origin_of(ino, cause);
+        let entry = self.journal().and_then(|journal| journal.detach(ino));
+
         // Not in the caller: creating the copy waits for operations that wait for the conflicting data.
         self.recovery.saves.tasks.spawn(async move {
+            let client = Client { inner };
             if let Some(pieces) = receiver.await.ok().filter(|pieces| !pieces.is_empty()) {
-                Client { inner }.save(&origin, &Content::Buffered(pieces)).await;
+                client.save(&origin, &Content::Buffered(pieces)).await;
+            }
+
+            if let Some((journal, entry)) = client.inner.journal().zip(entry) {
+                journal.finish(entry);
             }
         });
         sender
@@ -235,20 +249,43 @@ impl Client {
         old_name: Option<(InodeNo, Bytes)>,
         origin: &Origin,
     ) -> FsResult<()> {
+        let Some((file, size)) = self.open_committed(ino, old_name, &origin.owner).await? else {
+            return Ok(());
+        };
+        self.save(origin, &Content::Committed(Arc::clone(&file), size)).await;
+        self.release(file).await
+    }
+
+    /// Opens a file that did not get its new name, and returns its size. None: it needs no copy.
+    pub(super) async fn open_committed(
+        &self,
+        ino: InodeNo,
+        old_name: Option<(InodeNo, Bytes)>,
+        owner: &Cred,
+    ) -> FsResult<Option<(Arc<OpenFile>, u64)>> {
         let inner = &self.inner;
         let attr = match &old_name {
-            Some((dir, name)) => inner.retry(|| inner.lookup_at_master(&origin.owner, *dir, name)).await?,
+            Some((dir, name)) => inner.retry(|| inner.lookup_at_master(owner, *dir, name)).await?,
             None => inner.retry(|| inner.fetch_attr(ino)).await?,
         };
         // A file that another client has moved or replaced is that client's concern.
         if attr.ino != ino.get() || attr.kind() != Kind::File || attr.size == 0 {
-            return Ok(());
+            return Ok(None);
         }
 
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
-        let file = inner.retry(|| self.open_classified(&origin.owner, ino, flags)).await?;
-        self.save(origin, &Content::Committed(Arc::clone(&file), attr.size)).await;
-        self.release(file).await
+        let file = inner.retry(|| self.open_classified(owner, ino, flags)).await?;
+        Ok(Some((file, attr.size)))
+    }
+
+    /// One attempt to save conflicting data. It logs the result.
+    pub(super) async fn save_once(&self, origin: &Origin, content: &Content) -> FsResult<()> {
+        let Origin { path, cause, owner, .. } = origin;
+        let saved = self.save_anywhere(origin, content).await;
+        if let Err(error) = &saved {
+            tracing::error!(path, uid = owner.uid, %cause, %error, "conflicting data cannot be saved yet");
+        }
+        saved.map(|copy| origin.log_saved(content, &copy))
     }
 
     /// Saves and reports conflicting data. While no directory accepts it, it stays in memory, up to
@@ -264,22 +301,15 @@ impl Client {
             let memory: u64 = saves.pending().values().map(|(_, bytes)| bytes).sum();
             memory <= self.inner.config.write_memory && self.inner.session.fatal_error().is_none()
         };
-        let mut saved = self.save_anywhere(origin, content).await;
-        if let Err(error) = &saved {
-            let uid = origin.owner.uid;
-            tracing::error!(path, uid, %cause, %error, "conflicting data cannot be saved yet");
-        }
+        let mut saved = self.save_once(origin, content).await;
         while saved.is_err() && may_wait() {
             tokio::time::sleep(SAVE_PAUSE).await;
-            saved = self.save_anywhere(origin, content).await;
+            saved = self.save_anywhere(origin, content).await.map(|copy| origin.log_saved(content, &copy));
         }
 
         saves.pending().remove(&id);
         match saved {
-            Ok(copy) => {
-                saves.saved.add(1);
-                tracing::error!(path, copy, ranges = content.ranges(), %cause, "conflicting data was saved");
-            }
+            Ok(()) => saves.saved.add(1),
             Err(error) => {
                 tracing::error!(path, %cause, %error, "conflicting data could not be saved and is lost");
             }

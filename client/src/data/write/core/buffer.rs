@@ -42,10 +42,13 @@ impl<P: PoolKey> Core<P> {
 
     /// Buffers data, even if the buffer is full.
     pub(crate) fn buffer(&mut self, ino: InodeNo, offset: u64, data: &[u8], mtime: Timestamp, now: Duration) {
+        self.change_count += 1;
+        let number = self.change_count;
         let inode = self.inode(ino, now);
         if inode.is_clean() {
             inode.progress_at = now;
         }
+        inode.stamp.write = number;
         inode.mtime = mtime;
         inode.forget_set_mtime();
 
@@ -122,6 +125,8 @@ impl<P: PoolKey> Core<P> {
         // Data written so far is ordered before the change.
         inode.cut_all();
         inode.last_run.0 += 1;
+        self.change_count += 1;
+        inode.stamp.attrs = self.change_count;
 
         let attrs = PendingAttrs { run: inode.last_run, cred: cred.clone(), set, ctime };
         match inode.attrs.take() {

@@ -92,6 +92,8 @@ pub struct Core<P = PoolPolicy> {
     /// Bytes written since the last write-back of all inodes.
     bytes_since_write_back: u64,
     next_id: u64,
+    /// Counts the writes and attribute changes, for the inodes' stamps.
+    change_count: u64,
     /// The current session.
     pub(super) session: SessionId,
     pub(super) actions: Vec<Action<P>>,
@@ -124,6 +126,7 @@ impl<P: PoolKey> Core<P> {
             used: 0,
             bytes_since_write_back: 0,
             next_id: 0,
+            change_count: 0,
             session: SessionId(0),
             actions: Vec::new(),
         }

@@ -182,7 +182,10 @@ impl Writer {
                     pieces
                 });
             }
-            _ => self.with(|core, now| core.committed((ino, id), session, result, now)),
+            _ => self.with(|core, now| {
+                core.committed((ino, id), session, result, now);
+                self.settle_entry(core, ino);
+            }),
         }
     }
 

@@ -13,6 +13,7 @@ use super::running_clock::RunningClock;
 use super::{PoolPolicy, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::streams::{AppendLink, Task};
+use crate::journal::Journal;
 use crate::master::{Defaults, Master};
 use bytes::Bytes;
 use dfs_env::Env;
@@ -110,6 +111,7 @@ pub(crate) struct Writer {
     master: Arc<dyn Master>,
     hooks: Arc<dyn Hooks>,
     pub(super) outage_hooks: OnceLock<Weak<dyn OutageHooks>>,
+    pub(super) journal: OnceLock<Arc<Journal>>,
     handle: Handle,
     operation_timeout: Duration,
     /// Taken before the read cache's locks, never after one; nothing is awaited under it.
@@ -148,6 +150,7 @@ impl Writer {
             master,
             hooks,
             outage_hooks: OnceLock::new(),
+            journal: OnceLock::new(),
             handle: Handle::current(),
             operation_timeout,
             state: Mutex::new(WriterState {
@@ -213,6 +216,17 @@ impl Writer {
             self.work.notify_one();
         }
         result
+    }
+
+    pub(super) fn inspect<T>(&self, question: impl FnOnce(&Core) -> T) -> T {
+        question(&self.lock().core)
+    }
+
+    /// Call it under the lock, so that no write comes between the check and the entry's end.
+    pub(super) fn settle_entry(&self, core: &Core, ino: InodeNo) {
+        if let Some(journal) = self.journal.get() {
+            core.settle_entry(ino, journal);
+        }
     }
 
     fn write_back_error(&self, ino: InodeNo, error: FsError) -> WriteBackError {

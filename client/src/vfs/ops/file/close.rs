@@ -35,7 +35,7 @@ impl Client {
     /// Implements close(2): reports a write-back error and starts the flush. Waits until the data is durable,
     /// unless it is small, the file has no holes, and all is going well (`data/write/close_policy.rs`). In
     /// that case the flush takes a few more milliseconds, and the next write or sync of the file gets any
-    /// error.
+    /// error. A mount's journal has the data meanwhile.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -70,11 +70,11 @@ impl Client {
                 |attr: &v1::Attr| dirty.is_some_and(|dirty| dirty.whole && dirty.end >= attr.size);
             let dense = inner.cache.last_attr(file.ino).filter(|attr| is_dense(attr) || is_filled(attr));
             match inner.data.leave(file.ino, dense.map(|attr| attr.size)) {
-                Ok(true) => {
+                Ok(true) if inner.journal_close(file.ino) => {
                     report(Ok(()));
                     return;
                 }
-                Ok(false) => {}
+                Ok(_) => {}
                 Err(failure) => {
                     inner.recovery.saves.wait_briefly().await;
                     failure.tell(|error| inner.deliver(file.ino, Err(error), report));
@@ -120,6 +120,7 @@ impl Client {
             stored => stored,
         };
 
+        self.inner.journal_sync(ino);
         let mut caught_up = self.inner.session.caught_up().await;
         if caught_up.is_ok() {
             caught_up = self.inner.check_not_freed(ino).await;
@@ -161,6 +162,8 @@ impl Client {
         let flags = file.flags;
         if flags.writes() {
             file.state.writer_released();
+            // The kernel writes a shared mapping back after the close. No call is left that could wait.
+            inner.journal_close(ino);
         }
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
         // A reader has acquired no write lease. Any that exists serves namespace operations in the file's
@@ -227,6 +230,11 @@ impl Client {
 }
 
 impl ClientState {
+    /// Whether a file's buffered data would outlive this process, or need not.
+    fn journal_close(&self, ino: InodeNo) -> bool {
+        self.journal().is_none() || self.journal_data(&self.async_meta.order(), ino).is_ok()
+    }
+
     /// Whether to hand off a file at its last close. In a write-leased directory, no other client is looking.
     fn is_handoff(&self, file: &OpenFile) -> bool {
         let leases = self.session.leases();
