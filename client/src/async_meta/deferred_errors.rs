@@ -43,6 +43,15 @@ impl DeferredErrors {
         self.last = Some(error.clone());
     }
 
+    /// The operation on these inodes that was added last belongs to a program that can change nothing more.
+    /// So no change relies on it, and only syncs report it.
+    pub fn leave_to_syncs(&mut self, inos: &[u64]) {
+        self.count = self.count.saturating_sub(1);
+        for ino in inos {
+            self.changes.pop(ino);
+        }
+    }
+
     /// Defers an error to the next change and the next sync of these inodes.
     pub fn defer(&mut self, inos: &[u64], error: &FsError) {
         for listeners in [&mut self.changes, &mut self.syncs] {

@@ -39,7 +39,7 @@ use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use dfs_telemetry::trace;
-pub use fencing::Fence;
+pub use fencing::{Call, EnteredCall, Fence, Holding, LockKey, Process, Program, Purpose};
 pub(crate) use fencing::{Fences, lock_was_lost};
 use requests::Outcome;
 pub use requests::{LeaseRecall, Response, SessionEvent};

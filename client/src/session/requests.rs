@@ -17,7 +17,7 @@
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
 use super::delegation::opens::Opens;
-use super::fencing::{Fence, fence_of};
+use super::fencing::{Call, Fence, call_of, fence_of};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -30,6 +30,7 @@ use dfs_proto::v1::{
 };
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use prost::Message;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -134,6 +135,8 @@ pub(super) struct PendingRequest {
     pub leads: bool,
     /// It must not take effect once this is raised.
     pub fence: Option<Fence>,
+    /// Nor once the program that made this call has lost a lock.
+    pub call: Option<Arc<Call>>,
     /// Its entry in the journal.
     pub entry: Option<EntryId>,
 }
@@ -149,6 +152,7 @@ impl PendingRequest {
         request.trace = dfs_telemetry::trace::context();
         Self {
             fence: fence_of(&request),
+            call: call_of(&request),
             request,
             reply: None,
             deadline: None,
@@ -215,15 +219,17 @@ impl SessionState {
         let mut frame = ClientFrame::default();
         let mut bytes = 0;
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
+        let probes = self.limit_to_probes();
+        let most = probes.unwrap_or(usize::MAX).min(limits::FRAME_REQUESTS_MAX);
         while let Some(seq) = self.requests.unsent.front().copied() {
             // Beyond `newest`, the master would drop its recorded answer to the oldest mutation in flight.
-            let is_window_full = seq >= newest || self.connection.in_flight >= IN_FLIGHT_MAX;
-            if is_window_full || frame.requests.len() >= limits::FRAME_REQUESTS_MAX {
+            let is_too_new = seq >= newest && probes.is_none();
+            if is_too_new || self.connection.in_flight >= IN_FLIGHT_MAX || frame.requests.len() >= most {
                 break;
             }
 
             if let Some(pending) = self.requests.pending.get_mut(&seq) {
-                pending.apply_fence();
+                pending.apply_fence(&self.fencing);
                 let size = pending.request.encoded_len();
                 if !frame.requests.is_empty() && bytes + size > limits::FRAME_BYTES_MAX {
                     break;
@@ -364,6 +370,7 @@ impl SessionState {
         for ino in frame.revoked_leases {
             self.leasing.leases.revoke(InodeNo(ino));
             self.async_meta.tracker.revoke(ino);
+            self.doubt_queued_names();
         }
 
         let shed = self.leasing.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
@@ -499,9 +506,11 @@ impl SessionState {
         }
 
         let result = &response.result;
+        self.record_for_claims(&pending, result);
         match result {
             Err(error) if pending.pending_op.is_some() => {
-                self.async_meta.undo(&pending.request, error, outcome)
+                self.async_meta.undo(&pending.request, error, outcome);
+                self.spare_bystanders(&pending);
             }
             Err(_) => {}
             Ok(body) => {

@@ -48,6 +48,8 @@ impl SessionState {
             Err("metadata operations are in flight")
         } else if self.fencing.defers_unlocks() || is_unlocking() {
             Err("locks are being released")
+        } else if self.fencing.stops_programs() {
+            Err("a program that has lost a lock has neither given it up nor ended")
         } else {
             Ok(())
         }

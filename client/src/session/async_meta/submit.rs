@@ -129,6 +129,7 @@ impl SessionState {
         let is_predictable = is_same_session
             && leased
             && opens_registered
+            && !self.fencing.stops_current_call()
             && !self.is_unsafe_to_pipeline(&change, pending_op.ino);
         let ops = &self.async_meta;
         let too_many_await_data =

@@ -1,5 +1,7 @@
 //! Fences: which files have lost their locks, and whether that happened after a given moment.
 
+use super::calls::{Call, Purpose};
+use super::holders::Holders;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult, InodeNo};
 use parking_lot::Mutex;
@@ -22,7 +24,9 @@ pub(crate) struct Fences {
     /// Counts the losses, so that a check needs no lock while there are none.
     losses: AtomicU64,
     files: Mutex<Files>,
-    /// There is a loss to report, or a deferred unlock.
+    /// The programs that a loss stops, whichever file they change.
+    pub holders: Holders,
+    /// There is a loss to report, a deferred unlock, or a claim to decide.
     pub attention: Notify,
 }
 
@@ -115,13 +119,25 @@ impl Fence {
         if self.is_raised() { Err(lock_was_lost()) } else { Ok(()) }
     }
 
+    /// As [`Fence::check`], before a change of the file. It also fails if the current call's program has lost
+    /// any other lock. If that happens later, the file's buffered changes are not committed.
+    pub(crate) fn admit_change(&self) -> FsResult<()> {
+        self.check()?;
+        match Call::current() {
+            Some(call) if call.purpose != Purpose::Lock && !self.fences.holders.admit(&call, self.ino) => {
+                Err(holder_is_stopped())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Runs a call whose mutations and lock requests the master must refuse if the locks are lost before it
     /// has them, even if the call has returned by then.
     ///
     /// # Errors
-    /// As [`Fence::check`], and the call's.
+    /// As [`Fence::check`], `ErrorIo` if the calling program has lost another lock, and the call's.
     pub async fn guard<T>(&self, call: impl Future<Output = FsResult<T>>) -> FsResult<T> {
-        self.check()?;
+        self.admit_change()?;
         CURRENT.scope(self.clone(), call).await
     }
 
@@ -134,13 +150,32 @@ impl Fence {
         &self,
         call: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let mut call = pin!(call);
-        poll_fn(|cx| match self.check() {
-            Ok(()) => call.as_mut().poll(cx),
-            Err(error) => Poll::Ready(Err(error.into())),
-        })
-        .await
+        run_while(|| self.check(), call).await
     }
+
+    /// As [`Fence::cancel`], for a write: see [`Fence::admit_change`].
+    pub(crate) async fn cancel_change<T, E: From<FsError>>(
+        &self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        run_while(|| self.admit_change(), call).await
+    }
+}
+
+async fn run_while<T, E: From<FsError>>(
+    check: impl Fn() -> FsResult<()>,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let mut call = pin!(call);
+    poll_fn(|cx| match check() {
+        Ok(()) => call.as_mut().poll(cx),
+        Err(error) => Poll::Ready(Err(error.into())),
+    })
+    .await
+}
+
+pub(super) fn holder_is_stopped() -> FsError {
+    FsError::new(ErrorCode::ErrorIo, "the program has lost a lock: it must give the lock up, or end")
 }
 
 pub(crate) fn lock_was_lost() -> FsError {

@@ -7,23 +7,38 @@
 //! ```
 //!
 //! While locks are in doubt the client has no leases and sends nothing, so every call on the file waits.
+//!
+//! | file | job |
+//! |---|---|
+//! | `fence.rs` | stops the use of the locked file, by any program |
+//! | `calls.rs`, `holders.rs` | stop the lock's holders from changing any other file |
+//! | `names.rs` | finds out whether a name that serves as a lock was lost |
+//! | `released.rs` | keeps the locks under which writes are still buffered |
 
+mod calls;
 mod fence;
+mod holders;
+mod names;
 mod released;
 #[cfg(test)]
 mod tests;
 
+pub use calls::{Call, EnteredCall, Process, Program, Purpose};
 pub use fence::Fence;
 pub(crate) use fence::{Fences, lock_was_lost};
+pub use holders::{Holding, LockKey};
 
 use super::Session;
 use super::classify::{change_in, gives_up_locks, lock_in};
+use super::reclaim::ReclaimSet;
 use super::requests::PendingRequest;
 use super::state::SessionState;
+use crate::async_meta::tracker;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::lock::Type;
 use dfs_proto::v1::{self, EarlierSession, Lock, Predecessor, Request, hold, mutation, request};
 use dfs_proto::{InodeNo, takeover};
+use holders::Holders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -37,6 +52,9 @@ pub(super) struct Fencing {
     deferred_unlocks: BTreeMap<u64, released::Deferred>,
     /// The owners that have lost locks and have not closed the file, each with its process.
     former_holders: BTreeMap<u64, BTreeMap<u64, u32>>,
+    /// The lost ranges that their owners have not unlocked.
+    lost_ranges: ReclaimSet,
+    claims: names::Claims,
     /// The files that are fenced together with a database, by the suffix of their names.
     journals: BTreeMap<u64, BTreeMap<String, InodeNo>>,
 }
@@ -68,24 +86,47 @@ impl Fencing {
     pub fn closed(&mut self, ino: u64) {
         self.former_holders.remove(&ino);
         self.journals.remove(&ino);
+        self.lost_ranges.drop_locks_on(ino);
+        self.fences.holders.release_file(InodeNo(ino), None);
+    }
+
+    /// Whether a program must not change anything, because it has lost a lock.
+    pub fn stops_programs(&self) -> bool {
+        self.fences.holders.has_losses()
+    }
+
+    /// Whether the current call must not be acknowledged early.
+    pub fn stops_current_call(&self) -> bool {
+        Call::current().is_some_and(|call| self.fences.holders.stops(&call))
     }
 }
 
-/// The fence of a request that a guarded call makes on its program's behalf. The write path has its own
-/// check.
-pub(super) fn fence_of(request: &Request) -> Option<Fence> {
+/// Whether a program has asked for the change in a request. The write path has its own check.
+fn is_programs_change(request: &Request) -> bool {
     use mutation::Op::{AllocChunks, Commit, ReserveInos, Touch};
-    let is_housekeeping =
-        |op: &mutation::Op| matches!(op, AllocChunks(_) | Commit(_) | ReserveInos(_) | Touch(_));
-    let changes = change_in(request).is_some_and(|op| !is_housekeeping(op));
+    change_in(request).is_some_and(|op| !matches!(op, AllocChunks(_) | Commit(_) | ReserveInos(_) | Touch(_)))
+}
+
+/// The call that has asked for the change in a request.
+pub(super) fn call_of(request: &Request) -> Option<Arc<Call>> {
+    if is_programs_change(request) { Call::current() } else { None }
+}
+
+/// The fence of a request that a guarded call makes on its program's behalf.
+pub(super) fn fence_of(request: &Request) -> Option<Fence> {
     let locks = lock_in(request).is_some_and(|lock| lock.r#type() != Type::Unlock);
-    (changes || locks).then(Fence::current).flatten()
+    (is_programs_change(request) || locks).then(Fence::current).flatten()
 }
 
 impl PendingRequest {
-    /// Marks the request for the master's refusal if its fence is raised.
-    pub fn apply_fence(&mut self) {
+    /// Marks the request for the master's refusal if its fence is raised, or its call is stopped.
+    pub fn apply_fence(&mut self, fencing: &Fencing) {
         self.request.fenced |= self.fence.as_ref().is_some_and(Fence::is_raised);
+        self.request.fenced |= self.is_stopped(&fencing.fences.holders);
+    }
+
+    fn is_stopped(&self, holders: &Holders) -> bool {
+        self.call.as_ref().is_some_and(|call| holders.stops(call))
     }
 }
 
@@ -105,6 +146,7 @@ impl SessionState {
         }
 
         self.reclaim_released();
+        self.doubt_names();
     }
 
     /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a
@@ -159,7 +201,10 @@ impl SessionState {
         });
         let closers: BTreeSet<u64> = closers.collect();
         for held in self.handles.reclaim.locks_on(ino).iter().filter(|held| !closers.contains(&held.owner)) {
-            fencing.former_holders.entry(ino).or_default().insert(held.owner, held.pid);
+            let v1::HeldLock { owner, start, end, r#type, pid, .. } = *held;
+            fencing.former_holders.entry(ino).or_default().insert(owner, pid);
+            fencing.lost_ranges.set_lock(&Lock { ino, owner, start, end, r#type, pid, wait: false });
+            fencing.fences.holders.lose_file(InodeNo(ino), owner);
         }
 
         let journals = fencing.journals.remove(&ino).unwrap_or_default();
@@ -171,8 +216,43 @@ impl SessionState {
             fencing.fences.raise(file);
         }
 
-        self.requests.pending.values_mut().for_each(|pending| pending.apply_fence());
-        self.async_meta.queue.iter_mut().for_each(PendingRequest::apply_fence);
+        self.stop_holders();
+    }
+
+    /// After a loss: keeps the requests and the buffered data of the stopped calls from taking effect.
+    fn stop_holders(&mut self) {
+        let fencing = &self.fencing;
+        // A file stays open until its data is committed.
+        let mut files = fencing.fences.holders.stopped_files();
+        files.retain(|ino| self.handles.reclaim.is_open(ino.get()));
+        for ino in &files {
+            self.leasing.leases.mark_lost(*ino);
+            self.leasing.leases.mark_lock_lost(*ino);
+        }
+
+        let unanswered = self.requests.pending.values_mut().map(|pending| &mut **pending);
+        for pending in unanswered.chain(self.async_meta.queue.iter_mut()) {
+            pending.apply_fence(fencing);
+            if let Some(mutation::Op::Commit(commit)) = change_in(&pending.request)
+                && !commit.slices.is_empty()
+                && !pending.sent
+                && pending.request.earlier.is_empty()
+            {
+                pending.request.fenced |= files.contains(&InodeNo(commit.ino));
+            }
+        }
+        fencing.fences.attention.notify_one();
+    }
+
+    /// An acknowledged operation has failed. If its program is stopped, that program learns of it anyway, and
+    /// the changes of others must not fail in its place.
+    pub fn spare_bystanders(&mut self, pending: &PendingRequest) {
+        if let Some((change, made)) = change_in(&pending.request).zip(pending.request.behind.as_ref())
+            && pending.is_stopped(&self.fencing.fences.holders)
+        {
+            let (touched, _) = tracker::touched(change, made);
+            self.async_meta.tracker.deferred_errors.leave_to_syncs(&touched);
+        }
     }
 }
 
@@ -191,9 +271,31 @@ impl Session {
     }
 
     pub(crate) fn forget_former_holder(&self, ino: InodeNo, owner: u64) {
-        if let Some(holders) = self.shared.state().fencing.former_holders.get_mut(&ino.get()) {
+        let fencing = &mut self.shared.state().fencing;
+        fencing.lost_ranges.release_locks(ino.get(), owner);
+        if let Some(holders) = fencing.former_holders.get_mut(&ino.get()) {
             holders.remove(&owner);
         }
+    }
+
+    /// An owner unlocks a range of a file with lost locks. Once it has none left, it may change other files.
+    pub(crate) fn unlock_lost(&self, range: &Lock) {
+        let fencing = &mut self.shared.state().fencing;
+        fencing.lost_ranges.set_lock(range);
+        if !fencing.lost_ranges.has_locks(range.ino, range.owner) {
+            fencing.fences.holders.release_file(InodeNo(range.ino), Some(range.owner));
+        }
+    }
+
+    /// Forgets who has taken the locks that were released.
+    pub(crate) fn forget_owners(&self) {
+        let state = self.shared.state();
+        state.fencing.fences.holders.forget_owners(|ino, owner| state.may_have_locks(ino.get(), owner));
+    }
+
+    /// All locks that this client holds.
+    pub(crate) fn held_locks(&self) -> Vec<v1::HeldLock> {
+        self.shared.state().handles.reclaim.locks()
     }
 
     /// Whether a program holds locks on this file, or on any, or thinks that it does.

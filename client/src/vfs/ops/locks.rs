@@ -117,6 +117,9 @@ impl Client {
     pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock) -> FsResult<()> {
         let lock = v1::Lock { ino: ino.get(), ..lock };
         if lock.r#type() == v1::lock::Type::Unlock {
+            if self.has_lost_locks_on(ino) {
+                self.inner.session.unlock_lost(&lock);
+            }
             let is_deferred = self.inner.defers_unlock(&lock, hold::Op::Lock(lock));
             return if is_deferred { Ok(()) } else { self.inner.lock(lock).await };
         }
@@ -143,6 +146,7 @@ impl Client {
     /// and lock requests; [`Client::close_locks`] does the release.
     #[must_use]
     pub fn closing(&self, ino: InodeNo, owner: u64) -> Closing {
+        self.inner.fences.holders.release_file(ino, Some(owner));
         *self.inner.closings.state().in_progress.entry(ino).or_default() += 1;
         Closing { closings: Arc::clone(&self.inner.closings), ino, owner }
     }
@@ -160,6 +164,21 @@ impl Client {
     /// # Errors
     /// The session's.
     pub async fn release_locks(&self, ino: InodeNo, owner: u64) -> FsResult<()> {
+        self.inner.fences.holders.release_file(ino, Some(owner));
+        self.release_owner(ino, owner).await
+    }
+
+    /// The same when the process that took an open file's lost locks closes it. Processes that have inherited
+    /// the descriptor stay stopped until [`Client::closing`].
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn leave_lost_locks(&self, ino: InodeNo, owner: u64, process: u32) -> FsResult<()> {
+        self.inner.fences.holders.leave_file(ino, owner, process);
+        self.release_owner(ino, owner).await
+    }
+
+    async fn release_owner(&self, ino: InodeNo, owner: u64) -> FsResult<()> {
         let session = &self.inner.session;
         let has_locks = session.has_locks(ino, owner);
         if self.has_lost_locks_on(ino) {

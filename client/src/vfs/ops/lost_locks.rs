@@ -1,7 +1,7 @@
 //! Lost locks as programs see them: former holders, the report of a loss, and unlocks that wait for buffered
 //! writes. `session/fencing/mod.rs` has the protocol.
 
-use crate::session::{Fence, Fences, lock_was_lost};
+use crate::session::{Call, Fence, Fences, Holding, LockKey, Process, Program, Purpose, lock_was_lost};
 use crate::vfs::{Client, ClientState};
 use dfs_proto::v1::{self, ErrorCode, hold};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -14,12 +14,20 @@ use tokio::time::Instant;
 const TICK: Duration = Duration::from_millis(500);
 const DEFERRED_TICK: Duration = Duration::from_millis(20);
 
-/// Reports lost locks and sends deferred unlocks, for as long as the client lives.
+/// Decides claims in doubt, reports lost locks and sends deferred unlocks, for as long as the client lives.
 pub(in crate::vfs) async fn run(client: Weak<ClientState>, fences: Arc<Fences>) {
     let mut pause = TICK;
     loop {
         let _notified = tokio::time::timeout(pause, fences.attention.notified()).await;
         let Some(client) = client.upgrade() else { return };
+
+        client.session.decide_claims();
+        for holding in fences.holders.take_unreported() {
+            client.report_stopped(&holding);
+        }
+        fences.holders.forget_ended();
+        fences.holders.forget_writers(|ino| client.data.dirty(ino).is_some());
+        client.session.forget_owners();
 
         for ino in fences.take_unreported() {
             let path = client.path_of(ino);
@@ -66,6 +74,50 @@ impl Client {
         self.inner.session.relies_on_locks(ino)
     }
 
+    /// Begins a program's call. Its changes are stopped if the program loses a lock, provided that they are
+    /// made while it is the current call.
+    #[must_use]
+    pub fn begin_call(&self, program: Arc<Program>, purpose: Purpose) -> Arc<Call> {
+        self.inner.fences.holders.begin(program, purpose)
+    }
+
+    /// The same for a request for a lock, through a descriptor that `opener` has opened.
+    #[must_use]
+    pub fn begin_lock_call(
+        &self,
+        program: Arc<Program>,
+        (ino, owner): (InodeNo, u64),
+        opener: Option<Process>,
+    ) -> Arc<Call> {
+        let call = self.begin_call(program, Purpose::Lock);
+        self.inner.fences.holders.take(&call, ino, owner, opener);
+        call
+    }
+
+    /// Whether any program relies on a lock or a claim. If not, a change needs no [`Call`]. It is cheap.
+    #[must_use]
+    pub fn has_lock_holders(&self) -> bool {
+        self.inner.fences.holders.has_any()
+    }
+
+    /// A number that changes whenever a loss begins or ends.
+    #[must_use]
+    pub fn loss_generation(&self) -> u64 {
+        self.inner.fences.holders.generation()
+    }
+
+    /// Who holds or has lost locks on files, according to [`Client::begin_lock_call`].
+    #[must_use]
+    pub fn lock_holders(&self) -> Vec<Holding> {
+        self.inner.fences.holders.file_locks()
+    }
+
+    /// All locks of this client.
+    #[must_use]
+    pub fn held_locks(&self) -> Vec<v1::HeldLock> {
+        self.inner.session.held_locks()
+    }
+
     /// Refuses a former holder, and waits until a lock request cannot overtake a deferred unlock or give away
     /// a range that buffered writes rely on.
     pub(super) async fn admit_lock(&self, lock: &v1::Lock) -> FsResult<()> {
@@ -99,6 +151,21 @@ impl Client {
 }
 
 impl ClientState {
+    fn report_stopped(&self, holding: &Holding) {
+        let path = match &holding.lock {
+            LockKey::File { ino, .. } => self.path_of(*ino),
+            LockKey::Name { dir, name } => {
+                format!("{}/{}", self.path_of(*dir).trim_end_matches('/'), String::from_utf8_lossy(name))
+            }
+        };
+        let processes: Vec<u32> = holding.processes.iter().map(|process| process.id).collect();
+        tracing::error!(
+            %path,
+            ?processes,
+            "a lock was lost; its holders change nothing until they give it up or end"
+        );
+    }
+
     /// Whether a file has acknowledged data that is not durable.
     pub(in crate::vfs) fn buffers(&self, ino: InodeNo) -> bool {
         self.data.dirty(ino).is_some() && !self.data.is_durable(ino)

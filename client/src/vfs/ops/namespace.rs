@@ -30,6 +30,7 @@ impl Client {
         }
 
         let parent = InodeNo(create.parent);
+        self.inner.before_adding(parent, &create.name)?;
         self.inner.lease_contended_dir(cred, parent).await;
         self.inner.session.before_change(&[parent], false).await?;
 
@@ -51,6 +52,7 @@ impl Client {
     #[must_use]
     pub fn create_at_once(&self, cred: &Cred, create: &v1::Create) -> Option<Attr> {
         check_name(&create.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(create.parent)))?;
+        self.inner.before_adding(InodeNo(create.parent), &create.name).ok()?;
         self.inner.create_async(cred, create).map(|attr| self.inner.overlaid(attr))
     }
 
@@ -214,6 +216,7 @@ impl Client {
         check_name(name)?;
         check_name(new_name)?;
         let inner = &self.inner;
+        inner.before_adding(new_parent, new_name).and(inner.fences.before_removing(parent, name))?;
         if parent == new_parent {
             inner.lease_contended_dir(cred, parent).await;
         }
@@ -238,7 +241,9 @@ impl Client {
         if flushed && try_async().is_some() {
             return Ok(());
         }
-        self.rename_sync(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await
+        let renamed =
+            self.rename_sync(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await;
+        renamed.inspect_err(|_| inner.fences.after_failed_removal(parent, name))
     }
 
     /// Renames, and atomically leaves an overlayfs whiteout (a character device 0:0) under the old name.
@@ -344,6 +349,7 @@ impl Client {
         new_name: &[u8],
     ) -> FsResult<Attr> {
         check_name(new_name)?;
+        self.inner.before_adding(new_parent, new_name)?;
         // A nameless file may get its name even if the caller gives up, so its last close must no longer drop
         // its data.
         self.inner.files.linked(ino);
@@ -399,6 +405,10 @@ impl Client {
 }
 
 impl ClientState {
+    fn before_adding(&self, dir: InodeNo, name: &[u8]) -> FsResult<()> {
+        self.fences.before_adding(dir, name, || self.cache.last_attr(dir))
+    }
+
     async fn remove(
         &self,
         cred: &Cred,
@@ -408,6 +418,7 @@ impl ClientState {
         removal: Option<v1::Removal>,
     ) -> FsResult<()> {
         check_name(name)?;
+        self.fences.before_removing(parent, name)?;
         self.lease_contended_dir(cred, parent).await;
         self.session.before_change(&[parent], true).await?;
 
@@ -423,7 +434,7 @@ impl ClientState {
         let removed = self.remove_sync(cred, parent, name, directory, removal).await;
         self.missed_entry();
         self.changed_synchronously(parent, began).await;
-        removed
+        removed.inspect_err(|_| self.fences.after_failed_removal(parent, name))
     }
 
     /// Commits a buffered chown of a file that is about to lose its name: in a sticky directory, the master

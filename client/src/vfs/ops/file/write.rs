@@ -63,13 +63,13 @@ impl Client {
     ) -> DataResult<()> {
         let transfer = self.inner.transfer(file.ino, file.uid);
         let write = pin!(self.inner.write_at(file, offset, data, privileges));
-        file.fence().cancel(write).await.map(|()| transfer.wrote(data.len()))
+        file.fence().cancel_change(write).await.map(|()| transfer.wrote(data.len()))
     }
 
     /// Takes what the kernel writes back of a shared mapping, without waiting, if that is possible; `None`:
     /// call [`Client::write_back`].
     pub fn try_write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
-        if let Err(error) = check_end(offset, data.len() as u64) {
+        if let Err(error) = self.fence(ino).admit_change().and(check_end(offset, data.len() as u64)) {
             return Some(Err(error));
         }
         self.inner.mark_modified(ino);
@@ -89,7 +89,8 @@ impl Client {
         let leases = self.inner.session.leases();
         self.inner.mark_modified(ino);
         let transfer = self.inner.transfer(ino, 0);
-        self.inner.write_under(ino, offset, data, Under::AnyLease(leases)).await?;
+        let write = pin!(self.inner.write_under(ino, offset, data, Under::AnyLease(leases)));
+        self.fence(ino).cancel_change(write).await?;
         transfer.wrote(data.len());
         Ok(())
     }
@@ -114,7 +115,7 @@ impl Client {
         privileges: &Privileges,
         mark: impl Fn() -> M,
     ) -> FsResult<(u64, M)> {
-        file.fence().cancel(pin!(self.append_at_end(file, data, privileges, mark))).await
+        file.fence().cancel_change(pin!(self.append_at_end(file, data, privileges, mark))).await
     }
 
     async fn append_at_end<M>(
@@ -279,7 +280,7 @@ impl ClientState {
 
 fn check_writable(file: &OpenFile) -> FsResult<()> {
     if file.flags.write || file.flags.append {
-        return file.fence().check();
+        return file.fence().admit_change();
     }
     Err(FsError::new(ErrorCode::ErrorAccess, "the file is not open for writing"))
 }
