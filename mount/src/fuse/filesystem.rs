@@ -92,6 +92,7 @@ impl Filesystem for Dfs {
         reply: ReplyAttr,
     ) {
         let _callback = self.begin(request, "setattr");
+        let _call = self.0.begin_change(request);
         let earlier = self.0.writes_before(request, self.inode(node));
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
@@ -155,6 +156,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "mknod");
+        let _call = self.0.begin_naming(request, true);
         let create = kind_of_mode(mode).map(|kind| v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -179,6 +181,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "mkdir");
+        let _call = self.0.begin_naming(request, true);
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -193,11 +196,13 @@ impl Filesystem for Dfs {
 
     fn unlink(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let _callback = self.begin(request, "unlink");
+        let _call = self.0.begin_change(request);
         self.remove(request, self.inode(parent), child.as_bytes(), false, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let _callback = self.begin(request, "rmdir");
+        let _call = self.0.begin_change(request);
         self.remove(request, self.inode(parent), child.as_bytes(), true, reply);
     }
 
@@ -211,6 +216,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "symlink");
+        let _call = self.0.begin_naming(request, true);
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -235,6 +241,7 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "rename");
+        let _call = self.0.begin_naming(request, flags.contains(RenameFlags::RENAME_NOREPLACE));
         self.serve_rename(request, (parent, child), (new_parent, new_child), flags, owner, reply);
     }
 
@@ -247,6 +254,7 @@ impl Filesystem for Dfs {
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "link");
+        let _call = self.0.begin_naming(request, true);
         self.serve_link(request, node, new_parent, new_child, reply);
     }
 
@@ -259,6 +267,7 @@ impl Filesystem for Dfs {
         reply: ReplyOpen,
     ) {
         let _callback = self.begin(request, "open");
+        let _call = if flags.0 & libc::O_TRUNC != 0 { self.0.begin_change(request) } else { None };
         let earlier = self.0.writes_before(request, self.inode(node));
         let ino = self.inode(node);
         let caller = Caller::of(request);
@@ -280,6 +289,7 @@ impl Filesystem for Dfs {
         reply: ReplyCreate,
     ) {
         let _callback = self.begin(request, "create");
+        let _call = self.0.begin_naming(request, flags & libc::O_EXCL != 0);
         let create = v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
@@ -305,6 +315,7 @@ impl Filesystem for Dfs {
         reply: ReplyCreate,
     ) {
         let _callback = self.begin(request, "tmpfile");
+        let _call = self.0.begin_change(request);
         // With O_EXCL the kernel itself refuses a later link.
         let create = v1::Create {
             parent: self.inode(parent).get(),
@@ -375,6 +386,7 @@ impl Filesystem for Dfs {
         self.0.size_recipients.saw_request(request.pid());
         self.0.inodes.record_write(self.inode(node), offset.saturating_add(data.len() as u64));
         let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
+        let _call = self.0.begin_write(request, to);
 
         let queued = self.0.queue_write(request, to, data.len());
         let _arrival = self.0.arrivals.record(request.request_id().0);
@@ -566,6 +578,7 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "setxattr");
+        let _call = self.0.begin_change(request);
         self.serve_setxattr(request, node, key, value, flags, reply);
     }
 
@@ -588,6 +601,7 @@ impl Filesystem for Dfs {
 
     fn removexattr(&self, request: &Request, node: fuser::INodeNo, key: &OsStr, reply: ReplyEmpty) {
         let _callback = self.begin(request, "removexattr");
+        let _call = self.0.begin_change(request);
         let ino = self.inode(node);
         let key = name(key);
         self.change(request, reply, move |fs, caller| async move { fs.removexattr(caller, ino, &key).await });
@@ -677,6 +691,7 @@ impl Filesystem for Dfs {
         reply: ReplyIoctl,
     ) {
         let _callback = self.begin(request, "ioctl");
+        let _call = self.0.begin_change(request);
         let ino = self.inode(node);
         let caller = Caller::of(request);
         let input = input.to_vec();
@@ -699,6 +714,7 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "fallocate");
+        let _call = self.0.begin_change(request);
         let earlier = self.0.writes_before(request, self.inode(node));
         self.change(request, reply, move |fs, caller| async move {
             earlier.wait().await;
@@ -735,6 +751,7 @@ impl Filesystem for Dfs {
         reply: ReplyWrite,
     ) {
         let _callback = self.begin(request, "copy_file_range");
+        let _call = self.0.begin_change(request);
         let earlier = [node, to_node].map(|node| self.0.writes_before(request, self.inode(node)));
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {

@@ -12,6 +12,7 @@ use super::state::MountState;
 use crate::kernel_cache::names::NameReply;
 use crate::procfs;
 use dfs_client::FsError;
+use dfs_client::session::Call;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace::Span;
@@ -231,6 +232,7 @@ impl MountState {
         self.crash.saw_request(unique);
         let thread = request.pid();
         let work = metrics::take_over().finish_with(work(Arc::clone(self), Responder { slot, thread }));
+        let work = Call::carry(work);
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work, || self.registry.add(unique, thread, policy, interrupt));
     }

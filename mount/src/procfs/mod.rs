@@ -2,12 +2,14 @@
 //! that made a request.
 
 mod activity;
+mod ancestry;
 mod instance;
 mod mounts;
 mod process;
 mod rights;
 
 pub use activity::{ThreadActivity, activity};
+pub use ancestry::{Role, ancestry, has_ended};
 pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use process::{process_of, runs_rm};

@@ -130,6 +130,10 @@ impl CrashTracker {
         if self.has_recent_loss(Some(ino)) { Err(lost("unsynced changes were")) } else { Ok(()) }
     }
 
+    pub fn has_lost_locks(&self) -> bool {
+        self.records().is_some_and(|records| records.all(Kind::LostLock).next().is_some())
+    }
+
     pub fn has_lost_descriptors(&self, ino: InodeNo) -> bool {
         self.records().is_some_and(|records| records.has(Kind::LostFile, ino.get()))
     }

@@ -45,9 +45,11 @@ impl Dfs {
             return reply.error(fuser::Errno::EIO);
         }
 
-        if acquires && let Some(file) = self.0.files.get(handle) {
+        let file = if acquires { self.0.files.get(handle) } else { None };
+        let _call = file.and_then(|file| {
             file.lockers.add(LockOwner(lock.owner));
-        }
+            self.0.begin_lock(request, &file, lock.owner)
+        });
 
         let lock = v1::Lock { wait: lock.wait && acquires, ..lock };
         let policy = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };

@@ -45,11 +45,7 @@ impl Dfs {
     ) {
         let removal = self.0.track_removal(request.pid(), parent, name, directory);
         let remove = |client: &Client, cred: &Cred| {
-            let has_lost_lock = self.0.check_crashed_locks(request.pid(), None).is_err();
-            if has_lost_lock
-                || Journal::is_name(name)
-                || self.0.fence_for_name(Caller::of(request), parent, name).is_some()
-            {
+            if Journal::is_name(name) || self.0.fence_for_name(Caller::of(request), parent, name).is_some() {
                 return None;
             }
             client.remove_at_once_in(removal, cred, parent, name, directory)?;

@@ -107,6 +107,7 @@ impl MountState {
         self.files.restore(files, saved.next_file_handle);
         let dirs = saved.dirs.into_iter().map(|dir| (dir.handle, self.restore_dir(dir)));
         self.dirs.restore(dirs, saved.next_dir_handle);
+        self.restore_lock_holders();
     }
 
     fn restore_file(&self, saved: takeover::FileHandle) -> File {

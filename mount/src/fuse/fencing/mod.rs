@@ -1,6 +1,9 @@
 //! Lock fencing for processes. The client fences the descriptors that were open when a lock was lost. This
 //! module also stops what the former holder does by name: changing, replacing or removing the file or its
-//! SQLite journal.
+//! SQLite journal. `programs.rs` tells the client who makes each call, so that it can stop the holders of a
+//! lost lock from changing other files.
+
+mod programs;
 
 use super::caller::Caller;
 use super::ops::files::File;
@@ -35,12 +38,6 @@ fn share_process(thread: u32, other: u32) -> bool {
 }
 
 impl MountState {
-    /// The owners in a thread's process that have lost locks on a file, and have not closed it.
-    fn former_holders_in(&self, thread: u32, ino: InodeNo) -> impl Iterator<Item = u64> {
-        let holders = self.client.former_holders(ino).into_iter();
-        holders.filter(move |(_, process)| may_be_thread_of(thread, *process)).map(|(owner, _)| owner)
-    }
-
     /// An flock belongs to all processes that share its descriptor. In a shell script, the one that took it
     /// has already exited.
     fn is_former_holder(&self, caller: Caller, ino: InodeNo) -> bool {
@@ -115,9 +112,6 @@ impl MountState {
         names: &[(InodeNo, &[u8])],
         change: impl Future<Output = FsResult<T>> + Unpin,
     ) -> FsResult<T> {
-        // After a crash, the names of locked files are unknown.
-        self.check_crashed_locks(caller.thread, None)?;
-
         let fences = names.iter().filter_map(|(dir, name)| self.fence_for_name(caller, *dir, name));
         match fences.max_by_key(Fence::is_raised) {
             Some(fence) => fence.guard(change).await,
@@ -128,8 +122,10 @@ impl MountState {
     /// A process closes a fenced descriptor through which `lockers` took locks. The kernel releases an flock
     /// only later, and does not wait for that.
     pub async fn close_fenced(&self, thread: u32, ino: InodeNo, lockers: &[u64]) -> FsResult<()> {
-        for owner in self.former_holders_in(thread, ino).filter(|owner| lockers.contains(owner)) {
-            self.client.release_locks(ino, owner).await?;
+        for (owner, process) in self.client.former_holders(ino) {
+            if lockers.contains(&owner) && may_be_thread_of(thread, process) {
+                self.client.leave_lost_locks(ino, owner, process).await?;
+            }
         }
         Ok(())
     }
