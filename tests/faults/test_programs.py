@@ -113,7 +113,7 @@ def test_programs_lose_nothing(cluster):
     print(f"DFS_FAULT_SEED={SEED} DFS_FAULT_SECONDS={SECONDS}, logs in {cluster.logs}")
     cluster.start(masters=3)
     assert cluster.status()["authentication"] == "required"
-    mounts = [cluster.mount("hard"), cluster.mount(), cluster.mount()]
+    mounts = [cluster.mount("hard"), cluster.mount("soft"), cluster.mount("soft")]
 
     workers = []
     for program in PROGRAMS:

@@ -66,7 +66,7 @@ def test_a_stalled_flush_costs_no_session(cluster, daemons):
 
 def test_accepted_data_outlasts_the_timeout(cluster):
     cluster.start()
-    mount = cluster.mount()
+    mount = cluster.mount("soft")
     other = cluster.mount().actor()
     copier, logger, writer, syncer = (mount.actor() for _ in range(4))
 
@@ -111,7 +111,7 @@ def test_accepted_data_outlasts_the_timeout(cluster):
 
 def test_every_descriptor_of_a_directory_learns_of_a_refusal_across_a_takeover(cluster):
     cluster.start()
-    mount = cluster.mount()
+    mount = cluster.mount("soft")
     other = cluster.mount().actor()
     maker = mount.actor()
     syncer = mount.actor()
