@@ -67,6 +67,7 @@ LOADS: dict[str, float] = {
     "cluster/kill_chunkd_mid_dd": BUSY,
     "cluster/quickstart_tree": BUSY,
     "callers/renames": BUSY,
+    "defaults/read_cache": 1,
     "console/file_pages": BUSY,
     "console/access_pages": BUSY,
     "console/operations": BUSY,

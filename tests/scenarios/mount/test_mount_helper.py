@@ -145,12 +145,27 @@ def test_nosymfollow_holds_until_a_remount_clears_it(fstab, target):
     assert "_netdev" in run("findmnt", "--mtab", "-n", "-o", "OPTIONS", target).stdout
 
 
-def test_options_without_effect_get_a_warning(fstab, target):
+def test_a_timeout_after_hard_gets_a_warning(fstab, target):
     assert "makes this mount soft" in run("mount", "-s", "-T", fstab, "-o", "hard,timeout=30", target).stderr
-    assert run("mount", "-o", "remount,noexec", target).stderr == ""
 
-    warning = run("mount", "-o", "remount,hard,read_cache=1GiB,dirsync", target).stderr
-    assert "does not change hard, read_cache, dirsync:" in warning
+
+def test_a_remount_repeats_the_options_of_fstab_and_refuses_other_values(fstab, masters, target):
+    fstab.write_text(f"dfs {target} fuse.dfs _netdev,{masters},hard,recover,read_cache=64MiB 0 0\n")
+    run("mount", "-T", fstab, target)
+    assert run("mount", "-T", fstab, "-o", "remount,noexec", target).stderr == ""
+
+    changes = "remount,ro,timeout=5,read_cache=1GiB,dirsync"
+    refused(2, "cannot change read_cache, timeout, dirsync:", "mount", "-T", fstab, "-o", changes, target)
+    assert not os.statvfs(target).f_flag & os.ST_RDONLY
+
+
+@pytest.mark.parametrize(("options", "flags"), [("defaults", os.ST_NOSUID | os.ST_NODEV), ("allow_suid,allow_dev", 0)])
+def test_fstab_mounts_nosuid_and_nodev_unless_it_allows_them(fstab, masters, target, options, flags):
+    fstab.write_text(f"dfs {target} fuse.dfs _netdev,{masters},{options} 0 0\n")
+
+    for more, expected in (("rw", flags), ("remount,ro", flags), ("remount,nosuid", flags | os.ST_NOSUID)):
+        run("mount", "-T", fstab, "-o", more, target)
+        assert os.statvfs(target).f_flag & (os.ST_NOSUID | os.ST_NODEV) == expected, more
 
 
 def test_the_umount_of_systemd_returns_only_after_the_flush(sandbox, cluster, fstab, target, syslog):

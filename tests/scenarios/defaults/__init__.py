@@ -1,0 +1,1 @@
+"""What a mount does unless an option says otherwise."""
