@@ -2,6 +2,7 @@
 //! over.
 
 mod config;
+mod journal;
 mod recover;
 mod succeed;
 
@@ -326,6 +327,8 @@ impl MountProcess {
         let shared = fs.shared();
         shared.inodes.ids.show_as_live(blocks);
         shared.outlasts_process.store(request.recovers(), Ordering::Relaxed);
+        self.start_journal(&request.options, root);
+
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = self.mount(fs, &request.options, config).map_err(|error| {
             let hint = match error.kind() {
@@ -335,6 +338,7 @@ impl MountProcess {
             };
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
+        self.replay_before_serving();
 
         let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
         let mut control = None;
@@ -492,6 +496,7 @@ impl MountProcess {
     /// Ends the session unless another process continues it. Returns the exit status.
     fn finish(self, outcome: Outcome, shutdown_requests: &mut ShutdownRequests) -> u8 {
         let Outcome::Ended { status, flush_timeout } = outcome else {
+            self.client.close_journal();
             self.runtime.block_on(self.client.close_disk_cache());
             // Dropping the runtime would answer the blocked lock requests with EIO.
             std::mem::forget(self);
