@@ -34,6 +34,8 @@ pub enum Word {
     Process = 24,
     /// That of its identity, or 0.
     Identity = 32,
+    /// The id of that process's journal, or 0.
+    Journal = 40,
 }
 
 pub struct CrashTable(File);

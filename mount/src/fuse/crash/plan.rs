@@ -1,6 +1,6 @@
 //! Decides which descriptors a crash has cost something.
 
-use super::records::{NAMES, Records, record};
+use super::records::{Coverage, NAMES, Records, change, record};
 use dfs_proto::InodeNo;
 use dfs_proto::takeover::CrashRecord;
 use dfs_proto::takeover::crash_record::Kind;
@@ -11,6 +11,16 @@ pub fn writes(file: &CrashRecord) -> bool {
 
 pub fn lose(records: &mut Records, old: CrashRecord, kind: Kind) {
     records.replace(&old, CrashRecord { kind: kind.into(), ..old });
+}
+
+/// Strikes off the changes that a complete replay of the crashed process's journal has restored.
+pub fn strike_off_journaled(records: &mut Records) {
+    for ino in Vec::from_iter(records.all(Kind::Change).map(|change| InodeNo(change.ino))) {
+        records.remove(&change(ino, Coverage::All));
+        if !records.of(Kind::File, ino.get()).any(|file| writes(&file)) {
+            records.remove(&change(ino, Coverage::AllButOpenData));
+        }
+    }
 }
 
 /// Turns the records of a crashed process into losses. It can be interrupted and repeated.
@@ -68,6 +78,23 @@ mod tests {
 
         mark_losses(&mut records, InodeNo(9), |thread| Some(thread).filter(|thread| *thread != 0));
         records.all(Kind::LostFile).map(|file| file.ino).collect()
+    }
+
+    #[test]
+    fn a_replayed_journal_leaves_only_open_data_and_what_it_lacked() {
+        let table = CrashTable::create(&Default::default()).expect("created");
+        let mut records = Records::load(table.into()).expect("loaded");
+        for (ino, flags) in [(1, libc::O_WRONLY), (2, libc::O_WRONLY), (3, libc::O_RDONLY)] {
+            records.insert(CrashRecord { flags, ..record(Kind::File, InodeNo(ino), ino) });
+        }
+        for ino in [NAMES.get(), 1, 3, 4] {
+            records.insert(change(InodeNo(ino), Coverage::AllButOpenData));
+        }
+        records.insert(change(InodeNo(2), Coverage::All));
+        records.insert(change(InodeNo(4), Coverage::Incomplete));
+
+        strike_off_journaled(&mut records);
+        assert_eq!(Vec::from_iter(records.all(Kind::Change).map(|change| change.ino)), [1, 4]);
     }
 
     #[test]

@@ -11,6 +11,20 @@ use std::sync::Arc;
 /// Stands for all changes of names. An fsync of any file makes those durable.
 pub const NAMES: InodeNo = InodeNo(0);
 
+/// What the journal has of an inode's changes. It is the `id` of a record of the kind `Change`.
+#[derive(Clone, Copy)]
+pub enum Coverage {
+    /// All but the data of a file that is still open for writing.
+    AllButOpenData = 0,
+    All = 1,
+    /// It lacks data, or an error that no program has received.
+    Incomplete = 2,
+}
+
+pub fn change(ino: InodeNo, coverage: Coverage) -> CrashRecord {
+    record(Kind::Change, ino, coverage as u64)
+}
+
 const COUNTERS: usize = 251;
 
 type Key = (Kind, u64, u64);
@@ -80,6 +94,10 @@ impl Records {
 
     /// Changes a record in one write.
     pub fn replace(&mut self, old: &CrashRecord, new: CrashRecord) {
+        if key(old) == key(&new) {
+            return;
+        }
+
         if self.used.contains_key(&key(&new)) {
             self.remove(old);
         } else if let Some((slot, _)) = self.used.remove(&key(old)) {

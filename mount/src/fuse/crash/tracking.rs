@@ -4,12 +4,13 @@
 //! the client shows none or an fsync covers it, under the same mutex. So the table has all that a program may
 //! rely on.
 
-use super::plan::writes;
-use super::records::{NAMES, Records, record};
+use super::plan::{strike_off_journaled, writes};
+use super::records::{Coverage, NAMES, Records, change, record};
 use crate::crash_table::{CrashTable, FIRST, Word};
 use crate::fuse::caller::Caller;
 use crate::fuse::fencing::{is_thread_of, may_be_thread_of};
 use crate::fuse::state::MountState;
+use dfs_client::Client;
 use dfs_proto::takeover::CrashRecord;
 use dfs_proto::takeover::crash_record::Kind;
 use dfs_proto::v1::{self, Cred, ErrorCode};
@@ -28,6 +29,7 @@ const RECENT: Duration = Duration::from_mins(10);
 const REQUEST_STEP: u64 = 4096;
 
 struct Tracked {
+    client: Client,
     table: Arc<CrashTable>,
     /// Locked before the client's locks.
     records: Mutex<Records>,
@@ -78,7 +80,7 @@ impl CrashTracker {
         let Some(mut records) = self.records() else { return };
         records.insert(CrashRecord { is_direct, ..opened(Kind::File, ino, handle, flags, caller) });
         if flags & (libc::O_CREAT | libc::O_TRUNC) != 0 {
-            records.insert(record(Kind::Change, ino, 0));
+            records.insert(change(ino, Coverage::AllButOpenData));
         }
         if flags & libc::O_TRUNC != 0 {
             records.remove(&record(Kind::LostChange, ino, 0));
@@ -89,15 +91,37 @@ impl CrashTracker {
         self.insert(opened(Kind::Directory, ino, handle, flags, caller));
     }
 
+    /// Call it before a close returns successfully. The kernel releases the handle only afterwards.
+    pub fn closed(&self, ino: InodeNo) {
+        let Some(tracked) = self.0.get() else { return };
+        let mut records = tracked.records.lock();
+        if records.has(Kind::Change, ino.get()) && tracked.client.is_journaled(ino) {
+            records.replace(&change(ino, Coverage::AllButOpenData), change(ino, Coverage::All));
+        }
+    }
+
+    /// The cluster has everything that the journal of the crashed process had.
+    pub fn journal_replayed(&self) {
+        if let Some(mut records) = self.records() {
+            strike_off_journaled(&mut records);
+        }
+    }
+
     pub fn released(&self, ino: InodeNo, handle: FileHandle) {
-        let Some(mut records) = self.records() else { return };
+        let Some(tracked) = self.0.get() else { return };
+        let mut records = tracked.records.lock();
+        let was_written = records.of(Kind::File, ino.get()).any(|file| file.id == handle.0 && writes(&file));
+        if was_written && records.has(Kind::Change, ino.get()) && !tracked.client.is_journaled(ino) {
+            records.insert(change(ino, Coverage::Incomplete));
+        }
+
         for kind in [Kind::File, Kind::LostFile, Kind::Directory] {
             records.remove(&record(kind, ino, handle.0));
         }
     }
 
     pub fn changed(&self, ino: InodeNo) {
-        self.insert(record(Kind::Change, ino, 0));
+        self.insert(change(ino, Coverage::AllButOpenData));
     }
 
     /// For [`MountState::record_sync`].
@@ -184,6 +208,7 @@ impl MountState {
     pub fn track_for_crash(self: &Arc<Self>, table: &Arc<CrashTable>) -> io::Result<()> {
         let records = Mutex::new(Records::load(Arc::clone(table))?);
         self.crash.0.get_or_init(|| Tracked {
+            client: self.client.clone(),
             table: Arc::clone(table),
             records,
             began: Instant::now(),
@@ -214,15 +239,21 @@ impl MountState {
             && records.insertions(ino) == began
             && !self.client.has_failed_changes(ino)
         {
-            records.remove(&record(Kind::Change, ino, 0));
+            for change in Vec::from_iter(records.of(Kind::Change, ino.get())) {
+                records.remove(&change);
+            }
         }
     }
 
     /// Call it before the reply to an fsync. The first one after a crash fails if the inode has lost changes.
     pub fn report_crash_to_sync(&self, ino: InodeNo) -> FsResult<()> {
         let Some(mut records) = self.crash.records() else { return Ok(()) };
-        self.strike_off(&mut records, record(Kind::Change, ino, 0));
-        self.strike_off(&mut records, record(Kind::Change, NAMES, 0));
+        for changed in [ino, NAMES] {
+            for change in Vec::from_iter(records.of(Kind::Change, changed.get())) {
+                self.strike_off(&mut records, change);
+            }
+        }
+
         if records.remove(&record(Kind::LostChange, ino, 0)) {
             Err(lost("unsynced changes were"))
         } else {
@@ -253,6 +284,10 @@ impl MountState {
         let process = record.id as u32;
         if has_ended {
             records.remove(&record);
+        } else if record.kind() == Kind::Change {
+            if self.client.has_failed_changes(ino) {
+                records.replace(&record, change(ino, Coverage::Incomplete));
+            }
         } else if process != 0 && !is_thread_of(process, process) {
             // An flock outlasts the process that took it. One record stands for all such processes.
             records.replace(&record, CrashRecord { id: 0, ..record });

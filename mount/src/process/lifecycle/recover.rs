@@ -15,7 +15,7 @@ use crate::process::recovery::{Held, systemd};
 use crate::process::takeover::channel::encode_path;
 use crate::process::takeover::control_socket::{self, ControlSocket};
 use crate::process::watchdog::Watchdog;
-use dfs_client::Client;
+use dfs_client::{Client, JournalId};
 use dfs_env::Env;
 use dfs_env::tls::Credential;
 use dfs_proto::InodeNo;
@@ -47,6 +47,11 @@ fn check_same(request: &MountRequest, credential: Option<&Path>, held: &Held) ->
     Ok(())
 }
 
+/// Tells a recovering process which journal has the changes of this one.
+pub(super) fn record_journal(held: &Held, client: &Client) -> io::Result<()> {
+    held.table.set(Word::Journal, client.journal_id().map_or(0, |JournalId(id)| id))
+}
+
 /// For a new mount, before it reads a request.
 pub(super) fn prepare(
     request: &MountRequest,
@@ -72,6 +77,7 @@ pub(super) fn prepare(
 
     let held = Held::create(device, header)?;
     held.table.set(Word::Identity, identity)?;
+    record_journal(&held, &state.client)?;
     state.track_for_crash(&held.table)?;
     if systemd::supervises(request.foreground) {
         systemd::store(&held)?;
@@ -169,7 +175,12 @@ fn resume(
     })?;
     let process = MountProcess::new(namespace, place, client, runtime, config, disk_cache);
 
-    let fs = process.file_system(InodeNo(held.header.root), &request.options);
+    let root = InodeNo(held.header.root);
+    process.start_journal(&request.options, root);
+    let crashed_journal = JournalId(held.table.get(Word::Journal)?);
+    let is_replayed = process.runtime.block_on(process.client.replay_journals(Some(crashed_journal)));
+
+    let fs = process.file_system(root, &request.options);
     let state = fs.shared();
     state.inodes.ids.restore(held.header.node_ids.clone(), std::iter::empty());
     state.mounts.set_device(mount.major, mount.minor);
@@ -178,7 +189,11 @@ fn resume(
     let (replay, session) =
         Replay::begin(fs, config, held.header.connection.unwrap_or_default(), Vec::new())?;
     state.track_for_crash(&held.table)?;
+    if is_replayed {
+        state.crash.journal_replayed();
+    }
     process.runtime.block_on(state.reopen_after_crash()).map_err(io::Error::other)?;
+    record_journal(&held, &process.client)?;
 
     let shutdown_requests = ShutdownRequests::listen(&process.runtime)?;
     let running = ActiveMount::launch(session, state, held.new_device()?, &request.options)?;

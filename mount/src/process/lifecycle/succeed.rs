@@ -129,7 +129,10 @@ fn take_over(
     let client = runtime.block_on(client).map_err(io::Error::other)?;
     let process = MountProcess::new(namespace, place, client, runtime, config, disk_cache);
 
-    let fs = process.file_system(InodeNo(snapshot.root), &request.options);
+    let root = InodeNo(snapshot.root);
+    process.start_journal(&request.options, root);
+
+    let fs = process.file_system(root, &request.options);
     let state = fs.shared();
     let config = config::kernel_config(&request.options, &process.client.cluster_id(), is_root());
     let connection = snapshot.connection;
@@ -149,6 +152,7 @@ fn take_over(
     if let Some(held) = &running.held {
         // A takeover may bring another identity for the same directory.
         held.table.set(Word::Identity, process.identity)?;
+        super::recover::record_journal(held, &process.client)?;
     }
     running.start_watchdog(request, minor, 0);
     process.start_telemetry(telemetry);
