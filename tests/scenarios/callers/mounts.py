@@ -57,11 +57,12 @@ class Mount:
         home.chmod(0o755)
         if wrapper == AS_USER:
             program = shutil.copy(program, home)
-            for path in (self.path, credential):
+            for path in (home, self.path, credential):
                 os.chown(path, USER, USER)
 
         command = [*wrapper, program, "--foreground", "-o", options, self.path]
         environment = os.environ | {"DFS_CREDENTIAL": credential, "XDG_CONFIG_HOME": str(home)}
+        environment["XDG_STATE_HOME"] = str(home)
         with open(cluster.logs / "callers.log", "ab") as shared_log:
             self.process = subprocess.Popen(command, env=environment, stderr=log or shared_log, cwd="/")
         wait_for("the mount starts", lambda: self.is_mounted() or self.process.poll() is not None)

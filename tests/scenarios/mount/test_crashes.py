@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -110,11 +111,12 @@ def test_a_file_that_has_lost_its_data_replaces_no_other(cluster, top, program):
     assert "may have lost unsynced changes" in cluster.log("own")
 
 
-def test_an_fsync_reports_a_lost_name(cluster, top, program):
+def test_an_fsync_reports_a_name_that_was_lost_with_the_journal(cluster, top, program):
     program(os.mkdir, top / "dir")
     files = [program(calls.create, top / "dir" / str(number)) for number in range(8)]
     with cluster.frozen("master-1"):
         program(os.unlink, top / "dir/7")
+        shutil.rmtree(cluster.work / "state/dfs/dfs-journal-0")
         cluster.kill("own")
     wait_recovered(cluster)
     cluster.kill("own")

@@ -1,0 +1,176 @@
+"""What returned before a mount's process ended is there after the next mount, once, and beside newer work."""
+
+import os
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from harness import calls
+from harness.basics import detach, has_ended, run, wait_for
+
+from . import programs, segments
+from .conftest import DAEMON, MASTER
+from .programs import SECOND, SECRET
+
+COPIED = {
+    "overwritten": b"new\n",
+    "dir/a": SECRET,
+    "dir/b": SECRET,
+    "log": b"old\none\ntwo\n",
+    "replaced": b"final\n",
+    "link": "dir/a",
+}
+
+
+def check_copied(machine, name):
+    assert (machine.contents(name), machine.conflicts()) == (COPIED, {})
+    stats = [machine.program(os.stat, machine.top / name / file) for file in ("dir/a", "dir/b", "replaced")]
+    assert [stat.st_mode & 0o777 for stat in stats] == [0o640, 0o604, 0o444]
+    assert [stat.st_mtime_ns for stat in stats[:2]] == [2 * SECOND] * 2
+
+
+# A stopped master applies what it finds in its socket, and the mount never learns of it. A killed one does not.
+@pytest.mark.parametrize("outage", ["daemon stopped", "master stopped", "master killed"])
+@pytest.mark.parametrize("is_late", [False, True], ids=["soon", "after the masters have forgotten the session"])
+def test_the_next_mount_has_everything(cluster, machine, outage, is_late):
+    machine.mount()
+    name = machine.leave_unstored(DAEMON if outage == "daemon stopped" else MASTER)
+    machine.crash()
+    if outage == "master killed":
+        cluster.kill(MASTER)
+        cluster.up()
+    else:
+        machine.continue_server()
+
+    if is_late:
+        segments.forget_session(machine.segments())
+    machine.mount()
+    check_copied(machine, name)
+    assert not machine.segments()
+    cluster.fsck()
+
+
+@pytest.mark.parametrize("server", [DAEMON, MASTER])
+def test_a_moved_file_has_its_xattr_and_its_time(machine, server):
+    machine.mount()
+    name = machine.leave_unstored(server, programs.copy_with_xattr)
+    machine.crash()
+    machine.continue_server()
+    machine.mount()
+
+    moved = machine.top / name / "moved"
+    assert machine.program(calls.read_file, moved) == SECRET
+    assert machine.program(os.getxattr, moved, "user.origin") == b"elsewhere"
+    assert machine.program(os.stat, moved).st_mtime_ns == 2 * SECOND
+
+
+def test_a_user_identity_gets_a_file_that_it_has_created_read_only(cluster, machine):
+    machine.program(os.chown, cluster.top, 1000, 1000)
+    cluster.dfs("access", "create", "user", "--user", "1000:1000", "--out", cluster.work / "user")
+    machine.mount(f"norecover,credential={cluster.work / 'user'}")
+    machine.program(programs.act_as, 1000)
+
+    name = machine.leave_unstored()
+    machine.crash()
+    machine.continue_server()
+    machine.mount()
+    check_copied(machine, name)
+
+
+def test_a_recovered_mount_has_everything_also_after_a_takeover(cluster, machine):
+    machine.mount("recover")
+    wait_for("it is taken over", lambda: run("dfs-mount", "--takeover", machine.top, check=False).returncode == 0)
+    wait_for("the new process serves", lambda: "took the mount over" in machine.log())
+
+    name = machine.leave_unstored()
+    cluster.kill("own")
+    machine.continue_server()
+    check_copied(machine, name)
+
+    # Nothing counts as lost.
+    machine.program(os.rename, machine.top / name / "dir/a", machine.top / name / "c")
+    machine.program(calls.sync, machine.top / name / "overwritten")
+    run("dfs-mount", "--unmount", machine.top)
+    assert not machine.segments()
+
+
+def test_a_mount_that_is_stopped_during_an_outage_leaves_its_changes_to_the_next(cluster, machine):
+    machine.mount("norecover,timeout=1s")
+    name = machine.leave_unstored(MASTER)
+    pid = cluster.pid("own")
+    os.kill(pid, signal.SIGTERM)
+    wait_for("the process ends", lambda: has_ended(pid))
+    assert "the journal keeps changes" in machine.log()
+
+    machine.continue_server()
+    machine.mount("norecover")
+    check_copied(machine, name)
+
+
+def test_a_killed_replay_is_continued(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored()
+    machine.crash()
+    machine.continue_server()
+    machine.program(programs.append, cluster.top / name / "log", b"other\n")
+
+    # The replay gets as far as its first write, which waits for the daemon.
+    with cluster.frozen(DAEMON):
+        before = len(machine.segments())
+        replay = subprocess.Popen(["dfs-mount", "--foreground", machine.top])
+        wait_for("it has noted its progress", lambda: len(machine.segments()) > before)
+        replay.kill()
+        replay.wait()
+    detach(machine.top)
+
+    machine.mount()
+    assert machine.contents(name) == COPIED | {"log": b"old\nother\none\ntwo\n"}
+    assert machine.conflicts() == {}
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_late_replay_keeps_newer_work_and_saves_its_own(cluster, machine, is_forgotten):
+    machine.mount()
+    name = machine.leave_unstored()
+    machine.crash()
+    machine.continue_server()
+
+    there = cluster.top / name
+    newer = {file: f"newer {file}".encode() for file in ("overwritten", "replaced", "removed", "dir/a")}
+    machine.program(os.makedirs, there / "dir", 0o755, True)
+    for file, data in newer.items():
+        machine.program(calls.write_synced, there / file, data)
+
+    if is_forgotten:
+        segments.forget_session(machine.segments())
+    machine.mount()
+    found = machine.contents(name)
+    assert {file: found.get(file) for file in newer} == newer
+    assert found["log"] == COPIED["log"]
+
+    saved = machine.conflicts()
+    assert [saved.get(file) for file in ("overwritten", "replaced", "a")] == [b"new\n", b"final\n", SECRET]
+    assert "conflicting data was saved" in machine.log()
+
+
+def test_a_copy_of_a_replayed_journal_changes_nothing(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored()
+    machine.crash()
+    machine.continue_server()
+    shutil.copytree(machine.state / "dfs", cluster.work / "copy")
+    machine.mount()
+
+    machine.program(programs.append, machine.top / name / "log", b"three\n")
+    for file in ("link", "dir/b"):
+        machine.program(os.unlink, machine.top / name / file)
+    machine.program(calls.write_synced, machine.top / name / "removed", b"again")
+    expected = machine.contents(name)
+    run("dfs-mount", "--unmount", machine.top)
+
+    shutil.copytree(cluster.work / "copy", machine.state / "dfs", dirs_exist_ok=True)
+    machine.mount()
+    assert machine.log().count("replayed a journal") == 2
+    assert machine.contents(name) == expected
