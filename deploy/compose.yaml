@@ -86,7 +86,7 @@ services:
     # The default profile forbids mount(2).
     security_opt: ["apparmor=unconfined"]
     environment: {DFS_CREDENTIAL: /etc/dfs/identity/credential, DFS_CLIENT__CONNECT_TIMEOUT: 1m}
-    volumes: ["admin-identity:/etc/dfs/identity"]
+    volumes: ["admin-identity:/etc/dfs/identity", "client-journal:/var/lib/dfs"]
 
 networks:
   cluster:
@@ -95,6 +95,7 @@ networks:
 volumes:
   keys:
   admin-identity:
+  client-journal:
   master-1:
   master-2:
   master-3:

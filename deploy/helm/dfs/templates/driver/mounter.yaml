@@ -38,9 +38,15 @@ spec:
             - {name: fuse, mountPath: /dev/fuse}
             # A mount sets its readahead there. A pod's own /sys can be read-only despite its privileges.
             - {name: readahead, mountPath: /sys/devices/virtual/bdi}
+            - {name: journals, mountPath: /var/lib/dfs}
             - {name: tmp, mountPath: /tmp}
       volumes:
         {{- include "dfs.hostVolumes" . | nindent 8 }}
         - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
         - {name: readahead, hostPath: {path: /sys/devices/virtual/bdi, type: Directory}}
+        # They must outlast the pod and a reboot.
+        - name: journals
+          hostPath:
+            path: "{{ .Values.driver.kubeletDir }}/plugins/{{ .Values.driver.name }}/journals"
+            type: DirectoryOrCreate
         - {name: tmp, emptyDir: {medium: Memory}}
