@@ -1,5 +1,5 @@
-//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. It fails, and changes nothing,
-//! if it is asked to change another option.
+//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. It fails, and changes
+//! nothing, if it is asked to change another option.
 
 use super::failure::Failure;
 use super::fixed_options;
@@ -26,8 +26,11 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
     let entry = mountinfo::entries(&table).filter(|entry| entry.mount_point() == place).last();
     let entry = entry.ok_or_else(|| Failure::operation(format!("{shown} has been unmounted")))?;
 
-    let impossible = impossible_changes(&place, options, &entry)
-        .map_err(|error| Failure::operation(format!("{shown}: cannot read the mount's options: {error}")))?;
+    let impossible = impossible_changes(&place, options, &entry).map_err(|error| {
+        let hint =
+            if error.raw_os_error() == Some(libc::ENOTTY) { "; run dfs-mount --takeover first" } else { "" };
+        Failure::operation(format!("{shown}: cannot read the mount's options: {error}{hint}"))
+    })?;
     if !impossible.is_empty() {
         let names = impossible.join(", ");
         return Err(Failure::usage(format!(

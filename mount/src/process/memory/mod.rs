@@ -1,7 +1,7 @@
 //! Sizes the read cache from the free memory, in place of the kernel's page cache.
 //!
 //! ```text
-//! limits.rs (the machine, each cgroup above this process) ─▶ plan.rs ─▶ the cache's size, and when to look again
+//! limits.rs (the machine, each cgroup) ─▶ plan.rs ─▶ the cache's size, and when to look again
 //! ```
 
 mod limits;

@@ -50,7 +50,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// All caches look at the same moment, and then fill what they may. `others`: the rest of the memory in use.
+    /// All caches look at the same moment, and then fill what they may. `others`: the other memory in use.
     fn settle(caches: &mut [u64], total: u64, others: u64) {
         for _ in 0..200 {
             let free = total.saturating_sub(others + caches.iter().sum::<u64>());
