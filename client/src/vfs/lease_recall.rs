@@ -49,6 +49,12 @@ pub trait Kernel: Send + Sync + 'static {
     /// Invalidates an inode's cached attributes, file data, directory listing and names. Returns when none of
     /// them can be used any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
+
+    /// A write lease becomes a read lease. Returns when the changes made through mappings have been passed
+    /// to [`Client::write_back`], and no mapping can make more without the write lease.
+    fn stop_mapped_writes(&self, _ino: InodeNo) -> BoxFuture<'static, ()> {
+        std::future::ready(()).boxed()
+    }
 }
 
 impl Client {
@@ -190,11 +196,10 @@ impl ClientState {
 
         // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered
         // and committed before other clients proceed. No other writes are buffered after the recall.
-        if keep.is_none()
-            && let Some(kernel) = self.kernel.get()
-        {
+        if let Some(kernel) = self.kernel.get() {
             let is_dir = self.is_known_dir(ino);
-            let mut forgotten = kernel.forget(ino);
+            let mut forgotten =
+                if keep.is_none() { kernel.forget(ino) } else { kernel.stop_mapped_writes(ino) };
             while tokio::time::timeout(WRITE_BACK_WAIT, &mut forgotten).await.is_err() {
                 // This client may have started a truncate since. The kernel writes none of the file back
                 // until the truncate is answered, and the answer may wait for this lease. Under a write lease

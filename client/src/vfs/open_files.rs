@@ -119,6 +119,9 @@ pub(super) struct FileState {
     /// Held while an append finds the end and writes there: appends of this client do not overlap. A
     /// truncation holds it too, or an append at the former end would leave a hole.
     pub append: tokio::sync::Mutex<()>,
+    /// Advances when a truncation begins and when it ends. A read that overlaps either starts again, or it
+    /// could combine the old size with the new layout, which has a hole there.
+    pub truncations: AtomicU64,
     /// The last name is gone: data that is still buffered at the last close need not be written.
     unlinked: AtomicBool,
     /// How many of the opens are for writing, have succeeded and are not released.
@@ -194,6 +197,7 @@ impl OpenFiles {
             let state = FileState {
                 ino,
                 append: tokio::sync::Mutex::new(()),
+                truncations: AtomicU64::new(0),
                 unlinked: AtomicBool::new(false),
                 writers: AtomicUsize::new(0),
                 home: OnceLock::new(),

@@ -1,5 +1,6 @@
 //! Attribute operations: lookup, getattr, setattr, access.
 
+use super::file::Truncation;
 use crate::cache::Touched;
 use crate::data::AttrSet;
 use crate::data::read::layout::LayoutTicket;
@@ -237,7 +238,7 @@ impl Client {
         }
 
         let resized = change.size.and_then(|_| inner.files.state(ino));
-        let _no_appends = OptionFuture::from(resized.as_ref().map(|file| file.append.lock())).await;
+        let _truncation = OptionFuture::from(resized.as_deref().map(Truncation::begin)).await;
         self.change_attr(cred, change).await
     }
 

@@ -2,10 +2,13 @@
 
 mod close;
 mod disk_cache;
+mod mapping;
 mod open;
 mod open_intent;
 mod read;
 mod read_cache;
+mod truncation;
 mod write;
 
 pub(in crate::vfs) use open_intent::OpenIntent;
+pub(in crate::vfs) use truncation::Truncation;

@@ -1,5 +1,6 @@
 //! Opens a file.
 
+use super::Truncation;
 use crate::data::DataResult;
 use crate::vfs::open_files::{AfterClose, FileState};
 use crate::vfs::{Client, ClientState, OpenFile, OpenFlags, attr_of, unexpected};
@@ -136,7 +137,7 @@ impl Client {
         let ino = file.ino;
         let truncate = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
         if may_write {
-            let _no_appends = file.state.append.lock().await;
+            let _truncation = Truncation::begin(&file.state).await;
             if self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(truncate)).await?.is_some() {
                 return Ok(());
             }
@@ -144,7 +145,7 @@ impl Client {
 
         // Without the lock: an ftruncate(2) that waited for it would block the write-back that a recall needs.
         self.inner.lease_for_overwrite(cred, ino).await?;
-        let _no_appends = file.state.append.lock().await;
+        let _truncation = Truncation::begin(&file.state).await;
         self.change_attr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
     }
 }

@@ -36,9 +36,16 @@ impl Client {
         let inner = &self.inner;
         let leases = self.inner.session.leases();
         let transfer = inner.transfer(file.ino, file.uid);
-        for attempt in 0.. {
+        let truncations = || file.state.truncations.load(Ordering::SeqCst);
+        let mut conflicts = 0;
+
+        loop {
             inner.settle_lost(file.ino).await?;
+            // Or a busy writer on another client could make each attempt fail.
+            let _pin = if conflicts > 0 { Box::pin(self.pin_read_lease(file.ino)).await } else { None };
             let tenure = leases.tenure(file.ino);
+            let truncations_before = truncations();
+
             let mut attr = inner.attr_now(file.ino).await?;
             if leases.lost_at(file.ino).is_some() {
                 // The session ended during the wait, and these attributes lack the buffered data.
@@ -52,22 +59,42 @@ impl Client {
                 inner.accessed(&attr);
             }
 
-            let left = usize::try_from(attr.size - offset).unwrap_or(usize::MAX);
-            if attempt >= READ_ATTEMPTS {
+            let is_last_attempt = conflicts >= READ_ATTEMPTS;
+            if is_last_attempt {
                 attr.version = ANY_VERSION;
             }
-            match inner.data.read(file.ino, &file.read_state, &attr, offset, len.min(left)).await {
+            let result = inner.data.read(file.ino, &file.read_state, &attr, offset, len).await;
+
+            let has_conflict = match &result {
                 // The layout was fetched after the file had changed.
-                Err(error) if error.code == ErrorCode::ErrorConflict && attempt < READ_ATTEMPTS => {}
+                Err(error) => error.code == ErrorCode::ErrorConflict,
                 // One part may have come from data cached or buffered here, and another from a later write by
                 // another client.
-                Ok(_) if tenure.is_some() && leases.tenure(file.ino) != tenure && attempt < READ_ATTEMPTS => {
-                }
-                result => return Ok(result.inspect(|bytes| transfer.read(bytes.len()))?),
+                Ok(_) => tenure.is_some() && leases.tenure(file.ino) != tenure,
+            };
+            if has_conflict && !is_last_attempt {
+                conflicts += 1;
+            } else if truncations() == truncations_before {
+                return Ok(result.inspect(|bytes| transfer.read(bytes.len()))?);
             }
         }
+    }
 
-        unreachable!("the last attempt takes any version")
+    /// The first bytes of a file. Unlike a read, this leaves the access time alone.
+    ///
+    /// # Errors
+    /// As [`Client::read`], and ErrorConflict if another client is changing the file.
+    pub async fn peek(&self, file: &OpenFile, len: usize) -> FsResult<Bytes> {
+        let attr = self.inner.attr_now(file.ino).await?;
+        self.inner.data.read(file.ino, &file.read_state, &attr, 0, len).await
+    }
+
+    /// Acquires a read lease, and defers its recall. None: no lease is available now.
+    pub async fn pin_read_lease(&self, ino: InodeNo) -> Option<LeasePin> {
+        self.read_lease(ino).await?;
+        let pin = self.pin_lease(ino);
+        self.has_read(ino);
+        pin
     }
 
     /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease

@@ -1,0 +1,42 @@
+//! Leases for shared mappings. A kernel writes a mapped page back whole, so it may change one only while no
+//! other client can change the file.
+
+use crate::leases::LeasePin;
+use crate::vfs::Client;
+use dfs_proto::{FsResult, InodeNo};
+
+impl Client {
+    /// Whether this client holds a file's write lease, and its return has not begun.
+    #[must_use]
+    pub fn has_write_lease(&self, ino: InodeNo) -> bool {
+        self.inner.session.leases().may_write(ino)
+    }
+
+    /// Acquires the write lease of a file that is open for writing, and defers its recall.
+    ///
+    /// # Errors
+    /// ErrorAccess if the file is not open for writing, and the session's.
+    pub async fn pin_write_lease(&self, ino: InodeNo) -> FsResult<LeasePin> {
+        loop {
+            self.inner.settle_lost(ino).await?;
+            self.inner.take_write_lease(ino).await?;
+
+            let pin = self.pin_lease(ino);
+            self.has_read(ino);
+            if let Some(pin) = pin
+                && self.has_write_lease(ino)
+            {
+                return Ok(pin);
+            }
+        }
+    }
+
+    /// The last known size of a leased file, even while the lease is being returned. It is at least as new as
+    /// any read.
+    #[must_use]
+    pub fn leased_size(&self, ino: InodeNo) -> Option<u64> {
+        self.inner.session.leases().tenure(ino)?;
+        let attr = self.inner.cache.last_attr(ino)?;
+        Some(self.inner.overlaid(attr).size)
+    }
+}
